@@ -26,6 +26,9 @@ BROKERS = tuple(NodeId(node_id) for node_id in (1, 2, 3))
 END_S = 90.0
 """Seconds after the last fault within which a scenario must reach its end."""
 
+JUDGE_S = 2 * END_S
+"""The same with its last checks. Their clients try again for ever."""
+
 
 class BrokersWorld:
     def __init__(self, loop: SimulatedLoop) -> None:
@@ -110,7 +113,11 @@ class BrokersWorld:
                 self.check()
                 scenario.check()
             fault_profiles.heal()
-            await scenario.judge()
+            try:
+                async with asyncio.timeout(JUDGE_S):
+                    await scenario.judge()
+            except TimeoutError:
+                raise AssertionError(f"the last checks do not end: {scenario.describe()}") from None
 
     def _draw_id(self) -> UUID:
         return UUID(int=self.rng.getrandbits(128))
