@@ -4,7 +4,7 @@ All functions raise the errors of `KafkaClient.ask_leaders`.
 """
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -13,7 +13,7 @@ from klamm.admin.kafka_client import KafkaClient, Topics, check
 from klamm.admin.offsets import Timestamp
 from klamm.errors import ErrorCode
 from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.kafka.messages.fetch import AbortedTransaction, FetchPartition, FetchRequest, FetchTopic
 from klamm.log.record_batch import iter_batches, walk_records
 from klamm.log.records import Record
 
@@ -34,7 +34,7 @@ class StoredRecord(NamedTuple):
     record: Record
 
 
-class _Fetched(NamedTuple):
+class Fetched(NamedTuple):
     records: deque[Record]
     end: int
     """The offset after them. There may be others before it, which are not for consumers."""
@@ -83,7 +83,7 @@ async def read(
     records: list[StoredRecord] = []
     left = {index: rows.records for index, rows in fetched.items() if rows.records}
     while left and len(records) < limit:
-        index = min(left, key=lambda each: (left[each][0].timestamp_ms, each))
+        index = min(left, key=lambda index: (left[index][0].timestamp_ms, index))
         record = left[index].popleft()
         records.append(StoredRecord(index, record))
         next_positions[index] = record.offset + 1
@@ -103,7 +103,7 @@ async def _partitions(client: KafkaClient, topic: str) -> list[int]:
 
 async def _fetch(
     client: KafkaClient, topic: str, positions: Mapping[int, int]
-) -> dict[int, _Fetched]:
+) -> dict[int, Fetched]:
     def request(topics: Topics) -> FetchRequest:
         partitions = [
             FetchPartition(
@@ -126,14 +126,14 @@ async def _fetch(
     rows = await client.ask_leaders(
         ApiKey.FETCH, places, request, result, waits=False, version_max=LEADERS_VERSION
     )
-    fetched: dict[int, _Fetched] = {}
+    fetched: dict[int, Fetched] = {}
     lost: list[int] = []
     for (_, index), row in rows.items():
         if row.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
             lost.append(index)
             continue
         check(row)
-        fetched[index] = _decoded(row.records or b"", positions[index])
+        fetched[index] = decode_batches(row.records or b"", positions[index])
     if lost:
         first = await positions_at(client, topic, Timestamp.EARLIEST)
         again = {index: first[index] for index in lost if first[index] > positions[index]}
@@ -142,15 +142,24 @@ async def _fetch(
     return fetched
 
 
-def _decoded(data: bytes | memoryview, start: int) -> _Fetched:
-    """The records from `start` on. The first batch may begin before it."""
+def decode_batches(
+    data: bytes | memoryview, start: int, aborted: Iterable[AbortedTransaction] | None = None
+) -> Fetched:
+    """The records of a fetch response from the offset `start` on, without those of the `aborted`
+    transactions. The first batch may begin before it."""
     records, end = deque[Record](), start
+    coming = deque(sorted((row.first_offset, row.producer_id) for row in aborted or ()))
+    aborting: set[int] = set()
     for header, batch in iter_batches(data):
         end = header.next_offset
-        if not header.is_control:
+        while coming and coming[0][0] < end:
+            aborting.add(coming.popleft()[1])
+        if header.is_control:
+            aborting.discard(header.producer_id)
+        elif not (header.is_transactional and header.producer_id in aborting):
             records += (
                 record
                 for record in walk_records(batch, DECOMPRESSED_BYTES_MAX)
                 if record.offset >= start
             )
-    return _Fetched(records, end)
+    return Fetched(records, end)

@@ -1,7 +1,7 @@
 """A cluster of local processes for synchronous code.
 
     the test's thread ──▶ Cluster ──▶ an event loop in another thread ──▶ LocalCluster ──▶ processes
-                             └──▶ confluent-kafka: produces and consumes records
+                             └──▶ confluent-kafka: produces records
 
 Every call has a time-out. Its error message describes the state of the cluster.
 
@@ -13,9 +13,10 @@ import tempfile
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from operator import attrgetter
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -24,12 +25,14 @@ from confluent_kafka import KafkaError, Producer
 
 from klamm.admin import configs, groups, history
 from klamm.admin.kafka_client import CoordinatorType, KafkaClient
+from klamm.admin.records import StoredRecord
 from klamm.client.client import ControllerClient
 from klamm.cluster import credentials
 from klamm.cluster.cluster import LocalCluster
 from klamm.cluster.layout import controller_name
 from klamm.cluster.network import CLIENTS
 from klamm.config.initial_topics import parse_topics
+from klamm.config.listeners import parse_address
 from klamm.config.security import LinkSecurity
 from klamm.errors import ApiError, CommitUnknownError, ErrorCode, KlammError, StartError
 from klamm.faults.added_time import ADDED_MS_MAX
@@ -43,7 +46,7 @@ from klamm.faults.fault import (
 from klamm.faults.service import InjectedFault
 from klamm.rpc.transport import Transport
 from klamm.testing.faults import RequestFault
-from klamm.testing.records import FIELDS, read_messages, selected
+from klamm.testing.records import FIELDS, read_topic, selected
 from klamm.testing.reset import remove_all
 from klamm.v1 import admin_pb2, metadata_pb2
 
@@ -54,6 +57,9 @@ TIMEOUT_S = 30.0
 
 POLL_S = 0.02
 """Between two checks of a condition."""
+
+READ_S = 2.0
+"""After this time without a response, `records` asks again who leads: a broker may be paused."""
 
 CLEAN_UP_S = 3.0
 """The time in which nodes are stopped that run already when `start` is interrupted."""
@@ -650,8 +656,8 @@ class Cluster:
         return ""
 
     def records(self, topic: str, *fields: str, text: bool = True) -> list[Any]:
-        """All current records of a topic: their values, or other fields. They are ordered by time,
-        and those of a partition by offset.
+        """All current records of a topic, as with `read_committed`: their values, or other fields.
+        They are ordered by time, and those of a partition by offset.
 
         Args:
             topic: The topic's name.
@@ -667,21 +673,29 @@ class Cluster:
         fields = fields or ("value",)
         if unknown := [field for field in fields if field not in FIELDS]:
             raise ValueError(f"records have no {unknown[0]}; they have {', '.join(FIELDS)}")
-        found = self.topics(topic)
-        if not found:
+        if not self.topics(topic):
             why = f"there is no topic {topic}"
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, why)
-        partitions = [partition.partition for partition in found[0].partitions]
+        records: list[StoredRecord] = []
+
+        def read() -> bool:
+            for found in self.topics(topic):
+                records.extend(self._run(self._read(found)))
+            return True
+
+        self.until(read, f"the records of {topic}")
         try:
-            messages = read_messages(self.client_settings, topic, partitions, TIMEOUT_S)
-        except TimeoutError:
-            what = f"the records of {topic}"
-            raise timed_out(what, TIMEOUT_S, f"\n{self.state()}") from None
-        try:
-            return [selected(message, fields, is_text=text) for message in messages]
+            return [selected(record, fields, is_text=text) for record in records]
         except UnicodeDecodeError as error:
             why = f"a record of {topic} is not text ({error}): use text=False"
             raise ValueError(why) from None
+
+    async def _read(self, topic: metadata_pb2.Topic) -> list[StoredRecord]:
+        layout = self._local.layout
+        brokers = {broker.node_id: parse_address(broker.address) for broker in layout.brokers}
+        client = KafkaClient(self.bootstrap_servers, READ_S, self._security(), client_id=OBSERVER)
+        with closing(client):
+            return await read_topic(client, topic, brokers)
 
     # ── waiting, and what has happened ───────────────────────────────────────────────────────
 
@@ -818,9 +832,10 @@ class Cluster:
 
     def _request(self, work: Callable[[KafkaClient], Awaitable[Answer]]) -> Answer:
         """Send requests to the brokers, without faults. Raises: StartError: They refuse."""
-        asked = KafkaClient.call(
-            self.bootstrap_servers, TIMEOUT_S, self._security(), work, client_id=OBSERVER
-        )
+        # A paused broker accepts connections, and would keep the client waiting.
+        nodes = sorted((self._local.node(name) for name in self.brokers), key=attrgetter("paused"))
+        servers = ",".join(node.layout.address for node in nodes)
+        asked = KafkaClient.call(servers, TIMEOUT_S, self._security(), work, client_id=OBSERVER)
         try:
             return self._run(asked, TIMEOUT_S + 1)  # The client's own time-out has the reason.
         except ApiError as error:

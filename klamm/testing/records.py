@@ -1,97 +1,154 @@
-"""Reads the records of a topic, for assertions about them."""
+"""Reads the committed records of a topic, for assertions about them.
 
-import time
-from collections.abc import Callable, Iterable, Mapping
+A test asks right after a failover or a commit, when a consumer would still get too few records. So
+the controllers name the leaders, and these have to know their leader epoch and what is committed.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from heapq import merge
 from typing import Any
 
-from confluent_kafka import (
-    OFFSET_BEGINNING,
-    Consumer,
-    KafkaError,
-    KafkaException,
-    Message,
-    TopicPartition,
+from klamm.admin import transactions
+from klamm.admin.kafka_client import RETRY_PAUSE_S, Address, KafkaClient, check
+from klamm.admin.offsets import CLIENT_REPLICA_ID, Timestamp
+from klamm.admin.records import PARTITION_BYTES_MAX, StoredRecord, decode_batches
+from klamm.errors import ApiError, ErrorCode, KlammError
+from klamm.kafka.api import ApiKey
+from klamm.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.kafka.messages.list_offsets import (
+    ListOffsetsPartition,
+    ListOffsetsRequest,
+    ListOffsetsTopic,
 )
+from klamm.v1 import metadata_pb2
 
-from klamm.faults.fault import OBSERVER
+MARKERS_S = 2.0
+"""How long to wait for the markers of transactions that have ended."""
 
-METADATA_TIMEOUT_S = 1.0
+READ_COMMITTED = 1
+TOPIC_NAMES_VERSION = 12
+"""The last version of Fetch with names of topics."""
 
-POLL_S = 0.01
+Decode = Callable[[bytes | None], Any]
 
-Decode = Callable[[Any], Any]
-
-FIELDS: Mapping[str, Callable[[Message, Decode], Any]] = {
-    "value": lambda message, decode: decode(message.value()),
-    "key": lambda message, decode: decode(message.key()),
-    "headers": lambda message, decode: [
-        (name, decode(value)) for name, value in list[Any](message.headers() or ())
+FIELDS: Mapping[str, Callable[[StoredRecord, Decode], Any]] = {
+    "value": lambda stored, decode: decode(stored.record.value),
+    "key": lambda stored, decode: decode(stored.record.key),
+    "headers": lambda stored, decode: [
+        (name, decode(value)) for name, value in stored.record.headers
     ],
-    "partition": lambda message, _: message.partition(),
-    "offset": lambda message, _: message.offset(),
-    "timestamp": lambda message, _: message.timestamp()[1],
+    "partition": lambda stored, _: stored.partition,
+    "offset": lambda stored, _: stored.record.offset,
+    "timestamp": lambda stored, _: stored.record.timestamp_ms,
 }
 """What can be read of a record. Values, keys and headers need a function that decodes bytes."""
 
 
-def read_messages(
-    settings: Mapping[str, str], topic: str, partitions: Iterable[int], timeout_s: float
-) -> list[Message]:
-    """All current records of a topic, ordered by time. Those of a partition stay in its order.
+async def read_topic(
+    client: KafkaClient, topic: metadata_pb2.Topic, brokers: Mapping[int, Address]
+) -> list[StoredRecord]:
+    """All committed records of a topic, ordered by time. Those of a partition stay in its order.
 
     Args:
-        settings: For a client of confluent-kafka.
-        topic: The topic's name.
-        partitions: The numbers of all its partitions.
-        timeout_s: For everything together.
+        client: The cluster.
+        topic: As the active controller has just described it.
+        brokers: The addresses of all brokers, by id.
 
     Raises:
-        TimeoutError: The ends of the partitions were not reached in time.
+        KlammError: A leader is not ready, or there is another one by now. Try again.
     """
-    consumer = Consumer(
-        {
-            **settings,
-            "client.id": OBSERVER,
-            "group.id": "klamm.testing",
-            "enable.auto.commit": False,
-            "enable.partition.eof": True,
-            "fetch.wait.max.ms": 10,  # The end of a partition is the response to an empty fetch.
-            "log_level": 0,
-        }
-    )
-    try:
-        # Without metadata, librdkafka looks for the leaders only after half a second.
-        with suppress(KafkaException):
-            consumer.list_topics(topic, METADATA_TIMEOUT_S)
-        left = set(partitions)
-        logs: dict[int, list[Message]] = {partition: [] for partition in sorted(left)}
-        consumer.assign([TopicPartition(topic, index, OFFSET_BEGINNING) for index in left])
-        deadline_s = time.monotonic() + timeout_s
-        while left:
-            if time.monotonic() > deadline_s:
-                raise TimeoutError
-            for message in consumer.consume(1_000, POLL_S):
-                partition = message.partition() or 0
-                error = message.error()
-                if error is None:
-                    logs[partition].append(message)
-                elif error.code() == KafkaError._PARTITION_EOF:  # noqa: SLF001
-                    left.discard(partition)
-        return list(merge(*logs.values(), key=lambda message: message.timestamp()[1]))
-    finally:
-        consumer.close()
+    logs = []
+    for partition in topic.partitions:
+        if partition.leader_id not in brokers:
+            why = f"{topic.name}-{partition.partition} has no leader"
+            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, why)
+        leader = _Leader(client, brokers[partition.leader_id], topic.name, partition)
+        logs.append(await leader.read())
+    return list(merge(*logs, key=lambda stored: stored.record.timestamp_ms))
 
 
-def selected(message: Message, fields: tuple[str, ...], *, is_text: bool) -> Any:
+class _Leader:
+    """Sends requests to the leader of a partition, in one leader epoch."""
+
+    def __init__(
+        self, client: KafkaClient, address: Address, topic: str, partition: metadata_pb2.Partition
+    ) -> None:
+        self._client, self._address = client, address
+        self._topic, self._partition = topic, partition
+
+    async def read(self) -> list[StoredRecord]:
+        if len(self._partition.isr) > 1:
+            # A new leader refuses this until its followers have told it what is committed
+            # (KIP-207). One without followers would never learn more.
+            await self._list_offset(Timestamp.LATEST)
+        position = await self._list_offset(Timestamp.EARLIEST)
+        data = await self._fetch(position)
+        if data.last_stable_offset < data.high_watermark:
+            await _wait_for_markers(self._client)
+            data = await self._fetch(position)
+        found: list[StoredRecord] = []
+        end = data.last_stable_offset
+        while data.records:
+            records, position = decode_batches(data.records, position, data.aborted_transactions)
+            found += (StoredRecord(self._partition.partition, record) for record in records)
+            if position >= end:
+                break
+            data = await self._fetch(position)
+        return found
+
+    async def _list_offset(self, timestamp: Timestamp) -> int:
+        partition = ListOffsetsPartition(
+            partition_index=self._partition.partition,
+            current_leader_epoch=self._partition.leader_epoch,
+            timestamp=timestamp,
+        )
+        topic = ListOffsetsTopic(name=self._topic, partitions=[partition])
+        request = ListOffsetsRequest(replica_id=CLIENT_REPLICA_ID, topics=[topic])
+        response = await self._client.ask(self._address, ApiKey.LIST_OFFSETS, request)
+        (row,) = response.topics[0].partitions
+        check(row)
+        return int(row.offset)
+
+    async def _fetch(self, offset: int) -> Any:
+        partition = FetchPartition(
+            partition=self._partition.partition,
+            current_leader_epoch=self._partition.leader_epoch,
+            fetch_offset=offset,
+            partition_max_bytes=PARTITION_BYTES_MAX,
+        )
+        topic = FetchTopic(topic=self._topic, partitions=[partition])
+        request = FetchRequest(isolation_level=READ_COMMITTED, topics=[topic])
+        response = await self._client.ask(
+            self._address, ApiKey.FETCH, request, version_max=TOPIC_NAMES_VERSION
+        )
+        check(response)
+        data = response.responses[0].partitions[0]
+        check(data)
+        return data
+
+
+async def _wait_for_markers(client: KafkaClient) -> None:
+    """A producer learns that its transaction has ended before the partitions do. With too few
+    brokers they never learn it."""
+    with suppress(TimeoutError, KlammError):
+        async with asyncio.timeout(MARKERS_S):
+            while any(  # noqa: ASYNC110 - other processes set no Event
+                listed.state.startswith("Prepare")
+                for listed in await transactions.list_transactions(client)
+            ):
+                await asyncio.sleep(RETRY_PAUSE_S)
+
+
+def selected(stored: StoredRecord, fields: tuple[str, ...], *, is_text: bool) -> Any:
     """The named field of a record, or a tuple of several.
 
     Raises:
         UnicodeDecodeError: It is to be text, but is not UTF-8.
     """
     decode = _text if is_text else _bytes
-    values = tuple(FIELDS[field](message, decode) for field in fields)
+    values = tuple(FIELDS[field](stored, decode) for field in fields)
     return values[0] if len(values) == 1 else values
 
 

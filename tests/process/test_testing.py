@@ -21,6 +21,7 @@ def test_orders_survive_a_dead_broker(kafka: Cluster) -> None:
     kafka.create_topic("orders", partitions=3)
     kafka.produce("orders", "three apples")
     with kafka.killed(kafka.leader("orders", 0)):
+        assert kafka.records("orders") == ["three apples"]
         kafka.produce("orders", "two pears")
     assert kafka.records("orders") == ["three apples", "two pears"]
 
@@ -70,6 +71,38 @@ def test_records_have_keys_headers_places_and_bytes(kafka: Cluster) -> None:
         kafka.records("orders", "colour")
     with pytest.raises(ApiError, match="there is no topic bills"):
         kafka.records("bills")
+
+
+def test_records_are_those_that_were_committed_a_moment_ago(kafka: Cluster) -> None:
+    kafka.create_topic("orders")
+    producer = Producer({**kafka.client_settings, "transactional.id": "shop"})
+    producer.init_transactions(PROCESSES_S)
+    committed: list[str] = []
+    for number in range(4):
+        producer.begin_transaction()
+        producer.produce("orders", str(number))
+        producer.flush(PROCESSES_S)
+        assert kafka.records("orders") == committed
+        if number % 3:
+            producer.commit_transaction(PROCESSES_S)
+            committed.append(str(number))
+        else:
+            producer.abort_transaction(PROCESSES_S)
+        assert kafka.records("orders") == committed
+
+
+def test_records_of_several_responses(kafka: Cluster) -> None:
+    kafka.create_topic("orders")
+    values = [str(number) * 600_000 for number in range(4)]
+    kafka.produce("orders", *values)
+    assert kafka.records("orders") == values
+
+
+def test_a_paused_broker_keeps_no_test_from_looking(kafka: Cluster) -> None:
+    coordinators = ((name, kafka.coordinator(name)) for name in map(str, range(100)))
+    group, coordinator = next(pair for pair in coordinators if pair[1] != "broker-1")
+    with kafka.paused("broker-1"):
+        assert kafka.coordinator(group) == coordinator
 
 
 def test_nodes_can_be_paused_and_restarted(kafka: Cluster) -> None:
@@ -133,6 +166,7 @@ def test_a_broker_that_is_cut_off_loses_its_partitions(kafka: Cluster) -> None:
     with kafka.cut(former):
         kafka.produce("orders", "three apples")
         assert kafka.leader("orders") != former
+        assert kafka.records("orders") == ["three apples"]
     kafka.until(lambda: kafka.in_sync("orders"), "it to catch up")
     assert kafka.records("orders") == ["three apples"]
 
