@@ -81,7 +81,7 @@ def describe(
                     for entry in of_resource
                 ],
             )
-            for (kind, name, pattern), of_resource in groupby(found, key=lambda each: each[:3])
+            for (kind, name, pattern), of_resource in groupby(found, key=lambda acl: acl[:3])
         ]
     )
 

@@ -95,8 +95,8 @@ def _match(component: ComponentData) -> Matches:
     if kind == ANY:
         return lambda _: True
     if kind == DEFAULT_ONLY:
-        return lambda each: each == DEFAULT
-    return lambda each: each == name != DEFAULT
+        return lambda entity_name: entity_name == DEFAULT
+    return lambda entity_name: entity_name == name != DEFAULT
 
 
 def _fits(entity: QuotaEntity, wanted: dict[str, Matches], *, strict: bool) -> bool:

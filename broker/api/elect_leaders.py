@@ -43,11 +43,11 @@ async def handle(
         return await services.controllers.elect_leaders(wire, timeout_ms)
 
     response = await change(services, request.timeout_ms, call)
-    response.results.sort(key=lambda each: each.topic)
+    response.results.sort(key=lambda result: result.topic)
     return ElectLeadersResponse(
         replica_election_results=[
             ReplicaElectionResult(topic=topic, partition_result=list(map(_result, results)))
-            for topic, results in groupby(response.results, key=lambda each: each.topic)
+            for topic, results in groupby(response.results, key=lambda result: result.topic)
         ]
     )
 

@@ -91,7 +91,7 @@ def list_all(
                 producer_id=known.producer_id,
                 transaction_state=known.status.title,
             )
-            for name, known in sorted(found, key=lambda each: each[0])
+            for name, known in sorted(found, key=lambda id_and_transaction: id_and_transaction[0])
             if (not states or known.status.title in states)
             and (not producer_ids or known.producer_id in producer_ids)
             and (request.duration_filter < 0 or _open_ms(known, now_ms) > request.duration_filter)

@@ -40,7 +40,7 @@ def uniform(members: Mapping[str, Subscriber], topics: Mapping[UUID, int]) -> di
     subscribers first."""
     given: dict[str, list[Partition]] = {member: [] for member in members}
     read = _readers(members, topics)
-    for readers, together in sorted(read, key=lambda each: (len(each[0]), each[0])):
+    for readers, together in sorted(read, key=lambda pair: (len(pair[0]), pair[0])):
         partitions = [(topic, at) for topic in together for at in range(topics[topic])]
         _share_out(partitions, {reader: members[reader].owned for reader in readers}, given)
     return {member: frozenset(partitions) for member, partitions in given.items()}
@@ -95,7 +95,7 @@ def _quotas(count: int, loads: Mapping[str, int], kept: Mapping[str, int]) -> di
     """How many of `count` more partitions each member gets: those with the fewest come first, until
     all are equal. If the rest cannot be divided equally, members that had some of these partitions
     get one more."""
-    rising = sorted(loads, key=lambda each: loads[each])
+    rising = sorted(loads, key=lambda member: loads[member])
     total = level = left = at = 0
     for at, member in enumerate(rising, 1):
         total += loads[member]
@@ -104,7 +104,7 @@ def _quotas(count: int, loads: Mapping[str, int], kept: Mapping[str, int]) -> di
             break
     rising = rising[:at]
     quotas = dict.fromkeys(loads, 0) | {member: level - loads[member] for member in rising}
-    for member in sorted(rising, key=lambda each: -kept[each])[:left]:
+    for member in sorted(rising, key=lambda member: -kept[member])[:left]:
         quotas[member] += 1
     return quotas
 

@@ -279,7 +279,7 @@ class Listeners:
         """Close the connections that were idle the longest: other clients and new partitions need
         their descriptors. Clients connect again when they have a request."""
         idle = (connection for connection in self._connections if connection.is_idle)
-        late = nsmallest(CLOSED_FOR_ROOM, idle, key=lambda each: each.active_s)
+        late = nsmallest(CLOSED_FOR_ROOM, idle, key=lambda connection: connection.active_s)
         closed = [connection for connection in late if connection.active_s <= now_s - SPARED_S]
         for connection in closed:
             connection.abort()

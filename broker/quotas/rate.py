@@ -87,5 +87,5 @@ class Rates(Generic[Whose]):
     def _make_room(self, now_ms: int) -> None:
         for rate in self._by_whose.values():
             rate.forget(now_ms)
-        by_use = sorted(self._by_whose.items(), key=lambda each: -each[1].total)
+        by_use = sorted(self._by_whose.items(), key=lambda owner_and_rate: -owner_and_rate[1].total)
         self._by_whose = {whose: rate for whose, rate in by_use[: RATES_MAX // 2] if rate.total}

@@ -107,12 +107,12 @@ class ProducerStateManager:
     def aborted_between(self, start: Offset, end: Offset) -> list[Aborted]:
         """Aborted transactions with records between these offsets."""
         found: list[Aborted] = []
-        first = bisect_left(self.aborted, start, key=lambda each: each.marker_offset)
+        first = bisect_left(self.aborted, start, key=lambda abort: abort.marker_offset)
         for at in range(first, len(self.aborted)):
-            each = self.aborted[at]
-            if each.first_offset < end:
-                found.append(each)
-            if each.open_from >= end:
+            transaction = self.aborted[at]
+            if transaction.first_offset < end:
+                found.append(transaction)
+            if transaction.open_from >= end:
                 break
         return found
 
@@ -127,7 +127,7 @@ class ProducerStateManager:
             known = of_producer.get(header.producer_id) if header.is_transactional else None
             if known is None:
                 return False
-            at = bisect_left(known, header.base_offset, key=lambda each: each.marker_offset)
+            at = bisect_left(known, header.base_offset, key=lambda abort: abort.marker_offset)
             return at < len(known) and known[at].first_offset <= header.base_offset
 
         return is_aborted
@@ -206,7 +206,7 @@ class ProducerStateManager:
             )
         )
         self._since_saved = 0
-        del self.aborted[bisect_left(self.aborted, start, key=lambda each: each.marker_offset) :]
+        del self.aborted[bisect_left(self.aborted, start, key=lambda abort: abort.marker_offset) :]
         self._find_open()
         return start
 
@@ -275,7 +275,7 @@ class ProducerStateManager:
 
     def forget_aborted(self, before: Offset) -> None:
         """Remove aborted transactions that ended before this offset."""
-        del self.aborted[: bisect_left(self.aborted, before, key=lambda each: each.marker_offset)]
+        del self.aborted[: bisect_left(self.aborted, before, key=lambda abort: abort.marker_offset)]
 
     def snapshot(self, log: EpochChain) -> bytes:
         """The state as bytes, with the end offset and the last epoch of the log."""

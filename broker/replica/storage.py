@@ -488,7 +488,7 @@ class PartitionStorage:
         could not be closed, or if `in_order` is False, because an earlier step has failed. Disk
         errors are logged."""
         partitions = tuple(partitions)
-        closed = _side_by_side(lambda each: self._close(*each), partitions)
+        closed = _side_by_side(lambda partition: self._close(*partition), partitions)
         try:
             self.sync_new()
             for (name, partition), is_closed in zip(partitions, closed, strict=True):

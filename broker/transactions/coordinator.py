@@ -67,7 +67,7 @@ class TransactionCoordinator:
         self.partitions = LedPartitions(
             TRANSACTIONS_TOPIC,
             replicas,
-            lambda each: TransactionPartition(each, replicas.purgatory, clock, markers),
+            lambda partition: TransactionPartition(partition, replicas.purgatory, clock, markers),
         )
 
         self.memory = CoordinatorMemory("transactional ids", self._size_bytes, clock)

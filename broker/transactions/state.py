@@ -92,7 +92,7 @@ class Transaction:
 def by_topic(partitions: Iterable[TopicPartition]) -> dict[str, list[int]]:
     """Partition numbers by topic; topics and numbers are sorted."""
     found: dict[str, list[int]] = {}
-    for partition in sorted(partitions, key=lambda each: (each.topic, each.partition)):
+    for partition in sorted(partitions, key=lambda name: (name.topic, name.partition)):
         found.setdefault(partition.topic, []).append(partition.partition)
     return found
 

@@ -46,7 +46,9 @@ class MutationQuotas:
         """Take one token for each partition; a negative number returns tokens."""
         tokens, at_ms = self._now(limit)
         if limit.shared_by not in self._buckets and len(self._buckets) >= BUCKETS_MAX:
-            by_tokens = sorted(self._buckets.items(), key=lambda each: each[1].tokens)
+            by_tokens = sorted(
+                self._buckets.items(), key=lambda owner_and_bucket: owner_and_bucket[1].tokens
+            )
             self._buckets = dict(by_tokens[: BUCKETS_MAX // 2])
         self._buckets[limit.shared_by] = Bucket(tokens - partitions, at_ms)
 

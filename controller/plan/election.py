@@ -269,7 +269,9 @@ class Changes:
         """The records: one for each topic, or several if it has very many changes."""
         return tuple(
             PartitionChangeRecord(topic_id=topic_id, changes=tuple(part))
-            for topic_id, changes in sorted(self._by_topic.items(), key=lambda each: each[0].int)
+            for topic_id, changes in sorted(
+                self._by_topic.items(), key=lambda id_and_changes: id_and_changes[0].int
+            )
             for part in _parts([changes[number] for number in sorted(changes)])
         )
 

@@ -163,7 +163,7 @@ def _voters_in(batch: memoryview) -> VoterHistory:
 def _voters_from_wire(value: bytes) -> VoterSet:
     try:
         wire = pb.VotersRecord.FromString(value)
-        voters = sorted(map(voter_from_wire, wire.voters), key=lambda each: each.node_id)
+        voters = sorted(map(voter_from_wire, wire.voters), key=lambda voter: voter.node_id)
         removed = tuple(map(_key_from_wire, wire.removed))
     except (DecodeError, ValueError) as error:
         raise ValueError(f"an invalid Voters record: {error}") from error

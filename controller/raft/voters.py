@@ -142,7 +142,7 @@ class VoterSet:
 
 
 def _sorted_by_id(voters: tuple[Voter, ...]) -> tuple[Voter, ...]:
-    return tuple(sorted(voters, key=lambda each: each.node_id))
+    return tuple(sorted(voters, key=lambda voter: voter.node_id))
 
 
 def _same(one: Voter, other: Voter | None) -> bool:

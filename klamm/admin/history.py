@@ -79,7 +79,7 @@ class Decision:
             internal: Include internal topics.
         """
         texts: dict[Key, list[str]] = {}
-        for change in sorted(self.changes, key=lambda each: each.key.partition is not None):
+        for change in sorted(self.changes, key=lambda change: change.key.partition is not None):
             is_new = change.key.partition is not None and change.before is None
             if not is_new and (internal or not _is_internal(change)):
                 texts.setdefault(change.key, []).append(str(change))
@@ -302,7 +302,9 @@ async def read(
                 ]
                 if new:
                     shown.update(new)
-                    found = sorted((*map(_of_node, new), *found), key=lambda each: each.at_ms)
+                    found = sorted(
+                        (*map(_of_node, new), *found), key=lambda decision: decision.at_ms
+                    )
                 for decision in found:
                     yield decision
                 if is_last and not follow:

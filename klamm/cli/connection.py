@@ -109,7 +109,7 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
 
     parameters = sorted(
         (field.replace(kind=field.KEYWORD_ONLY) for field in (*own.values(), *fields.values())),
-        key=lambda each: each.name == "format_",
+        key=lambda parameter: parameter.name == "format_",
     )
     run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}

@@ -35,7 +35,7 @@ async def explain(
     if not answers:
         why = f"No controller responded within {timeout_s:g} s; tried {', '.join(addresses)}."
         return UnreachableError(f"{why} {_advice(directory)}")
-    latest = max(answers, key=lambda each: each.quorum.leader_epoch)
+    latest = max(answers, key=lambda answer: answer.quorum.leader_epoch)
     leader = cluster_file.controller_label(latest.quorum.leader_id, directory)
     unasked = len(latest.quorum.voters) - len(addresses)
     if latest.quorum.leader_id < 0:
@@ -57,7 +57,7 @@ async def explain(
 def _no_leader(
     answers: "Sequence[pb.MetadataServiceDescribeQuorumResponse]", directory: Path | None
 ) -> UnreachableError:
-    latest = max(answers, key=lambda each: each.quorum.leader_epoch)
+    latest = max(answers, key=lambda answer: answer.quorum.leader_epoch)
     voters = {voter.voter_id for voter in latest.quorum.voters}
     responding = sorted({answer.header.responder_id for answer in answers} & voters)
     answered = f"{_listed(responding, directory)} responded"

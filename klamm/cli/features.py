@@ -59,7 +59,7 @@ def describe(connection: Connection, format_: OutputOption = Output.TABLE) -> No
     klamm features describe
     klamm features describe -o json
     """
-    rows = connection.ask(lambda each: _rows(each, connection.timeout_ms))
+    rows = connection.ask(lambda client: _rows(client, connection.timeout_ms))
     if format_ is Output.JSON:
         output.write_json(rows)
         return

@@ -106,7 +106,7 @@ class _Plan:
         )
         row = [replica for replica in partition.replicas if self._may(replica)]
         while len(row) > count:
-            row.remove(max(row, key=lambda each: self._removal_order(each, row)))
+            row.remove(max(row, key=lambda broker: self._removal_order(broker, row)))
         self._held.subtract(set(partition.replicas) - set(row))
         while len(row) < count:
             others = [broker_id for broker_id in self._free if broker_id not in row]
@@ -115,10 +115,10 @@ class _Plan:
                     f"{partition.name} needs {count} replicas, but there are brokers for only "
                     f"{len(row)}: allow more brokers, or set a lower --replication-factor."
                 )
-            row.append(min(others, key=lambda each: self._rank(each, row)))
+            row.append(min(others, key=lambda broker: self._rank(broker, row)))
             self._held[row[-1]] += 1
         if row[0] != partition.replicas[0]:
-            self._lead(row, min(row, key=lambda each: self._led[each]), partition.replicas[0])
+            self._lead(row, min(row, key=lambda broker: self._led[broker]), partition.replicas[0])
         return row
 
     def _rank(self, broker_id: int, row: Iterable[int]) -> tuple[int, int, int]:
@@ -168,7 +168,7 @@ class _Plan:
                 and self._replicas_in_rack(broker_id, rest) <= self._replicas_in_rack(giver, rest)
             ]
             if takers:
-                taker = min(takers, key=lambda each: self._rank(each, rest))
+                taker = min(takers, key=lambda broker: self._rank(broker, rest))
                 row[place] = taker
                 self._held.subtract([giver])
                 self._held[taker] += 1
@@ -179,7 +179,7 @@ class _Plan:
 
     def _leader_balanced(self, row: list[int]) -> bool:
         """Make another replica the preferred leader if its broker leads fewer partitions."""
-        least = min(row, key=lambda each: self._led[each])
+        least = min(row, key=lambda broker: self._led[broker])
         if self._led[row[0]] - self._led[least] < 2:
             return False
         self._lead(row, least, row[0])

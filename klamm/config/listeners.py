@@ -132,7 +132,7 @@ def parse_voters(texts: tuple[str, ...]) -> tuple[QuorumVoter, ...]:
     ids = [voter.voter_id for voter in voters]
     if twice := sorted({node_id for node_id in ids if ids.count(node_id) > 1}):
         raise ValueError(f"must name each voter once, but has {', '.join(map(str, twice))} twice")
-    return tuple(sorted(voters, key=lambda each: each.voter_id))
+    return tuple(sorted(voters, key=lambda voter: voter.voter_id))
 
 
 def _voter(text: str) -> QuorumVoter:

@@ -53,7 +53,7 @@ class Observers:
     def list(self) -> tuple[Observer, ...]:
         """The observers that were heard recently, by id."""
         self._forget()
-        return tuple(sorted(self._seen.values(), key=lambda each: each.key.node_id))
+        return tuple(sorted(self._seen.values(), key=lambda observer: observer.key.node_id))
 
     def _forget(self) -> None:
         oldest_ms = self._clock.monotonic_ms() - FORGOTTEN_AFTER_MS

@@ -267,7 +267,7 @@ def _max_follower_lag(answer: "quorum.DescribeQuorumResponse") -> tuple[int, int
     leader = _leader(answer)
     if leader is None:
         return -1, -1
-    last = min(answer.current_voters, key=lambda each: each.log_end_offset)
+    last = min(answer.current_voters, key=lambda voter: voter.log_end_offset)
     lag = leader.log_end_offset - last.log_end_offset
     if last is leader or lag == 0:
         return lag, 0
