@@ -135,7 +135,7 @@ def passes(name: str, suite: Suite, bootstrap: str) -> bool:
     print(f"\n{name} {suite.tag}; left out:", *left_out, sep="\n  ", flush=True)
     command = (python, "-m", "pytest", "-q", "--tb=short", "--show-capture=no", "-W", "ignore")
     limits = ("--timeout", str(TEST_S), "--reruns", str(TRIES_AGAIN))
-    without = (f"--deselect={each}" for each in suite.left_out)
+    without = (f"--deselect={test}" for test in suite.left_out)
     told = {key: value.format(bootstrap=bootstrap) for key, value in suite.environment.items()}
     run = subprocess.run(
         (*command, *limits, *without, *suite.tests), cwd=sources, env={**os.environ, **told}

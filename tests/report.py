@@ -62,7 +62,9 @@ def last_run(results: Results) -> Iterator[str]:
                 clock(counts["wall_s"]),
                 clock(counts[PROCESSOR]),
             )
-            for name, counts in sorted(folders.items(), key=lambda each: -each[1][PROCESSOR])
+            for name, counts in sorted(
+                folders.items(), key=lambda folder_and_counts: -folder_and_counts[1][PROCESSOR]
+            )
         ),
     )
 

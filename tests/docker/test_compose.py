@@ -115,7 +115,7 @@ def produce(values: range) -> None:
 
 def consume(count: int) -> list[int]:
     consumer = Consumer({"bootstrap.servers": ON_THE_HOST, "group.id": "unused"})
-    consumer.assign([TopicPartition("orders", each, OFFSET_BEGINNING) for each in range(6)])
+    consumer.assign([TopicPartition("orders", index, OFFSET_BEGINNING) for index in range(6)])
     values: list[int] = []
 
     def more() -> bool:

@@ -86,7 +86,7 @@ def _check_again(header: BatchHeader, records: list[Record]) -> None:
         compression=Compression.NONE,
     )
     read = read_records(again)
-    assert [_content(each) for each in read] == [_content(record) for record in records]
+    assert [_content(record) for record in read] == [_content(record) for record in records]
 
 
 def _content(record: Record) -> tuple[object, ...]:

@@ -58,7 +58,7 @@ class Cluster(Quorum):
             "controller.quorum.bootstrap.servers": ",".join(self.addresses.values()),
             "log.dirs": str(where / "data"),
         }
-        properties.write_text("".join(f"{key}={each}\n" for key, each in keys.items()))
+        properties.write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
         with (where / "broker.log").open("ab") as log:
             self.broker = subprocess.Popen(
                 [sys.executable, "-m", "broker", str(properties)],

@@ -217,9 +217,11 @@ def test_a_too_long_config_value_is_refused_for_its_resource_only(leader: str) -
     with RawBroker(leader) as raw:
         answers = [
             raw.ask(
-                ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, IncrementalAlterConfigsRequest(resources=each)
+                ApiKey.INCREMENTAL_ALTER_CONFIGS,
+                1,
+                IncrementalAlterConfigsRequest(resources=resources),
             )
-            for each in (rows, [long])
+            for resources in (rows, [long])
         ]
     codes = [ErrorCode(row.error_code) for answer in answers for row in answer.responses]
     unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION

@@ -54,7 +54,7 @@ def confluent_send(bootstrap: str, topic: str, records: int = RECORDS, **config:
         if error is not None:
             failed.append(str(error))
 
-    keys = {each.replace("_", "."): text for each, text in config.items()}
+    keys = {key.replace("_", "."): text for key, text in config.items()}
     producer = confluent_kafka.Producer({"bootstrap.servers": bootstrap, **keys})
     for value in range(records):
         while True:

@@ -134,7 +134,9 @@ def test_no_committed_offset_goes_back_when_coordinators_die(
             partition.partition: partition.offset
             for partition in member.committed(parts, PROCESSES_S)
         }
-        none_wrong({each for each, offset in committed.items() if found[each] < offset})
+        none_wrong(
+            {partition for partition, offset in committed.items() if found[partition] < offset}
+        )
         cluster.start(coordinator)
         cluster.wait_in_sync()
     member.close()

@@ -68,7 +68,7 @@ def test_kafka_streams_counts_each_word_once(cluster: Running, tmp_path: Path) -
 
     def send_more() -> None:
         for number in range(LINES):
-            words = [WORDS[(number + each) % len(WORDS)] for each in range(number % 4 + 1)]
+            words = [WORDS[(number + step) % len(WORDS)] for step in range(number % 4 + 1)]
             expected.update(words)
             producer.produce(source, " ".join(words), partition=number % PARTITIONS)
 

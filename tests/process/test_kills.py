@@ -137,8 +137,8 @@ def test_the_whole_cluster_is_stopped_and_started_again(cluster: Running) -> Non
     cluster.do(cluster.cluster.start())
     cluster.wait_in_sync()
     after = {topic.name: topic for topic in cluster.topics()}
-    assert {name: each.topic_id for name, each in after.items()} == {
-        name: each.topic_id for name, each in before.items()
+    assert {name: topic.topic_id for name, topic in after.items()} == {
+        name: topic.topic_id for name, topic in before.items()
     }
     assert_clean(load.report())
     with Workload(cluster.client_settings, "kept", PARTITIONS) as more:

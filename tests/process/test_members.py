@@ -75,7 +75,7 @@ class Quorum:
             )
 
     def join(self, node: int, where: Path, *more: str) -> None:
-        known = next(each for at, each in self.addresses.items() if at != node)
+        known = next(address for at, address in self.addresses.items() if at != node)
         told = self.klamm(
             *("join", "--detach", "--dir", str(where), "--id", str(node)),
             *("--controller", known, *more),

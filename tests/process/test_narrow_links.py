@@ -86,7 +86,7 @@ async def check_download(controllers: Controllers, client: ControllerClient) -> 
 async def download(controllers: Controllers, client: ControllerClient) -> str:
     """A follower that was away gets a snapshot on narrow links; what went wrong, or nothing."""
     leader, writer = await controllers.wait_leader(DEADLINE_S), Writer(client)
-    late, *others = sorted(IDS, key=lambda each: each == leader)
+    late, *others = sorted(IDS, key=lambda node_id: node_id == leader)
     installed = controllers.log(late).count(INSTALLED)
     trims = {other: controllers.log(other).count(TRIMMED) for other in others}
     await controllers.stop(late)

@@ -54,8 +54,8 @@ def flood(address: str) -> Iterator[list[socket.socket]]:
     try:
         yield made
     finally:
-        for each in made:
-            each.close()
+        for connection in made:
+            connection.close()
 
 
 def count_closed(connections: list[socket.socket]) -> int:

@@ -44,10 +44,10 @@ def agree_with_positions(operations: Iterable[Operation]) -> str | None:
     """Check that no operation comes after another in time, but before it in the log. Returns a
     description of the error, or None."""
     operations = list(operations)
-    by_return = sorted(operations, key=lambda each: each.returned)
+    by_return = sorted(operations, key=lambda operation: operation.returned)
     furthest: Operation | None = None
     place = 0
-    for operation in sorted(operations, key=lambda each: each.called):
+    for operation in sorted(operations, key=lambda operation: operation.called):
         while place < len(by_return) and by_return[place].returned < operation.called:
             done = by_return[place]
             furthest = done if furthest is None or done.rank > furthest.rank else furthest
@@ -174,7 +174,7 @@ def _link(operations: Sequence[Operation]) -> _Event:
             call.returns = _Event(place, operation, call)
             events.append((operation.returned, True, place, call.returns))
     head = last = _Event(-1, Operation(is_write=False, value=None, called=0, returned=0), None)
-    for *_, event in sorted(events, key=lambda each: each[:3]):
+    for *_, event in sorted(events, key=lambda timed_event: timed_event[:3]):
         last.after, event.before = event, last
         last = event
     return head

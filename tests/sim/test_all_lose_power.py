@@ -31,7 +31,11 @@ VALUE_BYTES = 400
 
 
 def last_segment(disk: dict[Path, bytes]) -> tuple[Path, bytes]:
-    found = [each for each in disk.items() if each[0].match(f"{METADATA_LOG}/*.log")]
+    found = [
+        path_and_data
+        for path_and_data in disk.items()
+        if path_and_data[0].match(f"{METADATA_LOG}/*.log")
+    ]
     return found[-1]
 
 

@@ -57,7 +57,7 @@ def test_any_part_of_an_unsynced_append_may_survive() -> None:
 
     found = contents_after_crashes(prepare)
     assert {b"abc", b"abcd", b"abcde", b"abcdef"} <= found
-    assert all(each is not None and each.startswith(b"abc") for each in found)
+    assert all(content is not None and content.startswith(b"abc") for content in found)
     # Sometimes there is garbage up to the end of the sector.
     assert {len(data) for data in found if data is not None} == {3, 4, 5, 6, 512}
 

@@ -99,12 +99,12 @@ def explained_by_some_order(operations: list[Operation]) -> bool:
 
 def explains(order: tuple[Operation, ...]) -> bool:
     value = None
-    for place, each in enumerate(order):
-        if any(later.returned < each.called for later in order[place + 1 :]):
+    for place, operation in enumerate(order):
+        if any(later.returned < operation.called for later in order[place + 1 :]):
             return False
-        if each.is_write:
-            value = each.value
-        elif each.value != value:
+        if operation.is_write:
+            value = operation.value
+        elif operation.value != value:
             return False
     return True
 

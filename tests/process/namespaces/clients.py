@@ -105,7 +105,9 @@ class _Client:
         self._controllers = controllers
         self._history = history
         self._chance = chance
-        self._nodes = {each: node_at(address) for each, address in controllers.addresses.items()}
+        self._nodes = {
+            node_id: node_at(address) for node_id, address in controllers.addresses.items()
+        }
         self._leader = chance.choice(IDS)
         self._seen = 0
         """The largest end offset in a response."""

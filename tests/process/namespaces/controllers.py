@@ -61,7 +61,7 @@ class Controllers:
         self.versions = dict.fromkeys(IDS, other_version.PRESENT)
         """The version as which each controller starts next, see other_version.py."""
         self.addresses = {node_id: f"{network.address(node_id)}:{PORT}" for node_id in IDS}
-        self._asked = {each: node_at(address) for each, address in self.addresses.items()}
+        self._asked = {node_id: node_at(address) for node_id, address in self.addresses.items()}
         broker_port, broker_http = _free_ports(network.client_address)
         layouts = [
             NodeLayout(kind=NodeKind.CONTROLLER, node_id=node_id, port=PORT, http_port=HTTP_PORT)
@@ -87,7 +87,7 @@ class Controllers:
     def _process(self, node: NodeLayout) -> NodeProcess:
         is_controller = node.kind is NodeKind.CONTROLLER
         host = self.network.address(node.node_id) if is_controller else self.network.client_address
-        voters = ",".join(f"{each}@{address}" for each, address in self.addresses.items())
+        voters = ",".join(f"{node_id}@{address}" for node_id, address in self.addresses.items())
         listener = "CONTROLLER" if is_controller else "PLAINTEXT"
         path = self._layout.properties_file(node)
         path.parent.mkdir()
@@ -179,7 +179,7 @@ class Controllers:
         self._nodes[node].resume()
 
     def running(self) -> set[int]:
-        return {each for each, node in self._nodes.items() if node.running}
+        return {node_id for node_id, node in self._nodes.items() if node.running}
 
     async def close(self) -> None:
         for asked in self._asked.values():
@@ -222,19 +222,19 @@ class Controllers:
 
     def last_lines(self) -> str:
         """The last lines of all controllers' logs."""
-        texts = {each: node.log_file for each, node in self._nodes.items()}
+        texts = {node_id: node.log_file for node_id, node in self._nodes.items()}
         return "\n".join(
-            "\n".join((f"── controller-{each}", *path.read_text().splitlines()[-LAST_LINES:]))
-            for each, path in texts.items()
+            "\n".join((f"── controller-{node_id}", *path.read_text().splitlines()[-LAST_LINES:]))
+            for node_id, path in texts.items()
             if path.exists()
         )
 
     def tracebacks(self) -> list[str]:
         """The first traceback in each controller's log."""
-        texts = {each: node.log_file.read_text() for each, node in self._nodes.items()}
+        texts = {node_id: node.log_file.read_text() for node_id, node in self._nodes.items()}
         return [
-            f"controller-{each}: {text[text.index('Traceback') :][:3000]}"
-            for each, text in texts.items()
+            f"controller-{node_id}: {text[text.index('Traceback') :][:3000]}"
+            for node_id, text in texts.items()
             if "Traceback" in text
         ]
 

@@ -94,7 +94,7 @@ def _reads(history: Iterable[Entry], log: Sequence[Written]) -> Iterator[str]:
     reads = [entry for entry in history if _is_read(entry)]
     now: dict[str, str] = {}
     place = 0
-    for entry in sorted(reads, key=lambda each: each.offset):
+    for entry in sorted(reads, key=lambda read: read.offset):
         while place < len(log) and log[place].offset < entry.offset:
             now[log[place].key] = log[place].value
             place += 1
@@ -135,9 +135,9 @@ def _operations(history: Sequence[Entry], log: Sequence[Written]) -> list[Operat
 def _settled(unknown: Iterable[Operation], known: Sequence[Operation]) -> Iterator[Operation]:
     """Give writes with an unknown outcome a return time: they had happened when a later write in
     the log was acknowledged."""
-    behind = sorted(known, key=lambda each: each.rank, reverse=True)
+    behind = sorted(known, key=lambda operation: operation.rank, reverse=True)
     earliest, place = OPEN, 0
-    for operation in sorted(unknown, key=lambda each: each.rank, reverse=True):
+    for operation in sorted(unknown, key=lambda operation: operation.rank, reverse=True):
         while place < len(behind) and behind[place].rank > operation.rank:
             earliest = min(earliest, behind[place].returned)
             place += 1

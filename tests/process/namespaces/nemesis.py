@@ -127,8 +127,10 @@ class Nemesis:
         span_ms = (last_ms, last_ms) if in_order else (first_ms, last_ms)
         seeds = {node_id: self._chance.randrange(1 << 32) for node_id in IDS}
         try:
-            for each, seed in seeds.items():
-                await asyncio.to_thread(self._network.delay, each, span_ms, seed, in_order=in_order)
+            for controller_id, seed in seeds.items():
+                await asyncio.to_thread(
+                    self._network.delay, controller_id, span_ms, seed, in_order=in_order
+                )
             how = "in order" if in_order else "each by another time"
             told = f"everything {span_ms[0]} to {span_ms[1]} ms later, {how}"
             await self._hold(told, duration_s)
@@ -138,9 +140,9 @@ class Nemesis:
     async def _step_clocks(self, duration_s: float) -> None:
         """Set each controller's wall clock to another wrong time, and back again."""
         steps = {node_id: self._chance.choice(CLOCK_STEPS_S) for node_id in IDS}
-        for each, step_s in steps.items():
-            self._controllers.set_clock(each, step_s)
-        told = ", ".join(f"{each} by {step_s:+d} s" for each, step_s in steps.items())
+        for controller_id, step_s in steps.items():
+            self._controllers.set_clock(controller_id, step_s)
+        told = ", ".join(f"{node_id} by {step_s:+d} s" for node_id, step_s in steps.items())
         await self._hold(f"wall clocks set: {told}", duration_s)
         for node_id in IDS:
             self._controllers.set_clock(node_id, 0)

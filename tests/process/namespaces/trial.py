@@ -126,22 +126,22 @@ class Trial:
             await client.close()
         end = answer.committed_offset
         logs, states = {}, {}
-        for each, address in controllers.addresses.items():
+        for node_id, address in controllers.addresses.items():
             node = node_at(address)
             try:
-                logs[each] = await wait_for(
+                logs[node_id] = await wait_for(
                     lambda node=node: _log(node, end),  # type: ignore[misc]
-                    f"controller {each} to send its log up to {end}",
+                    f"controller {node_id} to send its log up to {end}",
                     PROCESSES_S,
                 )
-                states[each] = await wait_for(
+                states[node_id] = await wait_for(
                     lambda node=node: _state(node, end),  # type: ignore[misc]
-                    f"controller {each} to have {end}",
+                    f"controller {node_id} to have {end}",
                     PROCESSES_S,
                 )
             finally:
                 await node.close()
-        none_wrong([each for each, log in logs.items() if log != logs[IDS[0]]])
+        none_wrong([node_id for node_id, log in logs.items() if log != logs[IDS[0]]])
         none_wrong([state for state in states.values() if state != states[IDS[0]]])
         return [
             Written(event.offset, event.record.config.resource_name, event.record.config.value)

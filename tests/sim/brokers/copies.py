@@ -92,7 +92,7 @@ class Copies(Scenario):
             )
             await asyncio.sleep(0.3)
         for found in copies:
-            assert sorted(each.value for each in found) == expected
+            assert sorted(record.value for record in found) == expected
         await self._check_nothing_open()
 
     async def _committed(self, index: int) -> list[Read]:
@@ -105,14 +105,14 @@ class Copies(Scenario):
             position = end
 
     def _check_copies(self, index: int, found: list[Read]) -> None:
-        values = [each.value for each in found]
+        values = [record.value for record in found]
         twice = sorted({value for value in values if values.count(value) > 1})
         assert not twice, f"copied twice: {twice}"
         for of in range(PARTITIONS):
             numbers = [int(value.split()[1]) for value in values if value.startswith(b"%d " % of)]
             assert numbers == list(range(len(numbers))), f"not all, or out of order: {numbers}"
         reader = self.readers[index]
-        before = [each for each in found if each.offset < reader.position]
+        before = [record for record in found if record.offset < reader.position]
         assert reader.seen[: len(before)] == before, "a reader has seen what was not committed"
 
     async def _check_nothing_open(self) -> None:

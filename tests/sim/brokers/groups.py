@@ -80,7 +80,9 @@ class Groups(GroupScenario):
         return PROTOCOLS[group](self.world, self.progress[group]).run()
 
     def describe(self) -> str:
-        counts = {group: sum(map(len, each.processed)) for group, each in self.progress.items()}
+        counts = {
+            group: sum(map(len, progress.processed)) for group, progress in self.progress.items()
+        }
         return f"{counts} of {SHARED * COUNT} records processed"
 
     async def judge(self) -> None:

@@ -41,7 +41,11 @@ _write = TransactionPartition.write
 def _those_that_begin_there(
     self: ProducerStateManager, start: Offset, end: Offset
 ) -> list[Aborted]:
-    return [each for each in _aborted_between(self, start, end) if each.first_offset >= start]
+    return [
+        transaction
+        for transaction in _aborted_between(self, start, end)
+        if transaction.first_offset >= start
+    ]
 
 
 def _always_commit(self: MarkerSender, marker: Marker, partitions: Iterable[TopicPartition]) -> Any:
@@ -58,7 +62,13 @@ async def _nobody_is_waited_for(
 ) -> None:
     """Sends markers only once."""
     by_leader = self._by_leader(set(partitions))
-    await asyncio.gather(*(self._ask(marker, *each) for each in by_leader.items() if each[0] >= 0))
+    await asyncio.gather(
+        *(
+            self._ask(marker, *leader_and_partitions)
+            for leader_and_partitions in by_leader.items()
+            if leader_and_partitions[0] >= 0
+        )
+    )
 
 
 def _same_epoch(known: Transaction | None, *more: Any) -> Transaction:

@@ -255,7 +255,7 @@ class Records(Scenario):
             for broker in self.world.brokers.values():
                 self._judge_latest(broker, index)
         for index in range(PARTITIONS):
-            kept = {each.value for each in await self._all(AGAIN, index)}
+            kept = {record.value for record in await self._all(AGAIN, index)}
             back = sorted(kept & self.renewing.gone)
             assert not back, f"of a topic that was deleted: {back}"
         self.world.check()
@@ -293,10 +293,12 @@ class Records(Scenario):
 
     async def _judge_log(self, index: int) -> None:
         found = await self._all(LOG, index)
-        assert [each.offset for each in found] == list(range(len(found))), "offsets are left out"
+        assert [record.offset for record in found] == list(range(len(found))), (
+            "offsets are left out"
+        )
         reader = self.readers[index]
         assert reader.seen == found[: len(reader.seen)], "a reader has seen what was lost"
-        values = [each.value for each in found]
+        values = [record.value for record in found]
         numbers = [value for value in values if value.startswith(b"all ")]
         assert numbers == [b"all %d" % number for number in range(NUMBERS)], (
             f"not once each: {numbers}"

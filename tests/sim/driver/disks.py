@@ -66,7 +66,7 @@ class Disk:
         """Whether the durable log on the disk with this id contains these bytes, or did so until
         the disk was lost. Without an id, any disk of the node counts."""
         gone = self._gone.items()
-        if any(data in log for each, log in gone if directory_id in (None, each)):
+        if any(data in log for disk_id, log in gone if directory_id in (None, disk_id)):
             return True
         return directory_id in (None, self._known) and data in self._log()
 

@@ -244,7 +244,7 @@ class FaultSchedule:
         world = self._world
         others = [one_node for one_node in world.nodes if one_node is not node]
         late = self._rng.sample(others, (world.size - 1) // 2)
-        links = [(one.id, each.id) for one in late for each in world.nodes if one is not each]
+        links = [(node.id, peer.id) for node in late for peer in world.nodes if node is not peer]
         links += [(to, at) for at, to in links]
 
         def strike() -> None:

@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 
 def sets(world: "DriverWorld") -> list[VoterSet]:
     """The voter sets that may be in force. If no log contains any, the configured one."""
-    known = dict.fromkeys(each for node in world.nodes for each in node.knows())
+    known = dict.fromkeys(voters for node in world.nodes for voters in node.knows())
     return [*known] or [world.configured]
 
 
 def is_on_majority(world: "DriverWorld", data: bytes) -> bool:
     """Whether the durable logs of a majority contain these bytes, or did so until their disks were
     lost."""
-    return any(_holders(world, each, data) >= each.majority for each in sets(world))
+    return any(_holders(world, voters, data) >= voters.majority for voters in sets(world))
 
 
 def _holders(world: "DriverWorld", voters: VoterSet, data: bytes) -> int:
@@ -33,12 +33,12 @@ def _holders(world: "DriverWorld", voters: VoterSet, data: bytes) -> int:
 def may_lose(world: "DriverWorld", victim: "Node") -> bool:
     """Whether the quorum can go on without this node's disk. That requires that the log contains
     the directory ids of all voters."""
-    return all(_continues(world, each, victim) for each in sets(world))
+    return all(_continues(world, voters, victim) for voters in sets(world))
 
 
 def are_lost(world: "DriverWorld") -> bool:
     """Whether every voter set that may be in force has lost a majority of its disks."""
-    return all(len(_left(world, each)) < each.majority for each in sets(world))
+    return all(len(_left(world, voters)) < voters.majority for voters in sets(world))
 
 
 def _continues(world: "DriverWorld", voters: VoterSet, victim: "Node") -> bool:
@@ -56,7 +56,10 @@ def _left(world: "DriverWorld", voters: VoterSet) -> list["Node"]:
 def all_know(nodes: Sequence["Node"]) -> bool:
     """Whether the log of each of these nodes contains the directory ids of all voters."""
     known = [node.knows() for node in nodes]
-    return all(each and all(one.directory_id for one in each[-1].voters) for each in known)
+    return all(
+        voter_sets and all(voter.directory_id for voter in voter_sets[-1].voters)
+        for voter_sets in known
+    )
 
 
 def _node(world: "DriverWorld", voter: Voter) -> "Node":

@@ -115,7 +115,7 @@ def _log(chain: EpochChain) -> Log:
 
 
 def _records(history: VoterHistory) -> tuple[VotersRecord, ...]:
-    return tuple((int(offset), _voters(each)) for offset, each in history)
+    return tuple((int(offset), _voters(voters)) for offset, voters in history)
 
 
 def _voters(voters: VoterSet) -> Voters:
@@ -156,7 +156,9 @@ def _answered(event: ev.ResponseReceived, _: RaftState) -> Cause:
                 successors=told.successors,
                 batches=tuple((b.base_offset, b.epoch, b.count) for b in told.batches),
                 records=tuple(
-                    (int(at), _voters(each)) for batch in told.batches for at, each in batch.voters
+                    (int(at), _voters(voters))
+            for batch in told.batches
+            for at, voters in batch.voters
                 ),
                 diverging=None if told.diverging is None else _end(told.diverging),
                 committed=told.high_watermark,

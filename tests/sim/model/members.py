@@ -38,7 +38,7 @@ def members(before: Replica, messages: Messages, cause: Cause, after: Replica) -
         return None
     if isinstance(cause, Named) and cause.what in (VERIFIED, TRIM):
         return None if new[-1] == old[-1] or cause.what == VERIFIED else "a trim changes voters"
-    kept: tuple[VotersRecord, ...] = tuple(each for each in old if each[0] < after.log.end)
+    kept: tuple[VotersRecord, ...] = tuple(record for record in old if record[0] < after.log.end)
     if isinstance(cause, Answered):
         kept += () if after.role == LEADER else cause.records
     if new == kept:
@@ -61,10 +61,10 @@ def _differ(one: Voters, other: Voters) -> set[int]:
     """The ids of voters that are in only one of the sets. A directory id may become known without
     being a difference."""
     found: set[int] = set()
-    for each in one + other:
-        here, there = _find(one, each.id), _find(other, each.id)
+    for member in one + other:
+        here, there = _find(one, member.id), _find(other, member.id)
         if here is None or there is None or (here.disk != there.disk and here.disk is not None):
-            found.add(each.id)
+            found.add(member.id)
     return found
 
 

@@ -232,7 +232,7 @@ class Search:
             if standing is not None and standing.sent_before_saving:
                 # The node has asked for votes, and crashed before its own was saved.
                 asked = tuple(map(self._message, standing.sent_before_saving))
-                found += [each._replace(sent=asked) for each in found]
+                found += [outcome._replace(sent=asked) for outcome in found]
             known = self._outcomes[number, "crash"] = tuple(found)
         return known
 
@@ -321,7 +321,9 @@ class Search:
 
 
 def _seen(node: Node) -> Seen:
-    records = tuple((each.epoch, each.author) for each in node.disk.log for _ in range(each.size))
+    records = tuple(
+        (batch.epoch, batch.author) for batch in node.disk.log for _ in range(batch.size)
+    )
     state = node.state
     return Seen(records, state.high_watermark, state.epoch, isinstance(state.role, Leader))
 

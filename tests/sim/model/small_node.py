@@ -110,11 +110,11 @@ def restart(config: RaftConfig, disk: Disk) -> Node:
     """A node that starts from this disk, whose whole log is durable."""
     chain, end = EpochChain(), 0
     voters: tuple[tuple[Offset, VoterSet], ...] = ()
-    for each in disk.log:
-        chain = chain.append(Epoch(each.epoch), each.size)
-        end += each.size
-        if each.voters is not None:
-            voters += ((Offset(end - 1), each.voters),)
+    for batch in disk.log:
+        chain = chain.append(Epoch(batch.epoch), batch.size)
+        end += batch.size
+        if batch.voters is not None:
+            voters += ((Offset(end - 1), batch.voters),)
     state = restore(config, disk.saved, chain, voters, NOW)
     return Node(timeless(state), disk._replace(durable=end))
 
@@ -204,9 +204,9 @@ class Turn:
                     self._append(row)
             case ef.Truncate(to):
                 log = disk.log
-                while log and sum(each.size for each in log) > to:
+                while log and sum(batch.size for batch in log) > to:
                     log = log[:-1]
-                assert sum(each.size for each in log) == to, "a cut within a batch"
+                assert sum(batch.size for batch in log) == to, "a cut within a batch"
                 self.disk = disk._replace(log=log, durable=min(disk.durable, to))
             case ef.SendRequest(to, request):
                 self.sent.append(Message(me, to, request))
@@ -225,17 +225,17 @@ class Turn:
 def _records(effect: ef.SendRecords, disk: Disk) -> ms.FetchResponse:
     """The response to a fetch, with all records from its offset on."""
     offset, batches, data = 0, [], []
-    for each in disk.log:
+    for batch in disk.log:
         if offset >= effect.start_offset:
-            voters = () if each.voters is None else ((Offset(offset + 1), each.voters),)
+            voters = () if batch.voters is None else ((Offset(offset + 1), batch.voters),)
             batches.append(
                 ms.FetchedBatch(
-                    base_offset=Offset(offset), epoch=Epoch(each.epoch), count=each.size,
+                    base_offset=Offset(offset), epoch=Epoch(batch.epoch), count=batch.size,
                     voters=voters,
                 )
             )  # fmt: skip
-            data.append(each)
-        offset += each.size
+            data.append(batch)
+        offset += batch.size
     return replace(effect.response, batches=tuple(batches), data=tuple(data))
 
 
@@ -335,10 +335,10 @@ def crashes(node: Node) -> Iterator[Node]:
     state, disk = node
     end = 0
     kept: list[Batch] = []
-    for each in disk.log:
-        end += each.size
+    for batch in disk.log:
+        end += batch.size
         if end <= disk.durable:
-            kept.append(each)
+            kept.append(batch)
     yield restart(state.config, disk._replace(log=tuple(kept)))
     if len(kept) < len(disk.log):
         yield restart(state.config, disk)

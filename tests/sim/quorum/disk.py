@@ -132,10 +132,10 @@ class Disk:
 
     def _keep(self, batches: list[Batch]) -> None:
         self.batches = batches
-        self.starts = {each.base_offset: place for place, each in enumerate(batches)}
+        self.starts = {batch.base_offset: place for place, batch in enumerate(batches)}
 
     def held(self) -> tuple[HeldSnapshot, ...]:
-        ids = sorted(self.snapshots, key=lambda each: each.offset)
+        ids = sorted(self.snapshots, key=lambda snapshot_id: snapshot_id.offset)
         return tuple(
             HeldSnapshot(snapshot_id=position, size_bytes=self.snapshots[position].size_bytes)
             for position in ids

@@ -205,7 +205,7 @@ class FaultSchedule:
         if self.most_are_wiped or any(_is_lost(voter) for voter in voters):
             return
         self.most_are_wiped = True
-        keeper = max(voters, key=lambda each: each.disk.durable_chain_end)
+        keeper = max(voters, key=lambda node: node.disk.durable_chain_end)
         others = [voter for voter in voters if voter is not keeper]
         for node in self.rng.sample(others, len(voters) // 2 + 1):
             self.crash(node)
@@ -216,7 +216,7 @@ class FaultSchedule:
     def has_lost_a_majority(self) -> bool:
         """Whether a majority of the disks that the longest log names is lost."""
         voters = self.world.voters
-        best = max(voters, key=lambda each: each.disk.durable_chain_end)
+        best = max(voters, key=lambda node: node.disk.durable_chain_end)
         named = best.disk.voters()
         if self.faults.lost_vote and named:
             return self._gave_up_a_majority(named[-1][1])
@@ -267,7 +267,7 @@ class FaultSchedule:
     def _may_rot(self, victim: "Node") -> bool:
         """Like `_may_ail`, but the log must contain the directory ids of all voters, because others
         do not count for a majority."""
-        best = max(self.world.voters, key=lambda each: each.disk.durable_chain_end)
+        best = max(self.world.voters, key=lambda node: node.disk.durable_chain_end)
         return self._may_ail(victim) and best.disk.names_disks
 
     def _flip(self, victim: "Node") -> None:
@@ -350,7 +350,7 @@ class FaultSchedule:
         deterministic."""
         if self.world.peaceful:
             return set()
-        others = [each.id for each in self.world.nodes]
+        others = [node.id for node in self.world.nodes]
         return {(node.id, other) for other in others} | {(other, node.id) for other in others}
 
     def _heal(self, victim: "Node") -> None:

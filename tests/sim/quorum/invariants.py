@@ -179,7 +179,7 @@ class Invariants:
         does, and a leader may learn late what the node acknowledged before.
         """
         entry = self.committed[offset]
-        voters = [each for each in node.world.nodes if each.id in ids]
+        voters = [peer for peer in node.world.nodes if peer.id in ids]
         holders = [
             voter.id
             for voter in voters

@@ -118,7 +118,7 @@ class Node:
         self.config = RaftConfig(
             me=NodeId(node_id),
             directory_id=DirectoryId(UUID(int=1_000 + node_id)),
-            voters=VoterSet(tuple(Voter(node_id=each) for each in ids)),
+            voters=VoterSet(tuple(Voter(node_id=voter_id) for voter_id in ids)),
             election_timeout_ms=world.faults.election_timeout_ms,
             fetch_timeout_ms=world.faults.fetch_timeout_ms,
             fetch_bytes_max=world.faults.fetch_bytes_max,

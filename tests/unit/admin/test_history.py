@@ -64,9 +64,9 @@ def log(
     """The events of decisions, each with its principal, its request and its records."""
     offsets = count(begin)
     for principal, request, written in decisions:
-        for number, each in enumerate(written):
+        for number, record in enumerate(written):
             offset = next(offsets)
-            event = pb.WatchEvent(offset=offset, timestamp_ms=1_000 * offset, record=each)
+            event = pb.WatchEvent(offset=offset, timestamp_ms=1_000 * offset, record=record)
             if number == 0:
                 event.principal, event.request = principal, request
             yield event
@@ -233,7 +233,7 @@ def test_the_controllers_records_are_decisions_too() -> None:
         pb.WatchEvent(),  # An unknown control record.
     ]
     found = list(History("controller-{}".format).decisions(events))
-    assert [(each.what, each.who, each.lines()) for each in found] == [
+    assert [(decision.what, decision.who, decision.lines()) for decision in found] == [
         (
             "controller-2 became the active controller",
             "",
@@ -257,7 +257,7 @@ def test_each_decision_names_the_one_that_led_to_it() -> None:
             )
         )
     )
-    chain = [(each.what, each.after and each.after.what) for each in found]
+    chain = [(decision.what, decision.after and decision.after.what) for decision in found]
     assert chain == [
         ("alice created orders", None),
         ("broker 2 lost the connection", None),

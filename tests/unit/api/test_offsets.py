@@ -47,7 +47,7 @@ def find(
     response = asyncio.run(
         list_offsets.handle(replicas.services, context(ApiKey.LIST_OFFSETS, version), request)
     )
-    ((row,),) = (each.partitions for each in response.topics)
+    ((row,),) = (topic.partitions for topic in response.topics)
     return row
 
 

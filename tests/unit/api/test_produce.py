@@ -60,7 +60,7 @@ def replicas(tmp_path: Path) -> Replicas:
 def request(
     *records: memoryview | bytes, acks: int = -1, topic: str = TOPIC, timeout_ms: int = 1_000
 ) -> ProduceRequest:
-    data = [PartitionProduceData(index=at, records=each) for at, each in enumerate(records)]
+    data = [PartitionProduceData(index=at, records=data) for at, data in enumerate(records)]
     return ProduceRequest(
         acks=acks,
         timeout_ms=timeout_ms,
@@ -309,11 +309,13 @@ async def test_a_connections_records_keep_their_order(replicas: Replicas) -> Non
     replicas.publish(*images, configs={"cleanup.policy": "compact"})
     connection, first = ConnectionState(), (keyed(3), keyed(20_000))
     answers = [
-        send(replicas, request(*each, acks=1), connection=connection)
-        for each in (first, [keyed(1)])
+        send(replicas, request(*batches, acks=1), connection=connection)
+        for batches in (first, [keyed(1)])
     ]
-    rows = [each.responses[0].partition_responses[0] for each in await asyncio.gather(*answers)]
-    assert [each.base_offset for each in rows] == [0, 3]
+    rows = [
+        response.responses[0].partition_responses[0] for response in await asyncio.gather(*answers)
+    ]
+    assert [row.base_offset for row in rows] == [0, 3]
     assert row(send(replicas, request(keyed(1), acks=1), connection=connection)).base_offset == 4
 
 

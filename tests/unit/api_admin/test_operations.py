@@ -86,7 +86,9 @@ def by_name(answer: Any) -> dict[str, set[str] | None]:
     return {topic.name: words(topic.topic_authorized_operations) for topic in answer.topics}
 
 
-@pytest.mark.parametrize("version", [each for each in versions(ApiKey.METADATA) if each >= 8])
+@pytest.mark.parametrize(
+    "version", [version for version in versions(ApiKey.METADATA) if version >= 8]
+)
 async def test_the_operations_on_topics(tmp_path: Path, version: int) -> None:
     names = [MetadataRequestTopic(name=name) for name in ("seen", "hidden", "none")]
     for asked in (None, names):
@@ -107,7 +109,7 @@ async def test_the_operations_on_topics(tmp_path: Path, version: int) -> None:
 @pytest.mark.parametrize(
     ("api", "version"),
     [(ApiKey.METADATA, number) for number in (8, 9, 10)]
-    + [(ApiKey.DESCRIBE_CLUSTER, each) for each in versions(ApiKey.DESCRIBE_CLUSTER)],
+    + [(ApiKey.DESCRIBE_CLUSTER, version) for version in versions(ApiKey.DESCRIBE_CLUSTER)],
 )
 async def test_the_operations_on_the_cluster(tmp_path: Path, api: ApiKey, version: int) -> None:
     request: Any = DescribeClusterRequest(include_cluster_authorized_operations=True)

@@ -30,8 +30,8 @@ def nodes(*ids: int) -> tuple[NodeId, ...]:
 def request(*indexes: int) -> AlterPartitionReassignmentsRequest:
     """A request whose first row cancels a reassignment."""
     rows = [
-        ReassignablePartition(partition_index=each, replicas=[2, 3] if place else None)
-        for place, each in enumerate(indexes)
+        ReassignablePartition(partition_index=index, replicas=[2, 3] if place else None)
+        for place, index in enumerate(indexes)
     ]
     topics = [ReassignableTopic(name=name, partitions=rows) for name in ("orders", "pay")]
     return AlterPartitionReassignmentsRequest(topics=topics, timeout_ms=5_000)

@@ -12,8 +12,8 @@ from tests.unit.cli.fake_controllers import FakeControllers
 def test_it_shows_how_many_controllers_may_fail(capsys: pytest.CaptureFixture[str]) -> None:
     fetches_ms = {1: 99_500, 2: 100_000, 3: 90_000}
     replicas = [
-        quorum.ReplicaState(node_id=each, last_fetch_timestamp_ms=at_ms)
-        for each, at_ms in fetches_ms.items()
+        quorum.ReplicaState(node_id=node_id, last_fetch_timestamp_ms=at_ms)
+        for node_id, at_ms in fetches_ms.items()
     ]
     controllers = FakeControllers(
         voters=list(fetches_ms),

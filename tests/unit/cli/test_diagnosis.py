@@ -135,7 +135,7 @@ def test_the_command_does_not_wait_for_a_stopped_cluster(
     assert told == (
         f"klamm: The cluster in {directory} is down. Start it with `klamm up --dir {directory}`.\n"
     )
-    assert all(len(each) == 1 for each in asked), "only the connections must be checked"
+    assert all(len(addresses) == 1 for addresses in asked), "only the connections must be checked"
 
 
 def test_the_command_does_not_wait_for_a_stopped_majority(
@@ -157,7 +157,7 @@ def test_the_command_does_not_wait_for_a_stopped_majority(
     assert (
         "of its 3 voters 1 (controller-1) responded, and 2 are needed. Down: controller-1, " in told
     )
-    assert all(len(each) == 1 for each in asked), "only the connections must be checked"
+    assert all(len(addresses) == 1 for addresses in asked), "only the connections must be checked"
 
 
 def test_the_command_that_starts_stopped_controllers_is_named(

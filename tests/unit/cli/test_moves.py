@@ -14,14 +14,16 @@ RACKS = [Broker(number, f"r{(number - 1) // 2}") for number in range(1, 7)]
 
 
 def partitions(*replicas: tuple[int, ...]) -> list[Partition]:
-    return [Partition("orders", number, each) for number, each in enumerate(replicas)]
+    return [Partition("orders", number, brokers) for number, brokers in enumerate(replicas)]
 
 
 def planned(
     constraints: Constraints, *replicas: tuple[int, ...], brokers: list[Broker] = RACKS
 ) -> list[object]:
     """Returns each partition's replicas after the reassignment."""
-    moves = {each.number: to for each, to in plan(partitions(*replicas), brokers, constraints)}
+    moves = {
+        partition.number: to for partition, to in plan(partitions(*replicas), brokers, constraints)
+    }
     return [moves.get(number, "stays") for number in range(len(replicas))]
 
 
@@ -50,7 +52,7 @@ def test_a_new_broker_gets_its_share() -> None:
     before = [(1, 2), (2, 3), (3, 1), (1, 2), (2, 3), (3, 1)]
     moves = plan(partitions(*before), brokers, Constraints(to=(1, 2, 3, 4)))
     assert len(moves) == 3, "the new broker must get a fair share of all replicas"
-    assert all(len(set(each.replicas) - {4}) == 2 or 4 in to for each, to in moves)
+    assert all(len(set(partition.replicas) - {4}) == 2 or 4 in to for partition, to in moves)
 
 
 def test_a_new_broker_gets_replicas_only_from_its_rack() -> None:
@@ -102,7 +104,7 @@ def test_the_rules_hold_for_random_plans(
 ) -> None:
     brokers = RACKS if racks else [Broker(number) for number in range(1, 7)]
     allowed = set(to or range(1, 7)) - set(away)
-    counts = [factor or len(each) for each in before]
+    counts = [factor or len(replicas) for replicas in before]
     if len(allowed) < max(counts):
         return
     moves = plan(partitions(*before), brokers, Constraints(to, away, factor))
@@ -110,11 +112,15 @@ def test_the_rules_hold_for_random_plans(
     for partition, replicas in moves:
         assert replicas != partition.replicas
         after[partition.number] = replicas
-    assert [len(each) for each in after] == counts
-    assert all(len(set(each)) == len(each) and set(each) <= allowed for each in after)
+    assert [len(replicas) for replicas in after] == counts
+    assert all(
+        len(set(replicas)) == len(replicas) and set(replicas) <= allowed for replicas in after
+    )
     held = Counter(number for row in after for number in row)
     if to and not racks:
-        assert max(held[each] for each in allowed) - min(held[each] for each in allowed) <= 1
+        assert (
+            max(held[broker] for broker in allowed) - min(held[broker] for broker in allowed) <= 1
+        )
     if not to:
         for was, now in zip(before, after, strict=True):
             assert len(set(now) - set(was)) == max(0, len(now) - len(set(was) & allowed))

@@ -65,7 +65,7 @@ async def test_controllers_added_later_are_used_when_the_leader_dies(world: Worl
     client = ControllerClient([controllers[1].address])
     await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
     assert client.controllers.addresses == (controllers[1].address,)
-    quorum.controllers.update({NodeId(node): each for node, each in later.items()})
+    quorum.controllers.update({NodeId(node): address for node, address in later.items()})
     await client.controllers.refresh()
     await controllers[1].server.stop(grace_ms=0)
     await client.controllers.refresh()  # This fails, but does no harm.

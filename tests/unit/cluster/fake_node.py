@@ -44,4 +44,4 @@ async def main(keys: dict[str, str]) -> None:
 
 if __name__ == "__main__":
     text = Path(sys.argv[1]).read_text()
-    asyncio.run(main({each.key: each.value for each in read_properties(text)}))
+    asyncio.run(main({setting.key: setting.value for setting in read_properties(text)}))

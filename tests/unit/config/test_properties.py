@@ -47,4 +47,4 @@ def test_comments_blank_lines_and_line_numbers() -> None:
 
 
 def test_a_repeated_key_is_returned_twice() -> None:
-    assert [each.value for each in read_properties("a=1\na=2")] == ["1", "2"]
+    assert [setting.value for setting in read_properties("a=1\na=2")] == ["1", "2"]

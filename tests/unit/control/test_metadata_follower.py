@@ -152,7 +152,7 @@ class FollowingBroker:
         self.task = asyncio.create_task(self.follower.run())
 
     def feeding(self) -> FakeController:
-        return max(self.controllers, key=lambda each: len(each.requests))
+        return max(self.controllers, key=lambda controller: len(controller.requests))
 
 
 @asynccontextmanager

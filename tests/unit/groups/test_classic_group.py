@@ -71,8 +71,8 @@ class RequestedGroup:
 
     def sync(self, name: str, member_id: str, **assigned: bytes) -> None:
         assignments = [
-            SyncGroupRequestAssignment(member_id=each.replace("_", "-"), assignment=data)
-            for each, data in assigned.items()
+            SyncGroupRequestAssignment(member_id=member_id.replace("_", "-"), assignment=data)
+            for member_id, data in assigned.items()
         ]
         request = SyncGroupRequest(
             group_id="g",
@@ -311,9 +311,11 @@ class ClassicHistory:
             self.sync(consumer, answer)
         else:
             consumer.owned = frozenset(answer.assignment)
-            for each in consumer.owned:
-                owner = self.owners.setdefault((consumer.generation, each), consumer.name)
-                assert owner == consumer.name, f"{each} has two owners in {consumer.generation}"
+            for partition in consumer.owned:
+                owner = self.owners.setdefault((consumer.generation, partition), consumer.name)
+                assert owner == consumer.name, (
+                    f"{partition} has two owners in {consumer.generation}"
+                )
 
     def sync(self, consumer: Consumer, joined: JoinGroupResponse) -> None:
         consumer.member_id, consumer.generation = joined.member_id, joined.generation_id
@@ -321,9 +323,9 @@ class ClassicHistory:
         leads = joined.leader == joined.member_id and not joined.skip_assignment
         assignments = [
             SyncGroupRequestAssignment(
-                member_id=each, assignment=bytes(range(at, PARTITIONS, len(members)))
+                member_id=member_id, assignment=bytes(range(at, PARTITIONS, len(members)))
             )
-            for at, each in enumerate(members if leads else ())
+            for at, member_id in enumerate(members if leads else ())
         ]
         request = SyncGroupRequest(
             group_id="g",

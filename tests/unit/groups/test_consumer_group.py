@@ -261,7 +261,7 @@ class ConsumerHistory:
             self.check()
 
     def check(self) -> None:
-        read = [each for consumer in self.alive for each in consumer.owned]
+        read = [partition for consumer in self.alive for partition in consumer.owned]
         assert len(read) == len(set(read)), "a partition is read by two consumers"
 
 
@@ -286,7 +286,7 @@ def run(seed: int) -> None:
         for number in range(len(topic.partitions))
         if topic.name != "b2" or not all(consumer.is_classic for consumer in world.alive)
     }
-    read = {each for consumer in world.alive for each in consumer.owned}
+    read = {partition for consumer in world.alive for partition in consumer.owned}
     assert read == (everything if world.alive else set()), "not all partitions are read in the end"
     assert len(world.group.members) == len(world.alive)
     before = world.group

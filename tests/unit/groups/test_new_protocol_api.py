@@ -308,7 +308,7 @@ async def delete(one: OneBroker, topic: str = "t", group: str = "g") -> list[int
     answer = await ask(one, ApiKey.OFFSET_DELETE, request)
     return [
         answer.error_code,
-        *(row.error_code for each in answer.topics for row in each.partitions),
+        *(row.error_code for topic in answer.topics for row in topic.partitions),
     ]
 
 

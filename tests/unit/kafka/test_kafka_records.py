@@ -32,7 +32,7 @@ SMALL = b"r" * RECORDS_COPIED_MAX
 
 def fetch_response(*records: RecordsOut | None) -> FetchResponse:
     partitions = [
-        PartitionData(partition_index=index, records=each) for index, each in enumerate(records)
+        PartitionData(partition_index=index, records=data) for index, data in enumerate(records)
     ]
     topic = FetchableTopicResponse(topic="t", topic_id=UUID(int=1), partitions=partitions)
     return FetchResponse(responses=[topic])

@@ -41,7 +41,9 @@ def definition(api_key: ApiKey, direction: str) -> tuple[dict[str, Any], dict[st
 
 
 @in_all_versions(
-    each for each in EVERY_MESSAGE if each[0] not in NOT_IN_KAFKA_PYTHON and each[:2] not in LATER
+    message
+    for message in EVERY_MESSAGE
+    if message[0] not in NOT_IN_KAFKA_PYTHON and message[:2] not in LATER
 )
 def test_every_field_is_as_kafka_defines_it(api_key: ApiKey, version: int, direction: str) -> None:
     loaded, structs = definition(api_key, direction)
@@ -51,7 +53,7 @@ def test_every_field_is_as_kafka_defines_it(api_key: ApiKey, version: int, direc
     compare(message_layout(api_key, version, direction), loaded["fields"], structs, version)
 
 
-@in_all_versions(each for each in EVERY_MESSAGE if each[0] in NOT_IN_KAFKA_PYTHON)
+@in_all_versions(message for message in EVERY_MESSAGE if message[0] in NOT_IN_KAFKA_PYTHON)
 def test_fields_have_the_same_names_as_in_kio(
     api_key: ApiKey, version: int, direction: str
 ) -> None:
@@ -59,7 +61,7 @@ def test_fields_have_the_same_names_as_in_kio(
     load = kio.index.load_request_schema if is_request else kio.index.load_response_schema
     theirs = [field.name for field in dataclasses.fields(load(api_key, version))]
     ours = message_layout(api_key, version, direction).fields
-    assert [each.name.removesuffix("_ms") for each in ours] == theirs
+    assert [field.name.removesuffix("_ms") for field in ours] == theirs
 
 
 def compare(

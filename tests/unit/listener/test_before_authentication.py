@@ -199,7 +199,7 @@ async def test_failed_handshakes_do_not_fill_the_memory(
                 client = await RawClient.connect(broker.listeners.ports["SSL"])
                 assert await client.reader.read() == b""
                 await client.close()
-            left = sum(isinstance(each, SSLProtocol) for each in gc.get_objects())
+            left = sum(isinstance(instance, SSLProtocol) for instance in gc.get_objects())
         finally:
             gc.enable()
     assert left <= 6

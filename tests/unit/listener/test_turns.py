@@ -124,8 +124,8 @@ async def test_requests_before_the_end_of_a_tls_connection_are_handled(
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         client = await asyncio.to_thread(context.wrap_socket, plain, server_hostname="127.0.0.1")
         busy = [await connect(listeners) for _ in range(5)]
-        for each in busy:
-            each.writer.write(frame("busy") * 10_000)
+        for busy_client in busy:
+            busy_client.writer.write(frame("busy") * 10_000)
         await wait_for(lambda: len(seen) > 100)
         # Written together, so that they are read together.
         body = codec.encode_request(ApiKey.DELETE_GROUPS, 0, DeleteGroupsRequest())
@@ -137,8 +137,8 @@ async def test_requests_before_the_end_of_a_tls_connection_are_handled(
         await wait_for(lambda: listeners.count == len(busy))
         client.close()
         assert [name for name in seen if name != "busy"] == sent
-        for each in busy:
-            each.writer.transport.abort()
+        for busy_client in busy:
+            busy_client.writer.transport.abort()
 
 
 def frame(key: str) -> bytes:

@@ -54,7 +54,7 @@ def compacted(batches: list[bytes], now_ms: int = NOW_MS, **more: Any) -> list[b
         latest.take(one_batch)
     cleaner = Cleaner(latest, now_ms=now_ms, delete_retention_ms=DAY_MS, **more)
     data = b"".join([*map(cleaner.clean, batches), cleaner.finish()])
-    return [bytes(each) for _, each in iter_batches(data)]
+    return [bytes(raw_batch) for _, raw_batch in iter_batches(data)]
 
 
 def shown(batches: list[bytes]) -> list[str]:
@@ -146,7 +146,7 @@ def test_several_passes_compact_more_keys_than_fit_into_memory() -> None:
     assert (latest.end, latest.is_full) == (4, True)
     cleaner = Cleaner(latest, now_ms=NOW_MS, delete_retention_ms=DAY_MS)
     data = cleaner.clean(b"".join(batches)) + cleaner.finish()
-    cleaned = [bytes(each) for _, each in iter_batches(data)]
+    cleaned = [bytes(raw_batch) for _, raw_batch in iter_batches(data)]
     assert shown(cleaned) == ["0-1: 1b1", "2-3: 2a2 3c1", "4-4: 4d1", "5-6: 5a3 6b2"]
 
 
@@ -177,7 +177,7 @@ def test_a_reader_gets_the_same_values_after_any_compactions() -> None:
             cleaned_up_to = latest.end
             cleaner = Cleaner(latest, now_ms=NOW_MS, delete_retention_ms=DAY_MS)
             data = b"".join([*map(cleaner.clean, batches), cleaner.finish()])
-            batches = [bytes(each) for _, each in iter_batches(data)]
+            batches = [bytes(raw_batch) for _, raw_batch in iter_batches(data)]
             headers = [header for header, _ in iter_batches(data)]
             assert [header.base_offset for header in headers] == [
                 0, *(header.next_offset for header in headers[:-1])

@@ -72,8 +72,8 @@ def test_wrong_offsets_in_a_header_hide_and_change_no_other_batch(
         log = open_log(damaged, clean_shutdown=clean, recovery_point=end, known_durable=ALL)
         if not is_killed:
             damaged.damage(PATH, start + byte, 8)
-        found = [(each[:8], each[21:]) for each in around_damage(log)]
-        sound = [(each[:8], each[21:]) for each in batches]
+        found = [(raw_batch[:8], raw_batch[21:]) for raw_batch in around_damage(log)]
+        sound = [(raw_batch[:8], raw_batch[21:]) for raw_batch in batches]
         assert found in (sound, sound[:index] + sound[index + 1 :]), byte
 
 

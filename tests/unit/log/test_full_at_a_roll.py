@@ -12,7 +12,7 @@ from klamm.log.log import Log, LogConfig
 from tests.sim.disk import OPERATIONS, SimFiles
 from tests.unit.log.logs import DIRECTORY, REFUSE, SMALL, batch, everything, fill, open_log
 
-WRITES = tuple(each for each in OPERATIONS if each != "read")
+WRITES = tuple(operation for operation in OPERATIONS if operation != "read")
 OPENS = ("open", "sync_directory")
 STEPS_MAX = 40
 """More than the number of operations of one kind in an append that creates three segments."""
@@ -20,9 +20,9 @@ STEPS_MAX = 40
 ALL = pytest.mark.parametrize(
     ("config", "code", "operation", "once", "count"),
     [
-        pytest.param(*each, once, count, id=f"{name}-{each[1]}-{each[2]}-{once}-{count}")
+        pytest.param(*case, once, count, id=f"{name}-{case[1]}-{case[2]}-{once}-{count}")
         for name, config in (("truncate", SMALL), ("refuse", REFUSE))
-        for each in [
+        for case in [
             *((config, errno.ENOSPC, operation) for operation in WRITES),
             *((config, errno.EMFILE, operation) for operation in OPENS),
         ]
@@ -116,4 +116,4 @@ def test_a_restart_after_a_refused_roll_finds_no_part_of_it(
 
 
 def segments(files: SimFiles) -> int:
-    return sum(each.endswith(".log") for each in files.list(DIRECTORY))
+    return sum(name.endswith(".log") for name in files.list(DIRECTORY))

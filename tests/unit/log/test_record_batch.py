@@ -82,13 +82,13 @@ def test_kafka_python_reads_ours(news: list[NewRecord], codec: Compression) -> N
     assert theirs.max_timestamp == max(new.timestamp_ms or 0 for new in news)
     read = [
         Record(
-            offset=each.offset,
-            timestamp_ms=each.timestamp,
-            key=each.key,
-            value=each.value,
-            headers=tuple(each.headers),
+            offset=record.offset,
+            timestamp_ms=record.timestamp,
+            key=record.key,
+            value=record.value,
+            headers=tuple(record.headers),
         )
-        for each in theirs
+        for record in theirs
     ]
     assert read == placed(news) == read_records(batch)
 

@@ -64,16 +64,16 @@ RECORDS = st.builds(
 @given(st.lists(RECORDS, max_size=20))
 def test_records_are_encoded_according_to_the_specification(made: list[NewRecord]) -> None:
     data = encode_records(made, TIME_MS)
-    assert data == b"".join(written(delta, each) for delta, each in enumerate(made))
+    assert data == b"".join(written(delta, record) for delta, record in enumerate(made))
     expected = [
         Record(
             Offset(7 + delta),
-            TIME_MS if each.timestamp_ms is None else each.timestamp_ms,
-            each.key,
-            each.value,
-            each.headers,
+            TIME_MS if record.timestamp_ms is None else record.timestamp_ms,
+            record.key,
+            record.value,
+            record.headers,
         )
-        for delta, each in enumerate(made)
+        for delta, record in enumerate(made)
     ]
     assert read(data, len(made)) == expected
     assert read(data, len(made)) == expected, "cached headers give another result"
@@ -82,8 +82,8 @@ def test_records_are_encoded_according_to_the_specification(made: list[NewRecord
 def test_many_records() -> None:
     made = [NewRecord(b"v")] * 3_000
     data = encode_records(made, TIME_MS)
-    assert data == b"".join(written(delta, each) for delta, each in enumerate(made))
-    assert [each.offset for each in read(data, len(made))] == list(range(7, 3_007))
+    assert data == b"".join(written(delta, record) for delta, record in enumerate(made))
+    assert [record.offset for record in read(data, len(made))] == list(range(7, 3_007))
 
 
 def test_the_cache_of_headers_is_limited() -> None:

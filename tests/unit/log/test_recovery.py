@@ -224,9 +224,9 @@ def test_damage_on_both_sides_of_a_segments_end_stays() -> None:
 def assert_only_damaged(log: Log, index: int, batches: list[bytes]) -> None:
     assert log.end_offset == len(batches)
     assert len(log.recovery.damaged) == 1
-    for offset, each in enumerate(batches):
+    for offset, raw_batch in enumerate(batches):
         if offset != index:
-            assert log.read(Offset(offset), 1) == each
+            assert log.read(Offset(offset), 1) == raw_batch
     with pytest.raises(CorruptLogError):
         log.read(Offset(index), 1)
 

@@ -135,9 +135,9 @@ def placed(record: NewRecord, offset: int) -> Record:
 
 @given(st.lists(RECORDS, min_size=1, max_size=4))
 def test_records_can_be_encoded_and_decoded(records: list[MetadataRecord]) -> None:
-    written = [placed(each, index) for index, each in enumerate(encode(tuple(records), CAUSE))]
-    assert [decode(each) for each in written] == records
-    assert [cause_of(each) for each in written] == [CAUSE] + [None] * (len(records) - 1)
+    written = [placed(record, index) for index, record in enumerate(encode(tuple(records), CAUSE))]
+    assert [decode(record) for record in written] == records
+    assert [cause_of(record) for record in written] == [CAUSE] + [None] * (len(records) - 1)
 
 
 @pytest.mark.parametrize("value", [b"", b"\xff\xff", b"\x9a\x06\x00", None])

@@ -72,8 +72,8 @@ async def test_a_snapshot_and_later_records_give_the_same_image_as_the_whole_log
 
     for start, known in (([], EMPTY), (early, then)):
         loader = MetadataLoader((Publisher(),))
-        for offset, each in enumerate(start):
-            loader.load(_batch([each], offset), Offset(offset + 1))
+        for offset, record in enumerate(start):
+            loader.load(_batch([record], offset), Offset(offset + 1))
         assert loader.image == known
         del told[:]
         await loader.load_snapshot(at.provenance, batches_of(snapshot_of(at)))
@@ -99,7 +99,7 @@ def test_the_difference_of_two_images_has_only_changes(seed: int) -> None:
     _, after = history(rng, rng.choice([1, 40]), before)
     delta = difference(before, after)
     assert delta.apply(after.provenance) == after
-    assert all(before.topics.by_id.get(key) != each for key, each in delta.topics_changed.items())
+    assert all(before.topics.by_id.get(key) != topic for key, topic in delta.topics_changed.items())
     assert set(delta.topics_removed) == set(before.topics.by_id) - set(after.topics.by_id)
     nothing = difference(after, read(snapshot_of(after), after.provenance))
     assert not nothing.topics_changed

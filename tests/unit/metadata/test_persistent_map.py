@@ -18,7 +18,7 @@ def test_each_state_equals_a_dict(
     states = [(expected, present)]
     for added, deleted in changes:
         gone = deleted & expected.keys()
-        expected = {key: each for key, each in expected.items() if key not in gone} | added
+        expected = {key: value for key, value in expected.items() if key not in gone} | added
         present = present.update(added, gone)
         states.append((expected, present))
     for like, state in states:

@@ -46,7 +46,7 @@ def after(view: View, records: tuple[MetadataRecord, ...]) -> View:
 
 def test_existing_acls_are_not_written_again() -> None:
     records, (added, _), _ = alter_acls(EMPTY, [READ, ONE, READ], [])
-    assert [each.error for each in added] == [0, 0, 0]
+    assert [result.error for result in added] == [0, 0, 0]
     assert len(records) == 2
     view = after(EMPTY, records)
     assert set(view.image.acls) == {READ, ONE}
@@ -145,7 +145,7 @@ def test_many_filters_are_compared_with_few_acls_or_refused() -> None:
     view = after(EMPTY, alter_acls(EMPTY, acls, []).records)
     named = [AclFilter(resource_name=acl.resource_name) for acl in acls]
     _, (_, deleted), _ = alter_acls(view, [], named)
-    assert [each.entries for each in deleted] == [(acl,) for acl in acls]
+    assert [result.entries for result in deleted] == [(acl,) for acl in acls]
     with pytest.raises(ApiError, match="name a resource") as refused:
         alter_acls(view, [], [AclFilter(principal=f"User:{number}") for number in range(1_000)])
     assert refused.value.code is ErrorCode.INVALID_REQUEST

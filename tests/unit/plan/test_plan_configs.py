@@ -269,7 +269,7 @@ def test_invalid_values_of_other_keys_do_not_refuse_a_change() -> None:
         ("min.compaction.lag.ms", "5"),
         ("max.compaction.lag.ms", "4"),
     )
-    rows = [ConfigRecord(ResourceType.TOPIC, "orders", *each) for each in wrong]
+    rows = [ConfigRecord(ResourceType.TOPIC, "orders", *key_and_value) for key_and_value in wrong]
     view = altered(replayed(VIEW, rows), ("segment.ms", Operation.SET, "9"))
     assert own(view) == {**dict(wrong), "segment.ms": "9"}
 

@@ -283,7 +283,7 @@ def test_preferred_leaders_are_elected_if_the_imbalance_is_too_large(
     decision = leaders.balance(view, percentage)
     assert decision.results == moved
     after = replayed(view, decision.records).image.topics.by_id[TOPIC].partitions
-    own = sum(each.leader == each.replicas[0] for each in after)
+    own = sum(partition.leader == partition.replicas[0] for partition in after)
     assert own == 1 + moved
     assert leaders.balance(replayed(view, decision.records), percentage).results == 0
 

@@ -156,7 +156,7 @@ def test_levels_below_the_minimum_are_refused() -> None:
 
 def test_the_levels_that_this_version_supports() -> None:
     """Each level has a name in Kafka's tools."""
-    (own,) = (each for each in supported() if each.name == METADATA_VERSION)
+    (own,) = (feature for feature in supported() if feature.name == METADATA_VERSION)
     levels = range(own.min_level, own.max_level + 1)
     assert set(RELEASES) >= set(levels)
     assert lacking(supported(), METADATA_VERSION, own.max_level) is None

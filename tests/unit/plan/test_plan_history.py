@@ -56,7 +56,9 @@ def decided(view: View, verb: str, number: int) -> tuple[MetadataRecord, ...]:
         case "shrink" | "expand":
             return _isr(view, chosen, grow=verb == "expand")
         case "move" | "cancel":
-            target = tuple(NodeId(each) for each in rng.sample(range(1, 6), rng.randint(1, 3)))
+            target = tuple(
+                NodeId(broker_id) for broker_id in rng.sample(range(1, 6), rng.randint(1, 3))
+            )
             moves = [
                 Reassignment(topic.name, number % 3, target if verb == "move" else None)
                 for topic in view.image.topics
@@ -73,15 +75,16 @@ def _isr(view: View, leader: NodeId, *, grow: bool) -> tuple[MetadataRecord, ...
     asked = tuple(
         IsrChange(
             topic_id=topic_id,
-            partition=each.partition,
-            leader_epoch=each.leader_epoch,
-            partition_epoch=each.partition_epoch,
+            partition=partition.partition,
+            leader_epoch=partition.leader_epoch,
+            partition_epoch=partition.partition_epoch,
             new_isr=tuple(
-                IsrMember(broker_id=member) for member in (each.replicas if grow else (leader,))
+                IsrMember(broker_id=member)
+                for member in (partition.replicas if grow else (leader,))
             ),
         )
         for topic_id, held in view.partitions_on(leader)
-        for each in held
+        for partition in held
     )
     return isr.alter(view, leader, view.image.brokers[leader].broker_epoch, asked).records
 
@@ -122,12 +125,16 @@ def test_the_rules_hold_in_random_histories(steps: list[tuple[str, int]]) -> Non
         check(view)
         for topic in view.image.topics:
             old = before.image.topics.by_id.get(topic.topic_id)
-            for each, was in zip(topic.partitions, old.partitions if old else (), strict=False):
-                assert each.leader_epoch >= was.leader_epoch
-                assert each.partition_epoch >= was.partition_epoch
-                moved = each.leader != was.leader or not set(was.replicas) <= set(each.replicas)
-                assert each.leader_epoch == was.leader_epoch + moved
-                assert (each.partition_epoch > was.partition_epoch) == (each != was)
+            for partition, was in zip(
+                topic.partitions, old.partitions if old else (), strict=False
+            ):
+                assert partition.leader_epoch >= was.leader_epoch
+                assert partition.partition_epoch >= was.partition_epoch
+                moved = partition.leader != was.leader or not set(was.replicas) <= set(
+                    partition.replicas
+                )
+                assert partition.leader_epoch == was.leader_epoch + moved
+                assert (partition.partition_epoch > was.partition_epoch) == (partition != was)
 
 
 @settings(max_examples=120, deadline=None)

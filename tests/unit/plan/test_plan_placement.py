@@ -36,7 +36,7 @@ def test_even_distribution_over_nine_brokers_in_three_racks() -> None:
 
 
 def test_partitions_with_the_same_leader_have_different_followers() -> None:
-    patterns = {each for each in placed(brokers(6), 600, 3) if each[0] == 0}
+    patterns = {replicas for replicas in placed(brokers(6), 600, 3) if replicas[0] == 0}
     assert len(patterns) > 10
 
 

@@ -37,9 +37,9 @@ BROKERS = (1, 2, 3, 4, 5, 6)
 def test_the_replicas_of_a_new_reassignment(
     before: tuple[tuple[int, ...], ...], target: tuple[int, ...], after: tuple[tuple[int, ...], ...]
 ) -> None:
-    began = Assignment(*(nodes(*each) for each in before))
+    began = Assignment(*(nodes(*ids) for ids in before))
     turned = began.towards(nodes(*target))
-    assert turned == Assignment(*(nodes(*each) for each in after))
+    assert turned == Assignment(*(nodes(*ids) for ids in after))
     assert turned.target == target
     assert set(turned.home) == set(began.home)
 

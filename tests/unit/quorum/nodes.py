@@ -133,7 +133,7 @@ class Member:
         self._task: asyncio.Task[None] | None = None
 
     def config(self, ports: dict[NodeId, int], disk: int = 0) -> QuorumConfig:
-        voters = (Voter(node_id=each, endpoint=place(port)) for each, port in ports.items())
+        voters = (Voter(node_id=node_id, endpoint=place(port)) for node_id, port in ports.items())
         raft = RaftConfig(
             me=self.node_id,
             directory_id=DirectoryId(UUID(int=100 * disk + self.node_id)),

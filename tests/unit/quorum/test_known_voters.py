@@ -97,7 +97,7 @@ def test_voters_are_found_in_spite_of_damage() -> None:
             assert latest(files) in ((ALONE, BOTH) if inside else (BOTH,)), (path, at)
             assert {
                 one_path: files.content(one_path) for one_path in before if one_path != path
-            } == {each: data for each, data in before.items() if each != path}, (
+            } == {other_path: data for other_path, data in before.items() if other_path != path}, (
                 "another file was changed"
             )
 

@@ -263,8 +263,8 @@ async def test_a_voter_with_a_damaged_log_votes_again_after_fetching_it(tmp_path
     """Over real sockets and files."""
     async with members(tmp_path) as group:
         active = await group.active()
-        for each in (b"a", b"b", b"c"):
-            await group.write(active, each)
+        for value in (b"a", b"b", b"c"):
+            await group.write(active, value)
         victim = next(member for member in group.all if member is not active)
         await victim.machine.until(lambda: victim.machine.values == [b"a", b"b", b"c"])
         await victim.kill()

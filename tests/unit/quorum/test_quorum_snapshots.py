@@ -26,8 +26,10 @@ pytestmark = pytest.mark.slow  # Each test waits for elections between real node
 
 async def filled(group: VoterChanges, active: Member, rounds: int = 4) -> None:
     """Commit enough batches for several small segments."""
-    for each in range(rounds):
-        values = [f"{active.machine.end}.{each}.{at}".ljust(200).encode() for at in range(20)]
+    for round_number in range(rounds):
+        values = [
+            f"{active.machine.end}.{round_number}.{at}".ljust(200).encode() for at in range(20)
+        ]
         async with asyncio.timeout(DEADLINE_S):
             while True:
                 if active.machine.epoch is None:

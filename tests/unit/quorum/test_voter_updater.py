@@ -56,11 +56,11 @@ class UpdatingLeader:
         return VoterSet(
             tuple(
                 Voter(
-                    node_id=NodeId(each),
-                    directory_id=key(NodeId(each)).directory_id,
+                    node_id=NodeId(node_id),
+                    directory_id=key(NodeId(node_id)).directory_id,
                     endpoint=place(port),
                 )
-                for each, port in enumerate(ports, 1)
+                for node_id, port in enumerate(ports, 1)
             )
         )
 
@@ -144,11 +144,11 @@ def test_a_disk_that_was_replaced_is_not_found_as_its_own_replacement() -> None:
     old, between, last = key(ONE), key(ONE, disk=1), key(ONE, disk=2)
     for replica in (old, between, old, last, last):
         heard.add(replica, place(7))
-    assert [each for each, _ in heard.find(ONE)] == [last, between, old]
-    assert [each for each, _ in heard.find(ONE, since=last)] == [last]
-    assert [each for each, _ in heard.find(ONE, since=between)] == [last, old]
+    assert [found_key for found_key, _ in heard.find(ONE)] == [last, between, old]
+    assert [found_key for found_key, _ in heard.find(ONE, since=last)] == [last]
+    assert [found_key for found_key, _ in heard.find(ONE, since=between)] == [last, old]
     heard.add(old, place(7))
-    assert [each for each, _ in heard.find(ONE, since=last)] == [last, old], (
+    assert [found_key for found_key, _ in heard.find(ONE, since=last)] == [last, old], (
         "both disks must be found"
     )
     nobody = key(ONE, disk=3)

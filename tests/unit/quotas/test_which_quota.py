@@ -21,7 +21,7 @@ IN_ORDER = [
 
 @pytest.mark.parametrize("first", range(len(IN_ORDER)))
 def test_the_most_specific_quota_applies(first: int) -> None:
-    quotas = {each: {KEY: float(n)} for n, (each, _) in enumerate(IN_ORDER) if n >= first}
+    quotas = {entity: {KEY: float(n)} for n, (entity, _) in enumerate(IN_ORDER) if n >= first}
     for whose, _ in IN_ORDER[:first]:
         quotas[whose] = {"consumer_byte_rate": 1.0}  # A quota for something else.
     quotas[entity(user="bob", client_id="app")] = {KEY: 99.0}

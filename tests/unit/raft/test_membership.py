@@ -470,7 +470,7 @@ def test_observers_that_do_not_fetch_are_forgotten_for_new_ones() -> None:
     assert isinstance(state.role, Leader)
     assert len(state.role.learners) == membership.LEARNERS_MAX
     later = Moment(now_ms=NOW.now_ms + membership.LEARNER_FORGOTTEN_MS + 1, draw=0.5)
-    role = membership.with_learner(state.role, key(99), lambda each: each, later)
+    role = membership.with_learner(state.role, key(99), lambda learner: learner, later)
     assert [learner.key for learner in role.learners] == [key(99)]
 
 

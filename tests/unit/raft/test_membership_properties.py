@@ -59,7 +59,7 @@ def check(world: RaftWorld) -> None:
     for node, state in world.states.items():
         replayed = tuple(voter for batch in world.disks[node].batches for voter in batch.voters)
         assert state.voter_history[1:] == replayed, f"{node}: its voters are not those in its log"
-        sets = [each for _, each in state.voter_history]
+        sets = [voters for _, voters in state.voter_history]
         for one, two in pairwise(sets):
             assert share_majority(one, two), f"{node}: {one.ids} and {two.ids} share no majority"
 

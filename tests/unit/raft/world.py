@@ -378,10 +378,10 @@ class RaftWorld:
                 holders = sum(
                     # A voter that has lost records gets them back before it votes: a leader may
                     # learn late of what such a voter had acknowledged.
-                    each in self.recovery_reason
+                    node_id in self.recovery_reason
                     or offset < (disk.durable[-1].end if disk.durable else 0)
-                    for each, disk in self.disks.items()
-                    if each in voters.ids
+                    for node_id, disk in self.disks.items()
+                    if node_id in voters.ids
                 )
                 assert holders >= voters.majority, (
                     f"{offset} is committed, but only on {holders} disks"

@@ -136,7 +136,7 @@ def a_backup() -> tuple[SimFiles, bytes]:
     restored."""
     files, _ = prepare()
     voters = VoterSet(
-        tuple(Voter(node_id=NodeId(each), directory_id=disk) for each, disk in DISKS.items()),
+        tuple(Voter(node_id=NodeId(node_id), directory_id=disk) for node_id, disk in DISKS.items()),
         (ReplicaKey(node_id=NodeId(5), directory_id=DirectoryId(UUID(int=5))),),
     )
     data = backup_of(history(Random(6), 40)[1], voters=voters)

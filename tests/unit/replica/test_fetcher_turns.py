@@ -115,10 +115,10 @@ async def test_idle_partitions_are_sent_only_once(tmp_path: Path) -> None:
     worlds = []
     for me in ("1", "2"):
         (tmp_path / me).mkdir()
-        each = Replicas(tmp_path / me, node_id=me)
-        each.broker_epoch = EPOCHS[NodeId(int(me))]
-        each.publish(*(partition_image(index, replicas=(ME, TWO)) for index in range(50)))
-        worlds.append(each)
+        replicas = Replicas(tmp_path / me, node_id=me)
+        replicas.broker_epoch = EPOCHS[NodeId(int(me))]
+        replicas.publish(*(partition_image(index, replicas=(ME, TWO)) for index in range(50)))
+        worlds.append(replicas)
     leader, follower = worlds
     asked: list[FetchRequest] = []
 

@@ -283,9 +283,9 @@ async def two_brokers(tmp_path: Path, **keys: str) -> AsyncIterator[tuple[Replic
     for id_ in (ME, TWO):
         directory = tmp_path / str(id_)
         directory.mkdir()
-        each = made[f"broker-{id_}"] = Replicas(directory, node_id=str(id_), **keys)
-        each.broker_epoch = EPOCHS[id_]
-        each.manager._fetchers._connect = connect
+        replicas = made[f"broker-{id_}"] = Replicas(directory, node_id=str(id_), **keys)
+        replicas.broker_epoch = EPOCHS[id_]
+        replicas.manager._fetchers._connect = connect
     running = [asyncio.create_task(one_replicas.manager.run()) for one_replicas in made.values()]
     try:
         yield made["broker-1"], made["broker-2"]

@@ -86,8 +86,8 @@ def test_partitions_with_records_are_synced_in_parallel(tmp_path: Path) -> None:
     storage = PartitionStorage(files, tmp_path, SystemClock())
     partitions = made(storage, 2)
     storage.sync_new()
-    for _, each in partitions:
-        each.log.append(bytes(batch(b"kept")))
+    for _, stored in partitions:
+        stored.log.append(bytes(batch(b"kept")))
     both, here = threading.Barrier(2), threading.get_ident()
     waited = set[int]()
 
@@ -111,15 +111,17 @@ def test_all_data_survives_a_power_cut_after_a_clean_shutdown() -> None:
         storage = PartitionStorage(files, ROOT, SystemClock())
         assert storage.load(CONFIG) == {}
         partitions = made(storage, 4)
-        for _, each in partitions[:2]:
-            each.log.append(bytes(batch(b"kept", producer_id=5, producer_epoch=0, base_sequence=0)))
-            each.producers.replay(each.log, Offset(0), 0)
+        for _, stored in partitions[:2]:
+            stored.log.append(
+                bytes(batch(b"kept", producer_id=5, producer_epoch=0, base_sequence=0))
+            )
+            stored.producers.replay(stored.log, Offset(0), 0)
         storage.close(partitions, EPOCH)
         files.crash(Random(seed))
         again = PartitionStorage(files, ROOT, SystemClock())
         found = again.load(CONFIG)
         assert again.clean_shutdown_epoch == EPOCH
-        assert {each: one.log.end_offset for each, one in found.items()} == {
+        assert {name: stored.log.end_offset for name, stored in found.items()} == {
             name: 1 if name.partition < 2 else 0 for name, _ in partitions
         }
         assert all(5 in found[name].producers.table for name, _ in partitions[:2])

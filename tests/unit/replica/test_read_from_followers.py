@@ -48,7 +48,7 @@ def test_the_preferred_replica(
 ) -> None:
     """For a consumer in rack b that asks for offset 5."""
     state = epoch_state(tuple(map(int, isr)))
-    state = replace(state, followers=tuple(follower(*each) for each in followers))
+    state = replace(state, followers=tuple(follower(*fields) for fields in followers))
     found = read_replica.preferred(
         state,
         Offset(5),

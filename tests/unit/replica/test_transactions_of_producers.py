@@ -52,11 +52,11 @@ def marker(epoch: int = 1, coordinator_epoch: int = 3) -> Marker:
 def after(*events: Incoming | Marker) -> Producers:
     """Returns the producer state after these batches and markers, beginning at offset 10."""
     table = NO_PRODUCERS
-    for offset, each in enumerate(events, 10):
-        if isinstance(each, Marker):
-            table = ended(table, each, Offset(offset), NOW_MS)
+    for offset, event in enumerate(events, 10):
+        if isinstance(event, Marker):
+            table = ended(table, event, Offset(offset), NOW_MS)
         else:
-            table = appended(table, each, Offset(offset), NOW_MS)
+            table = appended(table, event, Offset(offset), NOW_MS)
     return table
 
 
@@ -226,9 +226,9 @@ def test_the_aborted_transactions_of_a_range(
             world.memory.on_high_watermark(world.log.end_offset)
     found = world.memory.aborted_between(Offset(start), Offset(end))
     assert found == [
-        each
-        for each in world.memory.aborted
-        if each.marker_offset >= start and each.first_offset < end
+        transaction
+        for transaction in world.memory.aborted
+        if transaction.marker_offset >= start and transaction.first_offset < end
     ]
 
 
@@ -252,4 +252,4 @@ def test_transactions_before_the_log_start_are_forgotten() -> None:
         world.write(1)
         world.end(1, is_commit=False)
     world.memory.expire(NOW_MS, 1_000, Offset(4))
-    assert [each.first_offset for each in world.memory.aborted] == [4]
+    assert [transaction.first_offset for transaction in world.memory.aborted] == [4]

@@ -176,5 +176,5 @@ def test_the_index_gives_the_same_result_as_a_check_of_each_acl() -> None:
                     else one_entry.resource_name in ("*", name)
                 )
             ]
-            expected = bool(fits) and all(each.permission is Permission.ALLOW for each in fits)
+            expected = bool(fits) and all(acl.permission is Permission.ALLOW for acl in fits)
             assert made.allows(ALICE, READ, TOPIC, name) is expected, (rules, name)

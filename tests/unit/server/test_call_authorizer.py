@@ -107,7 +107,7 @@ def test_all_methods_have_required_rights() -> None:
 
 
 def topics(*names: str) -> admin_pb2.CreateTopicsRequest:
-    return admin_pb2.CreateTopicsRequest(topics=[admin_pb2.NewTopic(name=each) for each in names])
+    return admin_pb2.CreateTopicsRequest(topics=[admin_pb2.NewTopic(name=name) for name in names])
 
 
 VOTE = quorum_pb2.VoteRequest()

@@ -266,7 +266,7 @@ async def test_a_session_ends_with_its_stream(world: ServedController) -> None:
         answer = await call.read()
         assert isinstance(answer, controller_pb2.SessionResponse)
         assert (answer.is_caught_up, answer.is_fenced) == (True, False)
-    assert [each[0] for each in world.active.asked] == ["open_session", "heartbeat", "heartbeat"]
+    assert [call[0] for call in world.active.asked] == ["open_session", "heartbeat", "heartbeat"]
     assert world.active.closed == []
     call.cancel()
     async with asyncio.timeout(DEADLINE_S):

@@ -31,7 +31,7 @@ CAUSE = Cause(principal="User:alice", request="CreateTopics")
 def created(base: int, *numbers: int) -> bytes:
     """A batch that creates these topics."""
     records = [
-        TopicRecord(topic_id=TopicId(UUID(int=each + 1)), name=f"t{each}") for each in numbers
+        TopicRecord(topic_id=TopicId(UUID(int=number + 1)), name=f"t{number}") for number in numbers
     ]
     return build_batch(
         encode(tuple(records), CAUSE),

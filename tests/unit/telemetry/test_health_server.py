@@ -108,8 +108,8 @@ async def test_the_number_of_connections_is_limited(
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     async with asyncio.timeout(DEADLINE_S):
         assert await reader.read() == b""
-    for each in (writer, *(held_writer for _, held_writer in held)):
-        each.close()
+    for open_writer in (writer, *(held_writer for _, held_writer in held)):
+        open_writer.close()
 
 
 async def test_a_client_can_disconnect_early(port: int) -> None:
