@@ -22,7 +22,7 @@ from broker.api.declaration import (
     on_field,
     on_topic,
 )
-from broker.coordination.record_writer import settle
+from broker.coordination.record_writer import resolve
 from broker.groups.classic import ClassicGroup
 from broker.groups.partition import GroupEntry, GroupPartition
 from broker.groups.records import NO_EXPIRY, Committed
@@ -109,7 +109,7 @@ def commit(
         return answer
     ticket: asyncio.Future[OffsetCommitResponse] = asyncio.get_running_loop().create_future()
     partition.commit(
-        request.group_id, taken, lambda code: settle(ticket, _with_error(answer, code))
+        request.group_id, taken, lambda code: resolve(ticket, _with_error(answer, code))
     )
     return ticket
 

@@ -46,7 +46,7 @@ may still be committed."""
 Answer = TypeVar("Answer")
 
 
-def settle(ticket: "asyncio.Future[Answer]", answer: Answer) -> None:
+def resolve(ticket: "asyncio.Future[Answer]", answer: Answer) -> None:
     """Set the result, unless the future was cancelled or has one."""
     if not ticket.done():
         ticket.set_result(answer)
@@ -148,7 +148,7 @@ class RecordWriter:
         """Wait until everything before this offset is committed. Raises: ApiError: That is
         unknown."""
         known: asyncio.Future[ErrorCode] = self._loop.create_future()
-        self.on_committed(end_offset, partial(settle, known))
+        self.on_committed(end_offset, partial(resolve, known))
         if (code := await known) is not ErrorCode.NONE:
             raise ApiError(code, "not known to be committed")
 

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, TypeVar, get_args
 from broker.coordination.decision import Decision, Response, Ticket
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
 from broker.coordination.partition import CoordinatedPartition, Entry
-from broker.coordination.record_writer import Outcome, settle
+from broker.coordination.record_writer import Outcome, resolve
 from broker.groups import records
 from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
@@ -318,7 +318,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         def on_committed(code: ErrorCode) -> None:
             if code is ErrorCode.NONE:
                 self.replay(replayed)
-            settle(known, code)
+            resolve(known, code)
 
         self._log.on_committed(end_offset, on_committed)
         return known
@@ -402,4 +402,4 @@ class GroupPartition(CoordinatedPartition[Change]):
 
 def _answer(answers: Iterable[tuple[Ticket, object]]) -> None:
     for ticket, response in answers:
-        settle(ticket, response)  # Unless the connection was closed.
+        resolve(ticket, response)  # Unless the connection was closed.

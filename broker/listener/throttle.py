@@ -67,7 +67,7 @@ class Throttle:
             wait_ms = self._quotas.use(PRODUCER_BYTE_RATE, client, size_bytes, now_ms)
         return Charge(client, api, wait_ms)
 
-    def settle(self, charge: Charge, answer: Answer) -> tuple[Answer, int]:
+    def count_completed(self, charge: Charge, answer: Answer) -> tuple[Answer, int]:
         """Count a completed request. Returns the response with its `throttle_time_ms`, and that
         time."""
         client, now_ms = charge.client, self._clock.monotonic_ms()

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from broker.coordination.record_writer import settle
+from broker.coordination.record_writer import resolve
 from broker.replica.context import FetchRow
 from broker.replica.fetch_sessions import WatchedPartition
 from broker.replica.partition import Partition
@@ -175,7 +175,7 @@ class SharePartition:
         if self._timer is not None:
             self._timer.cancel()
         for _, confirmation in self._unconfirmed:
-            settle(confirmation, error)
+            resolve(confirmation, error)
         self._services.on_end(self)
         for task in list(self._tasks):
             if task is not asyncio.current_task():
@@ -423,7 +423,7 @@ class SharePartition:
                 continue
             self._stored_change, self._stored = change, (start, runs)
             while self._unconfirmed and self._unconfirmed[0][0] <= change:
-                settle(self._unconfirmed.popleft()[1], None)
+                resolve(self._unconfirmed.popleft()[1], None)
             self._write_dead_letters()
         self.end_if_idle()
 

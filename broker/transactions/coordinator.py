@@ -102,13 +102,13 @@ class TransactionCoordinator:
         partition = self.partitions.of(transactional_id)
         if transactional_id not in partition.transactions:
             self.memory.take(ENTRY_BYTES + len(transactional_id))
-        entry, new_id = await self._settle(partition, transactional_id)
+        entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         while entry.known is not None and entry.known.status is Status.ONGOING:
             if asked is not None:
                 state.check_asked(entry.known, asked)
             fenced = state.fenced(entry.known, new_id, self._clock.wall_ms())
             await partition.execute(entry, entry.change(fenced))
-            entry, new_id = await self._settle(partition, transactional_id)
+            entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         begun = state.begun(entry.known, asked, timeout_ms, new_id, self._clock.wall_ms())
         return await partition.execute(entry, entry.change(begun))
 
@@ -123,7 +123,7 @@ class TransactionCoordinator:
         transaction version."""
         partitions = frozenset(partitions)
         partition = self.partitions.of(transactional_id)
-        entry = await partition.settled(transactional_id)
+        entry = await partition.wait_until_changeable(transactional_id)
         has = frozenset() if entry.known is None else entry.known.partitions
         self.memory.take(PARTITION_BYTES * len(partitions - has))
         now_ms = self._clock.wall_ms()
@@ -150,17 +150,17 @@ class TransactionCoordinator:
         """EndTxn: commit or abort. Returns once the decision is committed, with the producer id and
         epoch to use from now on."""
         partition = self.partitions.of(transactional_id)
-        entry, new_id = await self._settle(partition, transactional_id)
+        entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         now_ms = self._clock.wall_ms()
         ended = state.ended(entry.known, producer, is_commit, version, new_id, now_ms)
         return await partition.execute(entry, entry.change(ended))
 
-    async def _settle(
+    async def _prepare_new_epoch(
         self, partition: TransactionPartition, transactional_id: str
     ) -> tuple[TransactionEntry, int]:
         """Wait until the state may be changed. Returns it with an unused producer id, if the next
         epoch needs one, otherwise with NO_ID."""
-        entry = await partition.settled(transactional_id)
+        entry = await partition.wait_until_changeable(transactional_id)
         if entry.known is not None and not state.is_last_epoch(entry.known.epoch):
             return entry, state.NO_ID
         try:
@@ -168,7 +168,7 @@ class TransactionCoordinator:
         except KlammError as error:
             why = f"no producer ids: {error}"
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why) from error
-        return await partition.settled(transactional_id), new_id
+        return await partition.wait_until_changeable(transactional_id), new_id
 
     # Lifecycle.
 
@@ -208,7 +208,7 @@ class TransactionCoordinator:
         self._delete_expired_ids()
 
     async def _abort_late(self, partition: TransactionPartition, transactional_id: str) -> None:
-        entry, new_id = await self._settle(partition, transactional_id)
+        entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         if entry.known is not None and self._is_late(entry.known):
             _log.info(
                 "transaction aborted: it took too long",

@@ -35,7 +35,7 @@ AGAIN_S, AGAIN_S_MAX = 0.02, 1.0
 MARKERS_MAX = 1_000
 """Markers in one request."""
 
-_SETTLED = (ErrorCode.NONE, ErrorCode.INVALID_PRODUCER_EPOCH)
+_FINAL_CODES = (ErrorCode.NONE, ErrorCode.INVALID_PRODUCER_EPOCH)
 """Results after which a marker is not sent again. INVALID_PRODUCER_EPOCH means that the partition
 knows a newer epoch of the producer: the transaction has ended there already."""
 
@@ -70,7 +70,7 @@ class MarkerSender:
             asked = [self._ask(marker, *item) for item in by_leader.items() if item[0] != NO_NODE]
             left = set(by_leader.get(NO_NODE, ()))
             for outcomes in await asyncio.gather(*asked):
-                left |= {name for name, code in outcomes.items() if code not in _SETTLED}
+                left |= {name for name, code in outcomes.items() if code not in _FINAL_CODES}
             if left:
                 await asyncio.sleep(again_s)
                 again_s = min(2 * again_s, AGAIN_S_MAX)

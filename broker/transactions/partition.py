@@ -31,7 +31,7 @@ _log = logger(__name__)
 WRITE_TIMEOUT_MS = 5_000
 """After this long, a request is answered without knowing whether its record was committed."""
 
-SETTLE_TIMEOUT_S = 1.0
+CHANGEABLE_TIMEOUT_S = 1.0
 """How long a request waits for the one before it, and for markers. Then it gets
 CONCURRENT_TRANSACTIONS, and its client retries."""
 
@@ -90,14 +90,14 @@ class TransactionPartition(CoordinatedPartition[Change]):
             await self.committed(entry, None)
         return self.entry(transactional_id)
 
-    async def settled(self, transactional_id: str) -> TransactionEntry:
+    async def wait_until_changeable(self, transactional_id: str) -> TransactionEntry:
         """Wait until the state of this transactional id may be changed, and return it.
 
         Raises:
             ApiError: CONCURRENT_TRANSACTIONS: that was not possible in time; or as `committed`.
         """
         with suppress(TimeoutError):
-            async with asyncio.timeout(SETTLE_TIMEOUT_S):
+            async with asyncio.timeout(CHANGEABLE_TIMEOUT_S):
                 entry = await self.committed_entry(transactional_id)
                 if entry.completion is not None:
                     await asyncio.wait([entry.completion])
