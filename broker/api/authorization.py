@@ -59,7 +59,7 @@ def authorized(api: Api, authorizer: Authorizer) -> Api:
     """The API with a handler that checks ACLs first."""
     rule = api.rule
 
-    def checked(
+    def check_and_handle(
         services: BrokerServices, context: RequestContext, request: Any
     ) -> Answer | Awaitable[Answer]:
         caller = Caller(authorizer, context.who, services, request)
@@ -70,7 +70,7 @@ def authorized(api: Api, authorizer: Authorizer) -> Api:
             request, responses = _divide(caller, context, request, name, rule)
             refused += responses
         if refused and (rule.is_atomic or not any(getattr(request, name) for name in rule.each)):
-            return _merged(context, refused)
+            return _merge(context, refused)
         answer = api.handle(services, context, request)
         if not refused and rule.hide is None:
             return answer
@@ -78,11 +78,11 @@ def authorized(api: Api, authorizer: Authorizer) -> Api:
         def whole(response: Any) -> Answer:
             if rule.hide is not None:
                 rule.hide(caller, request, response)
-            return _merged(context, [response, *refused])
+            return _merge(context, [response, *refused])
 
         return _when_done(answer, whole) if isinstance(answer, Awaitable) else whole(answer)
 
-    return replace(api, handle=checked)
+    return replace(api, handle=check_and_handle)
 
 
 def _divide(
@@ -110,7 +110,7 @@ def _divide(
     return replace(request, **{name: allowed}), responses
 
 
-def _merged(context: RequestContext, responses: list[Any]) -> Answer:
+def _merge(context: RequestContext, responses: list[Any]) -> Answer:
     """Add the results of all responses to the first one."""
     first, *others = responses
     results = results_of(context.api_key, context.api_version)

@@ -63,7 +63,7 @@ async def create(
         if name not in creations and len(creations) < CREATIONS_MAX:
             task = asyncio.create_task(_create(services, name, context), name=f"create {name}")
             creations[name] = task
-            task.add_done_callback(partial(_ended, creations, name))
+            task.add_done_callback(partial(_on_ended, creations, name))
     waited = {name: creations[name] for name in names if name in creations}
     if waited:
         await asyncio.wait(waited.values(), timeout=ANSWER_WAIT_MS / 1_000)
@@ -73,7 +73,7 @@ async def create(
     return codes
 
 
-def _ended(
+def _on_ended(
     creations: dict[str, "asyncio.Task[ErrorCode]"], name: str, _: "asyncio.Task[ErrorCode]"
 ) -> None:
     del creations[name]

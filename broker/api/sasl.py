@@ -35,7 +35,7 @@ def handshake(
             raise ApiError(ErrorCode.UNSUPPORTED_VERSION, why)
         authentication.choose_mechanism(request.mechanism)
     except KlammError as error:
-        _failed(context, authentication, error)
+        _fail(context, authentication, error)
         answer.error_code = ErrorCode.ILLEGAL_SASL_STATE
         if isinstance(error, ApiError):
             answer.error_code = error.code
@@ -53,7 +53,7 @@ async def authenticate(
     try:
         message, lifetime_ms = await authentication.authenticate(bytes(request.auth_bytes))
     except KlammError as error:
-        _failed(context, authentication, error)
+        _fail(context, authentication, error)
         await asyncio.sleep(authentication.failure_delay_ms / 1_000)
         answer = SaslAuthenticateResponse(
             error_code=ErrorCode.SASL_AUTHENTICATION_FAILED,
@@ -65,8 +65,8 @@ async def authenticate(
     return SaslAuthenticateResponse(auth_bytes=message, session_lifetime_ms=lifetime_ms)
 
 
-def _failed(context: RequestContext, authentication: Authentication, error: KlammError) -> None:
-    authentication.failed(
+def _fail(context: RequestContext, authentication: Authentication, error: KlammError) -> None:
+    authentication.fail(
         peer=context.client_host,
         listener=context.listener,
         client_id=context.client_id,

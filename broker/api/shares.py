@@ -374,10 +374,10 @@ class _Fetch:
                 size_bytes += len(readable.records)
         is_enough = size_bytes >= min(self._request.min_bytes, self._bytes_max)
         if reads and (rows or is_enough or is_deadline):
-            rows |= self._acquired(reads)
+            rows |= self._acquire(reads)
         return rows if rows or is_deadline else None
 
-    def _acquired(self, reads: Iterable[_Read]) -> dict[Partition, fetching.PartitionData]:
+    def _acquire(self, reads: Iterable[_Read]) -> dict[Partition, fetching.PartitionData]:
         rows: dict[Partition, fetching.PartitionData] = {}
         request, left = self._request, self._request.max_records
         is_exact = request.share_acquire_mode == EXACT_MODE

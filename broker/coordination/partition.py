@@ -117,10 +117,10 @@ class CoordinatedPartition(ABC, Generic[Change]):
 
     def respond(self, entry: Entry, response: Response) -> Response | Awaitable[Response]:
         """Returns `response` when everything is committed that it may depend on. The awaitable
-        raises: ApiError: As `committed`."""
-        return response if self.is_committed(entry) else self.committed(entry, response)
+        raises: ApiError: As `wait_until_committed`."""
+        return response if self.is_committed(entry) else self.wait_until_committed(entry, response)
 
-    async def committed(self, entry: Entry, response: Response) -> Response:
+    async def wait_until_committed(self, entry: Entry, response: Response) -> Response:
         """Wait until everything is committed that was written for `entry`. Returns `response`.
 
         Raises:
@@ -129,7 +129,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
         if not self.is_committed(entry):
             try:
                 async with asyncio.timeout(self._timeout_ms / 1_000):
-                    await self._log.committed(entry.end)
+                    await self._log.wait_until_committed(entry.end)
             except TimeoutError:
                 why = "not known to be committed"
                 raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why) from None
@@ -174,7 +174,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
                 break
             at, changes = await records_thread.run(self._read_batches, data)
             self.replay(changes)
-        await self._log.committed(end)
+        await self._log.wait_until_committed(end)
 
     @classmethod
     def _read_batches(cls, data: bytes) -> tuple[Offset, list[Change]]:

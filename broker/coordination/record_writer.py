@@ -144,7 +144,7 @@ class RecordWriter:
         except ApiError as error:
             raise ApiError(_as_coordinator(error.code), error.message) from error
 
-    async def committed(self, end_offset: Offset) -> None:
+    async def wait_until_committed(self, end_offset: Offset) -> None:
         """Wait until everything before this offset is committed. Raises: ApiError: That is
         unknown."""
         known: asyncio.Future[ErrorCode] = self._loop.create_future()

@@ -172,7 +172,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         may depend on; or `ticket`, if the request has to wait for others.
 
         Raises:
-            ApiError: As `write`; the awaitable as `committed`.
+            ApiError: As `write`; the awaitable as `wait_until_committed`.
         """
         self.carry_out(entry, decision, now)
         if decision.response is not None:
@@ -229,12 +229,12 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     async def on_advanced(self) -> None:
         """The clock was advanced: do what is due now. Returns when it is committed. Raises:
-        ApiError: As `committed`."""
+        ApiError: As `wait_until_committed`."""
         for entry in list(self.groups.values()):
             if entry.timer is not None:
                 entry.timer.cancel()
             self._on_time(entry)
-            await self.committed(entry, None)
+            await self.wait_until_committed(entry, None)
 
     # Offsets.
 
@@ -260,7 +260,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         self, entry: GroupEntry, places: Iterable[tuple[str, int]], *, keeps_group: bool = False
     ) -> None:
         """Delete offsets, and the group if nothing is left of it. Raises: ApiError: As `write` and
-        `committed`."""
+        `wait_until_committed`."""
         group, gone = entry.group, [place for place in places if place in entry.offsets]
         changes: list[records.Change] = [
             (TopicOffset(group.group_id, *place), None) for place in gone
@@ -280,7 +280,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         if changes:
             entry.end = self._log.append([*map(records.encode, changes)])
             self._log.on_committed(entry.end, on_committed)
-            await self.committed(entry, None)
+            await self.wait_until_committed(entry, None)
 
     def commit_in_transaction(
         self,

@@ -197,7 +197,7 @@ class Authentication:
         self.on_authenticated()
         return step.answer, min(known, default=0)
 
-    def failed(self, **fields: object) -> None:
+    def fail(self, **fields: object) -> None:
         """Log why authentication has failed, and answer nothing more."""
         self.has_failed = True
         self._of.failures.warning("authentication failed", **fields)

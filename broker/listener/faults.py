@@ -92,7 +92,7 @@ class Faults:
                 if of_api:
                     api = _FaultyApi(api, of_api, self._happens).declaration
                 if is_recording:
-                    api = replace(api, handle=partial(self._recorded, api))
+                    api = replace(api, handle=partial(self._handle_and_record, api))
                 api = api if self._authorizer is None else authorized(api, self._authorizer)
             if notices_reads and api.key is ApiKey.FETCH:
                 api = replace(api, handle=partial(self._read, api.handle))
@@ -103,7 +103,7 @@ class Faults:
     async def _happens(self, number: int, affected: Affected) -> bool:
         return self._link is not None and await self._link.happens(number, affected)
 
-    def _recorded(
+    def _handle_and_record(
         self, api: Api, services: BrokerServices, context: RequestContext, request: Any
     ) -> Answer | Awaitable[Answer]:
         """Handle a request, and record it when it has a response."""
@@ -127,7 +127,7 @@ class Faults:
         places: tuple[Place, ...],
         answer: Answer | Awaitable[Answer],
     ) -> Answer:
-        answer = await _resolved(answer)
+        answer = await _wait_for_answer(answer)
         if self._link is not None:
             client_id, is_done = context.client_id or "", not has_error(answer)
             self._link.record(RecordedRequest(api.key.title, client_id, places, is_done))
@@ -161,7 +161,7 @@ class Faults:
         client that has given up by then gets no response."""
         while caller in self._cut:
             await self._cut_changed.wait()
-        return await _resolved(handle())
+        return await _wait_for_answer(handle())
 
 
 class _FaultyApi:
@@ -224,7 +224,7 @@ class _FaultyApi:
         else:
             if refused and self._api.key is ApiKey.FETCH:
                 request.max_wait_ms = 0  # Clients get errors at once.
-            answer = await _resolved(self._carry_out(services, context, request))
+            answer = await _wait_for_answer(self._carry_out(services, context, request))
         key, version = context.api_key, context.api_version
         if refused and isinstance(answer, Encoded):
             answer = decode_response(key, version, memoryview(b"".join(map(bytes, answer.body))))
@@ -250,7 +250,7 @@ class _FaultyApi:
         self, answer: Answer | Awaitable[Answer], faults: Mapping[int, tuple[Fault, Affected]]
     ) -> Answer:
         """Only if the response has no error: otherwise the request was not carried out."""
-        answer = await _resolved(answer)
+        answer = await _wait_for_answer(answer)
         if not has_error(answer):
             for number, (fault, partitions) in faults.items():
                 if await self._happens(number, partitions) and fault.then == RESPONSE_LOST:
@@ -315,7 +315,7 @@ def _divided(
     return divided(results_of(context.api_key, context.api_version), request, named)
 
 
-async def _resolved(answer: Answer | Awaitable[Answer]) -> Answer:
+async def _wait_for_answer(answer: Answer | Awaitable[Answer]) -> Answer:
     return await answer if isinstance(answer, Awaitable) else answer
 
 

@@ -69,7 +69,7 @@ class Scratch:
 
 
 class FrameReader:
-    """Collects the bytes of one connection. Write bytes into `buffer()`, call `received` with their
+    """Collects the bytes of one connection. Write bytes into `buffer()`, call `on_received` with their
     number, and repeat."""
 
     __slots__ = (
@@ -110,7 +110,7 @@ class FrameReader:
             return 0
         return self._size
 
-    def leased(self, lease: Lease) -> None:
+    def set_lease(self, lease: Lease) -> None:
         """Set the lease for the frame that is being received."""
         assert self._frame is not None, "a frame has begun"
         self._frame.lease = lease
@@ -135,7 +135,7 @@ class FrameReader:
                 self._count_unleased(len(frame))
         return memoryview(frame)[self._filled :]
 
-    def received(self, count: int) -> list[bytearray]:
+    def on_received(self, count: int) -> list[bytearray]:
         """`count` bytes were written to the buffer. Returns the frames that are complete now, in
         order.
 

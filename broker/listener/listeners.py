@@ -189,7 +189,7 @@ class Listeners:
         BROKER_CONNECTIONS.labels(connection.listener).inc()
         return None
 
-    def throttled(self, connection: Connection, host: str) -> tuple[int, bool]:
+    def throttle(self, connection: Connection, host: str) -> tuple[int, bool]:
         now_ms = int(asyncio.get_running_loop().time() * 1_000)
         if wait_ms := self._quotas.refused_ms(host, now_ms):
             BROKER_CONNECTIONS_REFUSED.labels("throttled").inc()

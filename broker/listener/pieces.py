@@ -23,12 +23,12 @@ def pieces(results: Results, request: Any) -> Iterator[Any]:
     yield from _divided(whole, results)
 
 
-def joined(results: Results, response: Any, more: Any) -> None:
+def join_results(results: Results, response: Any, more: Any) -> None:
     """Add the results of the next piece to `response`."""
     rows, new = getattr(response, results.results), getattr(more, results.results)
     inner = results.inner
     if inner and rows and new and is_same(rows[-1], new[0], inner.results):
-        joined(inner, rows[-1], new.pop(0))
+        join_results(inner, rows[-1], new.pop(0))
     rows.extend(new)
 
 

@@ -65,7 +65,7 @@ def _by_certificate(
     certificate = None if session is None else session.getpeercert(binary_form=True)
     if certificate is not None:
         subject = x509.load_der_x509_certificate(certificate).subject.rfc4514_string()
-        client.authenticated(rules.principal(subject))
+        client.on_authenticated(rules.principal(subject))
 
 
 def _by_sasl(
@@ -81,7 +81,7 @@ def _by_sasl(
 
     def on_authenticated() -> None:
         reader.frame_bytes_max = whole_bytes_max
-        client.authenticated(authentication.principal)
+        client.on_authenticated(authentication.principal)
 
     authentication.on_authenticated = on_authenticated
     client.authentication = authentication

@@ -343,9 +343,9 @@ class SharePartition:
         self._on_change()
         if self._deliveries.next_offset(limits.locks_max) != before:
             self._wake()
-        return self._confirmed(self._change)
+        return self._wait_until_confirmed(self._change)
 
-    async def _confirmed(self, change: int) -> None:
+    async def _wait_until_confirmed(self, change: int) -> None:
         if change <= self._stored_change:
             return
         if self.error is not None:

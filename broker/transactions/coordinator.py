@@ -137,7 +137,7 @@ class TransactionCoordinator:
         """Whether the partitions belong to the producer's open transaction. Returns an error code
         for each."""
         partition = self.partitions.of(transactional_id)
-        entry = await partition.committed_entry(transactional_id)
+        entry = await partition.wait_for_committed_entry(transactional_id)
         if partition.partition.may_be_replaced:
             # The next coordinator may have added partitions that are not known here.
             why = f"another broker may coordinate {transactional_id!r} by now"

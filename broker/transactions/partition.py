@@ -77,31 +77,31 @@ class TransactionPartition(CoordinatedPartition[Change]):
         entry = self.transactions.get(transactional_id)
         return entry or TransactionEntry(transactional_id=transactional_id)
 
-    async def committed_entry(self, transactional_id: str) -> TransactionEntry:
+    async def wait_for_committed_entry(self, transactional_id: str) -> TransactionEntry:
         """The state of this transactional id, when everything is committed that was written for it.
         So no producer is refused because of another one that may be forgotten.
 
         Raises:
-            ApiError: As `committed`.
+            ApiError: As `wait_until_committed`.
         """
         entry, end = self.entry(transactional_id), None
         while entry.end != end and not self.is_committed(entry):
             end = entry.end
-            await self.committed(entry, None)
+            await self.wait_until_committed(entry, None)
         return self.entry(transactional_id)
 
     async def wait_until_changeable(self, transactional_id: str) -> TransactionEntry:
         """Wait until the state of this transactional id may be changed, and return it.
 
         Raises:
-            ApiError: CONCURRENT_TRANSACTIONS: that was not possible in time; or as `committed`.
+            ApiError: CONCURRENT_TRANSACTIONS: that was not possible in time; or as `wait_until_committed`.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(CHANGEABLE_TIMEOUT_S):
-                entry = await self.committed_entry(transactional_id)
+                entry = await self.wait_for_committed_entry(transactional_id)
                 if entry.completion is not None:
                     await asyncio.wait([entry.completion])
-                    entry = await self.committed_entry(transactional_id)
+                    entry = await self.wait_for_committed_entry(transactional_id)
                 if not entry.is_ending:
                     return entry
         why = f"the last transaction of {transactional_id!r} is being completed"
@@ -112,13 +112,13 @@ class TransactionPartition(CoordinatedPartition[Change]):
         they are committed.
 
         Raises:
-            ApiError: As `write` and `committed`.
+            ApiError: As `write` and `wait_until_committed`.
         """
         self.write(entry, decision.records)
         end, entry = entry.end, self.entry(entry.transactional_id)
         entry.end = end
         self._complete_if_ending(entry)
-        return await self.committed(entry, decision.response)
+        return await self.wait_until_committed(entry, decision.response)
 
     def _complete_if_ending(self, entry: TransactionEntry) -> None:
         if entry.known is not None and entry.is_ending:
@@ -136,7 +136,7 @@ class TransactionPartition(CoordinatedPartition[Change]):
         try:
             while self.leads and entry.is_ending:
                 try:
-                    await self._log.committed(entry.end)
+                    await self._log.wait_until_committed(entry.end)
                     await self._markers.send(marker, ending.partitions)
                     completed = state.completed(ending, self._clock.wall_ms())
                     self.write(entry, [(entry.transactional_id, completed)])

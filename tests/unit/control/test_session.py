@@ -43,7 +43,7 @@ class RegisteredBroker:
         """Register, catch up and become ready, as a started broker."""
         await self.session.register()
         self.task = asyncio.create_task(self.session.run())
-        self.session.applied(Offset(self.session.broker_epoch + 1))
+        self.session.on_applied(Offset(self.session.broker_epoch + 1))
         self.session.ready()
         await self.session.wait_unfenced()
 
@@ -89,7 +89,7 @@ async def test_a_broker_is_unfenced_when_it_has_applied_its_registration() -> No
         assert all(heartbeat.want_fence for heartbeat in heartbeats)
         assert world.session.fenced
         world.session.ready()
-        world.session.applied(Offset(world.session.broker_epoch + 1))
+        world.session.on_applied(Offset(world.session.broker_epoch + 1))
         async with asyncio.timeout(DEADLINE_S):
             await world.session.wait_unfenced()
         assert world.standings == [False]
@@ -168,7 +168,7 @@ async def test_a_broker_with_an_unknown_epoch_registers_again() -> None:
             while world.session.broker_epoch == before:
                 await asyncio.sleep(0.001)
         assert world.registrations() == 2
-        world.session.applied(Offset(world.session.broker_epoch + 1))
+        world.session.on_applied(Offset(world.session.broker_epoch + 1))
         await world.session.wait_unfenced()
         assert world.standings == [False, True, False]
 

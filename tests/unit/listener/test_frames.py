@@ -24,7 +24,7 @@ def feed(reader: FrameReader, data: bytes, pieces: list[int]) -> list[bytes]:
         buffer = reader.buffer()
         count = min(len(buffer), len(data) - position, pieces[turn % len(pieces)])
         buffer[:count] = data[position : position + count]
-        frames += map(bytes, reader.received(count))
+        frames += map(bytes, reader.on_received(count))
         position += count
         turn += 1
     return frames
@@ -68,7 +68,7 @@ def test_each_frame_has_its_own_writable_buffer() -> None:
     one, two = FrameReader(scratch, LIMIT), FrameReader(scratch, LIMIT)
     data = sized(b"12345678")
     one.buffer()[: len(data)] = data
-    (frame,) = one.received(len(data))
+    (frame,) = one.on_received(len(data))
     feed(two, sized(b"xxxxxxxx"), [100])
     memoryview(frame)[0:1] = b"!"
     assert frame == b"!2345678"
@@ -80,7 +80,7 @@ def test_invalid_sizes_are_refused(size: int) -> None:
     data = sized(b"good") + struct.pack(">i", size)
     reader.buffer()[: len(data)] = data
     with pytest.raises(FrameSizeError, match=str(size)) as raised:
-        reader.received(len(data))
+        reader.on_received(len(data))
     assert raised.value.frames == [b"good"]
 
 
@@ -89,7 +89,7 @@ def test_an_announced_size_takes_no_memory_before_the_authentication() -> None:
     for allowed, taken in ((512 * 1024, 4 * 1024), (100 * 1024 * 1024, FIRST_BUFFER_BYTES)):
         reader = FrameReader(Scratch(), allowed)
         reader.buffer()[:5] = struct.pack(">i", FIRST_BUFFER_BYTES) + b"x"
-        assert reader.received(5) == []
+        assert reader.on_received(5) == []
         assert len(reader.buffer()) == taken - 1
 
 

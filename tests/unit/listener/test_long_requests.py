@@ -8,7 +8,7 @@ import pytest
 
 from broker.listener.pieces import (
     PIECE_ELEMENTS_MAX,
-    joined,
+    join_results,
     pieces,
 )
 from broker.long_work import LongWork
@@ -65,7 +65,7 @@ def test_the_joined_response_has_a_row_for_each_element(sizes: list[int]) -> Non
     whole = _answer(ListOffsetsRequest())
     for piece in pieces(results, request):
         assert sum(1 + len(topic.partitions) for topic in piece.topics) <= PIECE_ELEMENTS_MAX + 1
-        joined(results, whole, _answer(piece))
+        join_results(results, whole, _answer(piece))
     assert whole == _answer(request)
 
 
