@@ -313,10 +313,10 @@ async def test_a_coordinator_that_may_be_replaced_refuses_nothing_for_good(
     mine = await begin(one)
     assert await send(one, mine, b"x") is ErrorCode.TRANSACTION_ABORTABLE
 
-    def is_deserted(partition: Partition, _: object) -> bool:
+    def may_be_replaced(partition: Partition, _: object) -> bool:
         return partition.name.topic == TRANSACTIONS_TOPIC
 
-    monkeypatch.setattr(Partition, "_may_be_replaced", is_deserted)
+    monkeypatch.setattr(Partition, "_may_be_replaced", may_be_replaced)
     assert await send(one, mine, b"x") is ErrorCode.NOT_ENOUGH_REPLICAS, "it must try again"
 
 
