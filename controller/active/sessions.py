@@ -151,7 +151,7 @@ class Sessions:
             (self.deadline_ms(session) for session in self._by_id.values()), default=NEVER_MS
         )
 
-    def expired(self, now_ms: int) -> tuple[Session, ...]:
+    def remove_expired(self, now_ms: int) -> tuple[Session, ...]:
         """Remove and return the sessions that have expired, sorted by broker id. The caller has to
         fence the brokers."""
         gone = sorted(

@@ -123,7 +123,7 @@ class BoundsFile:
         self.bounds = bounds
         self._reached = (bounds.end_offset, bounds.epoch)
 
-    def reached(self, end_offset: Offset, epoch: Epoch) -> None:
+    def on_reached(self, end_offset: Offset, epoch: Epoch) -> None:
         """Record the durable end of the log and the saved epoch. `keep_updated` writes them to disk
         later."""
         self._reached = (end_offset, epoch)

@@ -233,7 +233,7 @@ class LogStore:
             self._installs.finish(snapshot_id)
             self._log.truncate_fully_and_start_at(snapshot_id.offset, snapshot_id.epoch)
             self._delete_before(snapshot_id)
-        self._bounds.reached(snapshot_id.offset, self._epoch)
+        self._bounds.on_reached(snapshot_id.offset, self._epoch)
         self._tail.clear()
 
     def trim(self, to: OffsetAndEpoch) -> None:
@@ -259,14 +259,14 @@ class LogStore:
     def flush(self, done: Flushed) -> None:
         """Start an fsync for what was appended before this call."""
         flush = asyncio.get_running_loop().run_in_executor(FSYNC_THREADS, self._log.flush)
-        flush.add_done_callback(partial(self._flushed, done))
+        flush.add_done_callback(partial(self._on_flushed, done))
 
-    def _flushed(self, done: Flushed, flush: asyncio.Future[Offset]) -> None:
+    def _on_flushed(self, done: Flushed, flush: asyncio.Future[Offset]) -> None:
         if flush.cancelled():
             return
         error = flush.exception()
         if error is None:
-            self._bounds.reached(flush.result(), self._epoch)
+            self._bounds.on_reached(flush.result(), self._epoch)
         done(flush.result() if error is None else error)
 
     async def keep_bounds(self) -> None:

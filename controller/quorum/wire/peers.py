@@ -234,7 +234,9 @@ class GrpcPeers:
         )
 
     async def _keep_connected(self, peer: "_Peer") -> None:
-        if not self._has_other_address(peer.node_id) or await peer.connected(ADDRESS_TIMEOUT_S):
+        if not self._has_other_address(peer.node_id) or await peer.wait_until_connected(
+            ADDRESS_TIMEOUT_S
+        ):
             await peer.keep_connected(self._transport)
             if self._peers.get(peer.node_id) is peer:
                 del self._peers[peer.node_id]
@@ -270,7 +272,7 @@ class GrpcPeers:
             raise error
 
 
-def _received(answer: WireResponse) -> Response:
+def _count_and_decode(answer: WireResponse) -> Response:
     """Raises: ValueError: The response is invalid."""
     metrics.RAFT_RESPONSES.inc()
     metrics.RAFT_RECEIVED_BYTES.inc(answer.ByteSize())
@@ -312,7 +314,7 @@ class _Peer:
     async def call(self, request: Request, wire: WireRequest, timeout_s: float) -> None:
         """Make a unary call, and post its response or failure."""
         try:
-            response = _received(await self._unary(request, wire, timeout_s))
+            response = _count_and_decode(await self._unary(request, wire, timeout_s))
             self._log_wrong_peer(response.refusal)
             led = response.leader != NO_NODE and response.epoch < request.epoch
             self.earlier_leader = (response.leader, response.epoch) if led else None
@@ -357,7 +359,7 @@ class _Peer:
                 answer = await call.read()
             if not isinstance(answer, pb.FetchSnapshotResponse):
                 raise ValueError("the stream of a snapshot ended")
-            response = _received(answer)
+            response = _count_and_decode(answer)
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError, TimeoutError, ValueError) as error:
             _log.debug("cannot fetch a chunk of a snapshot", peer=self.node_id, reason=str(error))
             call.cancel()
@@ -390,7 +392,7 @@ class _Peer:
     def is_connected(self) -> bool:
         return self._channel.get_state() is grpc.ChannelConnectivity.READY
 
-    async def connected(self, timeout_s: float) -> bool:
+    async def wait_until_connected(self, timeout_s: float) -> bool:
         """Whether the connection is established within this time."""
         try:
             async with asyncio.timeout(timeout_s):
@@ -468,7 +470,7 @@ class _FetchStream:
             self.end()  # A response without a request.
             return
         try:
-            response = _received(answer)
+            response = _count_and_decode(answer)
             endpoint = endpoint_from_wire(answer.leader_endpoint)
         except ValueError as error:
             _log.warning("invalid response from a leader", peer=self._peer, error=error)

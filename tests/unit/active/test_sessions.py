@@ -9,7 +9,7 @@ TIMEOUT_MS, GRACE_MS = 9_000, 50
 
 
 def expired(held: Sessions, now_ms: int) -> tuple[NodeId, ...]:
-    return tuple(session.broker_id for session in held.expired(now_ms))
+    return tuple(session.broker_id for session in held.remove_expired(now_ms))
 
 
 def sessions() -> Sessions:

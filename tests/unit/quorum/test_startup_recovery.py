@@ -178,7 +178,7 @@ async def test_the_end_of_a_recovery_is_recorded() -> None:
     files.damage(segments(files)[1], 70, 1)
     found = opened(files)
     append(found.log, RECORDS - found.log.end_offset)
-    found.bounds.reached(found.log.flush(), Epoch(7))
+    found.bounds.on_reached(found.log.flush(), Epoch(7))
     await found.bounds.mark_recovered()
     found.log.close()
     again = opened(files)
