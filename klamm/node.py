@@ -79,7 +79,7 @@ def main(role: str, argv: Sequence[str], load: Load[Config], serve: Serve[Config
         )
         if ignored := config.settings.ineffective():
             _log.warning("some configuration keys have no effect", keys=", ".join(ignored))
-        asyncio.run(_until_stopped(config, serve, end_with_stdin=arguments.end_with_stdin))
+        asyncio.run(_serve_until_stopped(config, serve, end_with_stdin=arguments.end_with_stdin))
     except StartError as error:
         return _refuse(role, str(error))
     except UnknownRecordError as error:
@@ -135,7 +135,9 @@ def enable_collector() -> None:
     gc.enable()
 
 
-async def _until_stopped(config: Config, serve: Serve[Config], *, end_with_stdin: bool) -> None:
+async def _serve_until_stopped(
+    config: Config, serve: Serve[Config], *, end_with_stdin: bool
+) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(_on_loop_error)

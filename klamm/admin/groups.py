@@ -205,7 +205,7 @@ def _classic_member(row: describe_groups.DescribedGroupMember) -> Member:
     return Member(row.member_id, row.group_instance_id, row.client_id, row.client_host, places, [])
 
 
-async def committed(client: KafkaClient, name: str) -> dict[Place, Committed]:
+async def fetch_offsets(client: KafkaClient, name: str) -> dict[Place, Committed]:
     """The committed offsets of a group; none if there is no such group."""
     # A single group is in the response itself up to version 7, and from 8 on in `groups`.
     request = OffsetFetchRequest(group_id=name, groups=[OffsetFetchRequestGroup(group_id=name)])
@@ -228,7 +228,7 @@ async def progress(
     Raises: ApiError: GROUP_ID_NOT_FOUND, or an error in one of the partitions.
     """
     group = await describe(client, name)
-    offset_of = await committed(client, name)
+    offset_of = await fetch_offsets(client, name)
     if group.state == DEAD and not offset_of:  # Brokers before Kafka 4.0 describe every group.
         raise error_of(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {name} not found.")
     owners = {place: member for member in group.members for place in member.partitions}

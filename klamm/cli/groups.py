@@ -154,7 +154,7 @@ def reset(
         from klamm.admin import groups
 
         if topic is None:
-            places = list(await groups.committed(client, group))
+            places = list(await groups.fetch_offsets(client, group))
         else:
             places = await client.partitions(topic)
         if not places:

@@ -244,7 +244,7 @@ class ControllerClient:
         )
 
     async def open_session(self, timeout_ms: int = TIMEOUT_MS) -> SessionStream:
-        """Open a stream of heartbeats to the active controller. Call `session_ended` when it ends.
+        """Open a stream of heartbeats to the active controller. Call `on_session_ended` when it ends.
 
         Opening it sends nothing yet. A controller that is not the leader says so in its first
         response.
@@ -253,7 +253,7 @@ class ControllerClient:
         call = self.controllers.node(leader.address).controller.Session()
         return MessageStream(call, leader.address)
 
-    def session_ended(self, stream: SessionStream, error: KlammError) -> None:
+    def on_session_ended(self, stream: SessionStream, error: KlammError) -> None:
         """Report that a session's stream has ended with `error`, so that the leader is searched
         again."""
         leader = self.controllers.leader
@@ -497,7 +497,7 @@ class ControllerClient:
     def _note(self, leader: Leader, error: KlammError) -> None:
         match error:
             case NotControllerError():
-                self.controllers.leader_refused(leader, error)
+                self.controllers.on_leader_refused(leader, error)
             case UnreachableError() | ConnectionLostError():
                 self.controllers.leader_lost(leader)
 

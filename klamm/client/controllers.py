@@ -126,7 +126,7 @@ class Controllers:
         if leader.epoch > self._lost.epoch:
             self._lost = leader
 
-    def leader_refused(self, leader: Leader, error: NotControllerError) -> None:
+    def on_leader_refused(self, leader: Leader, error: NotControllerError) -> None:
         """`leader` has said that it is not the leader. Follow its hint if there is one."""
         address = error.address if isinstance(error, HintedNotControllerError) else ""
         if error.leader != NO_NODE and error.epoch >= leader.epoch and address:

@@ -98,7 +98,7 @@ async def _events(view: View, open_pages: set[object]) -> AsyncIterator[str]:
         while True:
             try:
                 async with asyncio.timeout(KEEP_ALIVE_S):
-                    version = await view.changed(version)
+                    version = await view.wait_for_change(version)
             except TimeoutError:
                 yield ": still here\n\n"
             else:

@@ -62,7 +62,7 @@ class View:
         self._changed = asyncio.Condition()
         self._version = 0
 
-    async def changed(self, since: int) -> int:
+    async def wait_for_change(self, since: int) -> int:
         """Wait until the version of `now` differs from `since`, and return it."""
         async with self._changed:
             await self._changed.wait_for(lambda: self._version != since)

@@ -30,7 +30,7 @@ async def run(client: "KafkaClient", options: Namespace, names: Iterable[str]) -
     for name in names:
         state = await _state(client, name)
         if state in ("Empty", "Dead"):
-            committed = await groups.committed(client, name)
+            committed = await groups.fetch_offsets(client, name)
             before = {place: offset for place, (offset, _) in committed.items()}
             found[name] = await new_offsets(client, options, name, before)
             if options.execute:

@@ -134,7 +134,7 @@ def test_a_coordinator_that_loads_or_dies_is_waited_for() -> None:
         coordinator("two"),
         committed,
     )
-    assert run(client, lambda client: groups.committed(client, "shop")) == {}
+    assert run(client, lambda client: groups.fetch_offsets(client, "shop")) == {}
 
 
 def test_each_leader_is_asked_until_it_knows_that_it_leads() -> None:

@@ -290,7 +290,7 @@ async def test_a_refused_session_names_the_new_leader(world: World) -> None:
     await stream.send(SessionRequest())
     with pytest.raises(NotControllerError) as caught:
         await stream.receive()
-    client.session_ended(stream, caught.value)
+    client.on_session_ended(stream, caught.value)
     assert client.controllers.leader is not None
     assert client.controllers.leader.node_id == 2
 
@@ -305,7 +305,7 @@ async def test_a_session_ends_with_its_controller(world: World) -> None:
     await controllers[1].server.stop(grace_ms=0)
     with pytest.raises(KlammError) as caught:
         await stream.receive()
-    client.session_ended(stream, caught.value)
+    client.on_session_ended(stream, caught.value)
     assert client.controllers.leader is None
 
 
