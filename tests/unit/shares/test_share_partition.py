@@ -41,7 +41,7 @@ class Coordinator:
         self.stored = stored
 
 
-class World:
+class PartitionLeader:
     """A partition with ten records, of which a share group reads."""
 
     def __init__(self, directory: Path) -> None:
@@ -103,82 +103,88 @@ async def until(is_so: Callable[[], object]) -> None:
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path)
+def leader(tmp_path: Path) -> PartitionLeader:
+    return PartitionLeader(tmp_path)
 
 
-async def test_it_ends_with_the_leadership(world: World) -> None:
+async def test_it_ends_with_the_leadership(leader: PartitionLeader) -> None:
     """The replica goes on: it follows the next leader."""
-    shared = await world.begin()
+    shared = await leader.begin()
     woken: list[bool] = []
     shared.waiting[lambda: woken.append(True)] = None
-    world.replicas.publish(partition_image(leader=TWO, leader_epoch=2, partition_epoch=2))
+    leader.replicas.publish(partition_image(leader=TWO, leader_epoch=2, partition_epoch=2))
     assert woken
-    assert world.ended == [shared]
+    assert leader.ended == [shared]
     with pytest.raises(ApiError) as raised:
         take(shared, "a", 1)
     assert raised.value.code is ErrorCode.NOT_LEADER_OR_FOLLOWER
 
 
-async def test_it_ends_when_nobody_reads_it_or_can_acknowledge_anything(world: World) -> None:
-    shared = await world.begin()
+async def test_it_ends_when_nobody_reads_it_or_can_acknowledge_anything(
+    leader: PartitionLeader,
+) -> None:
+    shared = await leader.begin()
     assert take(shared, "a", 2) == [Acquired(0, 1, 1)]
-    world.is_read = False
+    leader.is_read = False
     shared.end_if_idle()
-    assert not world.ended, "the member still has records"
+    assert not leader.ended, "the member still has records"
     await accept(shared, "a", 0, 1)
-    await until(lambda: world.ended)
-    assert world.coordinator.stored.start == 2
+    await until(lambda: leader.ended)
+    assert leader.coordinator.stored.start == 2
 
 
-async def test_a_late_write_undoes_nothing(world: World) -> None:
+async def test_a_late_write_undoes_nothing(leader: PartitionLeader) -> None:
     """The first write gets lost on the way, and arrives after the second one."""
-    shared = await world.begin()
+    shared = await leader.begin()
     take(shared, "a", 3)
-    world.coordinator.is_away = True
+    leader.coordinator.is_away = True
     first = asyncio.create_task(accept(shared, "a", 0, 0))
-    await until(lambda: world.coordinator.late)
+    await until(lambda: leader.coordinator.late)
     second = asyncio.create_task(accept(shared, "a", 1, 2))
-    world.coordinator.is_away = False
+    leader.coordinator.is_away = False
     await asyncio.gather(first, second)
-    assert world.coordinator.stored.start == 3
+    assert leader.coordinator.stored.start == 3
     with pytest.raises(ApiError, match="FENCED_STATE_EPOCH"):
-        await world.coordinator.write(GROUP, shared.partition, world.coordinator.late[0])
+        await leader.coordinator.write(GROUP, shared.partition, leader.coordinator.late[0])
 
 
-async def test_a_late_read_ends_nothing(world: World) -> None:
-    shared = await world.begin()
+async def test_a_late_read_ends_nothing(leader: PartitionLeader) -> None:
+    shared = await leader.begin()
     take(shared, "a", 3)
-    await world.coordinator.read(GROUP, shared.partition)
+    await leader.coordinator.read(GROUP, shared.partition)
     await accept(shared, "a", 0, 0)
     await accept(shared, "a", 1, 2)
-    assert world.coordinator.stored.start == 3
+    assert leader.coordinator.stored.start == 3
 
 
-async def test_it_ends_if_offsets_were_altered_while_the_coordinator_was_away(world: World) -> None:
-    shared = await world.begin()
+async def test_it_ends_if_offsets_were_altered_while_the_coordinator_was_away(
+    leader: PartitionLeader,
+) -> None:
+    shared = await leader.begin()
     take(shared, "a", 1)
-    world.coordinator.is_away = True
+    leader.coordinator.is_away = True
     accepting = asyncio.create_task(accept(shared, "a", 0, 0))
-    await until(lambda: world.coordinator.late)
-    world.coordinator.stored = Stored(state_epoch=9, start=7, runs=[])
-    world.coordinator.is_away = False
+    await until(lambda: leader.coordinator.late)
+    leader.coordinator.stored = Stored(state_epoch=9, start=7, runs=[])
+    leader.coordinator.is_away = False
     with pytest.raises(ApiError, match="altered"):
         await accepting
-    assert world.coordinator.stored.start == 7
+    assert leader.coordinator.stored.start == 7
 
 
-async def test_the_next_leader_writes_the_dead_letters_that_are_left(world: World) -> None:
+async def test_the_next_leader_writes_the_dead_letters_that_are_left(
+    leader: PartitionLeader,
+) -> None:
     runs = [Run(1, 2, State.ARCHIVING, 5)]
-    world.coordinator.stored = Stored(state_epoch=0, start=1, runs=runs)
-    await world.begin()
-    await until(lambda: world.coordinator.stored.start == 3)
-    assert world.dead == [(1, 2)]
+    leader.coordinator.stored = Stored(state_epoch=0, start=1, runs=runs)
+    await leader.begin()
+    await until(lambda: leader.coordinator.stored.start == 3)
+    assert leader.dead == [(1, 2)]
 
 
-async def test_members_look_after_a_gap(world: World) -> None:
+async def test_members_look_after_a_gap(leader: PartitionLeader) -> None:
     """There may be records after those of an aborted transaction."""
-    shared = await world.begin()
+    shared = await leader.begin()
     woken: list[bool] = []
     shared.waiting[lambda: woken.append(True)] = None
     gap = Readable(memoryview(b""), (0, 3), [])
@@ -187,9 +193,9 @@ async def test_members_look_after_a_gap(world: World) -> None:
     assert take(shared, "a", 1) == [Acquired(4, 4, 1)]
 
 
-async def test_the_coordinator_learns_that_records_were_deleted(world: World) -> None:
+async def test_the_coordinator_learns_that_records_were_deleted(leader: PartitionLeader) -> None:
     """Otherwise, the group would seem to be behind."""
-    shared = await world.begin()
+    shared = await leader.begin()
     shared.partition.delete_before(Offset(10))
     assert take(shared, "a", 1) is None
-    await until(lambda: world.coordinator.stored.start == 10)
+    await until(lambda: leader.coordinator.stored.start == 10)
