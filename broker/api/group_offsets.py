@@ -24,8 +24,8 @@ from broker.api.declaration import (
 )
 from broker.coordination.record_writer import resolve
 from broker.groups.classic import ClassicGroup
-from broker.groups.partition import GroupEntry, GroupPartition
-from broker.groups.records import NO_EXPIRY, Committed
+from broker.groups.group_partition import GroupEntry, GroupPartition
+from broker.groups.group_records import NO_EXPIRY, Committed
 from klamm.config.keys import LONG_MAX
 from klamm.errors import ApiError, ErrorCode
 from klamm.ids import TopicId

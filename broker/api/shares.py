@@ -19,7 +19,6 @@ from broker.api.declaration import GROUP, READ, TOPIC, Api, Role, Rule, on_field
 from broker.api.leaders import LeaderHints
 from broker.replica.purgatory import ParkedFetch
 from broker.shares.deliveries import Acknowledgement, Answer, Wanted
-from broker.shares.partition import Readable, SharePartition
 from broker.shares.sessions import (
     FINAL_EPOCH,
     INITIAL_EPOCH,
@@ -27,6 +26,7 @@ from broker.shares.sessions import (
     Partition,
     ShareSession,
 )
+from broker.shares.share_partition import Readable, SharePartition
 from klamm.errors import ApiError, ErrorCode
 from klamm.ids import TopicId
 from klamm.kafka.api import ApiKey

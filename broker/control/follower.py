@@ -20,7 +20,7 @@ from uuid import UUID
 
 from broker.control.snapshots import download, refusal_name
 from klamm.client.client import ControllerClient
-from klamm.client.node import Node
+from klamm.client.node_channel import Node
 from klamm.errors import KlammError, StartError, UnknownRecordError
 from klamm.ids import LOG_START, NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.log.snapshot import CorruptSnapshotError

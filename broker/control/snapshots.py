@@ -10,7 +10,7 @@ an interrupted download starts again from the beginning.
 
 import asyncio
 
-from klamm.client.node import Node
+from klamm.client.node_channel import Node
 from klamm.clock import Clock, SystemClock
 from klamm.ids import Epoch, OffsetAndEpoch
 from klamm.log.record_batch import HEADER_BYTES, peek_header

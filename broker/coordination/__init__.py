@@ -1,11 +1,11 @@
 """What the group coordinator and the transaction coordinator have in common: each keeps its state
 in the partitions of an internal topic.
 
-    led_partitions  the partitions of that topic that this broker leads
-    partition       one of them: its state is replayed from the log, and decisions are written
-    decision        what a decision consists of: records, and a response. Pure
-    record_writer   appends records, and tells when they are committed
-    memory          limits the memory that clients can fill with state
+    led_partitions         the partitions of that topic that this broker leads
+    coordinated_partition  one of them: its state is replayed from the log; decisions are written
+    decision               what a decision consists of: records, and a response. Pure
+    record_writer          appends records, and tells when they are committed
+    memory                 limits the memory that clients can fill with state
 
 Groups are stored in `__consumer_offsets`, transactional ids in `__transaction_state`.
 """

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any, Generic, TypeVar
 
-from broker.coordination.partition import CoordinatedPartition
+from broker.coordination.coordinated_partition import CoordinatedPartition
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from klamm.errors import ApiError, ErrorCode

@@ -1,20 +1,20 @@
 """Consumer groups: which member reads which partitions, and the offsets that groups have committed.
 
-    group              what all kinds of groups have in common. Pure
-    classic            one group in the classic protocol: joins, generations, assignments. Pure
-    consumer           one group in the consumer protocol (KIP-848). Pure
-    share              one share group: its members; for their records, see broker/shares. Pure
-    conversion         converts a group from one protocol to the other. Pure
-    assignors          assign partitions to the members of the consumer protocol. Pure
-    topic_patterns     subscriptions by regular expression
-    configs            configs that are set on a single group
-    records            the records of __consumer_offsets that groups and offsets are stored in. Pure
-    consumer_records   those of the consumer protocol. Pure
-    share_records      those of share groups. Pure
-    pending_offsets    offsets that open transactions have committed. Pure
-    partition          all groups of one partition of that topic, see broker/coordination
-    coordinator        all groups that this broker coordinates
-    lag                the consumer lag of these groups, for metrics
+    group             what all kinds of groups have in common. Pure
+    classic           one group in the classic protocol: joins, generations, assignments. Pure
+    consumer          one group in the consumer protocol (KIP-848). Pure
+    share             one share group: its members; for their records, see broker/shares. Pure
+    conversion        converts a group from one protocol to the other. Pure
+    assignors         assign partitions to the members of the consumer protocol. Pure
+    topic_patterns    subscriptions by regular expression
+    configs           configs that are set on a single group
+    group_records     the records of __consumer_offsets that groups and offsets are stored in. Pure
+    consumer_records  those of the consumer protocol. Pure
+    share_records     those of share groups. Pure
+    pending_offsets   offsets that open transactions have committed. Pure
+    group_partition   all groups of one partition of that topic, see broker/coordination
+    coordinator       all groups that this broker coordinates
+    lag               the consumer lag of these groups, for metrics
 
 Source: Kafka's GroupCoordinator; KIP-345, KIP-394, KIP-814.
 """

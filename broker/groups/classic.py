@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from broker.coordination.decision import Answers, Decision, Ticket
 from broker.coordination.memory import ENTRY_BYTES
 from broker.groups.group import NEVER_MS, Client, Group, GroupKey, GroupRecord, GroupState, Now
-from broker.groups.records import CLASSIC_GROUP, ClassicGroupValue, ClassicMemberValue
+from broker.groups.group_records import CLASSIC_GROUP, ClassicGroupValue, ClassicMemberValue
 from klamm.errors import ApiError, ErrorCode
 from klamm.kafka.consumer_protocol import subscription
 from klamm.kafka.messages.join_group import (

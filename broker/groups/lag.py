@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from broker.groups.partition import GroupPartition
+from broker.groups.group_partition import GroupPartition
 from broker.replica.manager import ReplicaManager
 from klamm.config.broker import BrokerConfig
 from klamm.errors import ErrorCode

@@ -5,7 +5,7 @@ without a transaction. Until then, clients that ask for stable offsets (`require
 have to retry.
 """
 
-from broker.groups.records import Committed, TopicOffset
+from broker.groups.group_records import Committed, TopicOffset
 
 
 class PendingOffsets:

@@ -69,8 +69,8 @@ class Scratch:
 
 
 class FrameReader:
-    """Collects the bytes of one connection. Write bytes into `buffer()`, call `on_received` with their
-    number, and repeat."""
+    """Collects the bytes of one connection. Write bytes into `buffer()`, call `on_received` with
+    their number, and repeat."""
 
     __slots__ = (
         "_filled",

@@ -9,7 +9,7 @@ from broker.peers import Peers
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.shares.deliveries import Run, State
-from broker.shares.partition import Stored
+from broker.shares.share_partition import Stored
 from klamm.errors import ApiError, ErrorCode
 from klamm.kafka.api import ApiKey
 from klamm.kafka.messages import read_share_group_state as reading

@@ -1,13 +1,14 @@
 """Transactions: records in several partitions, and committed offsets, take effect together or not
 at all.
 
-    state        the state of one transactional id, and how each request changes it. Pure
-    records      the records of __transaction_state that this is stored in. Pure
-    partition    the transactional ids of one partition of that topic, see broker/coordination
-    coordinator  the transaction coordinator: requests, timeouts and expiry
-    markers      sends markers to the leaders of all partitions in a transaction that ends
-    marker_log   appends the markers that coordinators send, on the leaders
-    verification asks a coordinator whether a partition belongs to a transaction (KIP-890)
+    state                  the state of one transactional id, and how each request changes it. Pure
+    transaction_records    the records of __transaction_state that this is stored in. Pure
+    transaction_partition  the transactional ids of one of its partitions, see broker/coordination
+    coordinator            the transaction coordinator: requests, timeouts and expiry
+    markers                sends markers to the leaders of all partitions in a transaction that ends
+    marker_log             appends the markers that coordinators send, on the leaders
+    verification           asks a coordinator whether a partition belongs to a transaction (KIP-890)
+    wiring                 creates all of these for one broker
 
 Source: Kafka's TransactionCoordinator; KIP-98, KIP-360, KIP-447, KIP-664, KIP-890.
 """

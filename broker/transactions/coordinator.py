@@ -17,8 +17,8 @@ from broker.replica.manager import ReplicaManager, TopicsDelta
 from broker.replica.producer_state import ProducerEpoch
 from broker.transactions import state
 from broker.transactions.markers import MarkerSender
-from broker.transactions.partition import TransactionEntry, TransactionPartition
 from broker.transactions.state import Status, Transaction
+from broker.transactions.transaction_partition import TransactionEntry, TransactionPartition
 from klamm.config.broker import BrokerConfig
 from klamm.errors import ApiError, ErrorCode, KlammError
 from klamm.ids import TopicPartition

@@ -2,7 +2,7 @@
 
     ControllerClient ── calls ──▶ Controllers ── who leads? ──▶ any controller (FindController)
          │                             │
-         │                        node.py: a channel and its stubs for each address
+         │                   node_channel.py: a channel and its stubs for each address
          │
          ├─ changes, sessions   sent to the active controller; retried if that is safe
          └─ queries, Watch      sent to any controller; another one is tried if it fails

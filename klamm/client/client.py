@@ -19,7 +19,7 @@ import grpc.aio
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_random
 
 from klamm.client.controllers import Controllers, Leader
-from klamm.client.node import Node
+from klamm.client.node_channel import Node
 from klamm.clock import Clock, SystemClock
 from klamm.errors import (
     CommitUnknownError,
@@ -244,7 +244,8 @@ class ControllerClient:
         )
 
     async def open_session(self, timeout_ms: int = TIMEOUT_MS) -> SessionStream:
-        """Open a stream of heartbeats to the active controller. Call `on_session_ended` when it ends.
+        """Open a stream of heartbeats to the active controller. Call `on_session_ended` when it
+        ends.
 
         Opening it sends nothing yet. A controller that is not the leader says so in its first
         response.

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 import grpc.aio
 from tenacity import AsyncRetrying, retry_if_result, wait_random_exponential
 
-from klamm.client.node import Node
+from klamm.client.node_channel import Node
 from klamm.errors import HandshakeError, NotControllerError, UnreachableError
 from klamm.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
 from klamm.rpc.status import HintedNotControllerError

@@ -19,7 +19,7 @@ from typing import Any, Self
 import grpc.aio
 import pytest
 
-from klamm.client.node import Node
+from klamm.client.node_channel import Node
 from klamm.cluster import credentials, lifecycle
 from klamm.errors import DefiniteError
 from klamm.rpc.status import from_call

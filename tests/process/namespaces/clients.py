@@ -13,7 +13,7 @@ from typing import Self
 
 import grpc.aio
 
-from klamm.client.node import Node
+from klamm.client.node_channel import Node
 from klamm.errors import DefiniteError
 from klamm.rpc.status import HintedNotControllerError, from_call
 from klamm.v1 import admin_pb2 as admin

@@ -8,7 +8,7 @@ from pathlib import Path
 import grpc.aio
 
 from klamm.client.client import ControllerClient
-from klamm.client.node import Node
+from klamm.client.node_channel import Node
 from klamm.errors import KlammError
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata

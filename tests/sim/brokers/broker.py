@@ -17,9 +17,9 @@ from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
 from broker.replica.fetch_sessions import FetchSessions
 from broker.replica.isr import IsrAnswer, IsrChange
 from broker.replica.manager import ReplicaManager
-from broker.shares.partitions import SharePartitions
+from broker.shares.partition_manager import SharePartitions
 from broker.shares.sessions import Member
-from broker.transactions.transactions import Transactions
+from broker.transactions.wiring import Transactions
 from controller.plan.losses import LostReplica
 from klamm.config.broker import BrokerConfig
 from klamm.directory import identify

@@ -6,7 +6,7 @@ from typing import Any
 from broker.coordination.record_writer import Outcome
 from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
-from broker.groups.partition import GroupPartition
+from broker.groups.group_partition import GroupPartition
 from klamm.errors import ErrorCode
 from tests.sim.planting import Mutant, Patch
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from broker.coordination.record_writer import Outcome, RecordWriter
-from broker.groups.partition import GroupPartition
+from broker.groups.group_partition import GroupPartition
 from broker.groups.pending_offsets import PendingOffsets
 from broker.replica import producer_state
 from broker.replica.partition import Partition
@@ -18,8 +18,8 @@ from broker.replica.producer_state import Marker, ProducerEpoch
 from broker.replica.producer_state_manager import Aborted, ProducerStateManager
 from broker.transactions import state
 from broker.transactions.markers import MarkerSender
-from broker.transactions.partition import Change, TransactionEntry, TransactionPartition
 from broker.transactions.state import Status, Transaction
+from broker.transactions.transaction_partition import Change, TransactionEntry, TransactionPartition
 from klamm.errors import ErrorCode
 from klamm.ids import Offset, TopicPartition
 from klamm.log.cleaner import Cleaner

@@ -10,7 +10,7 @@ from broker.groups.assignors import Partition
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import DELIVERIES, DeliveriesValue, key_of
 from broker.shares.deliveries import Deliveries, Run, State
-from broker.shares.partition import SharePartition, Stored
+from broker.shares.share_partition import SharePartition, Stored
 from broker.shares.stored_state import StoredState
 from tests.sim.planting import Mutant, Patch
 

@@ -24,8 +24,8 @@ from broker.listener.dispatch import Dispatcher
 from broker.listener.listeners import Listeners
 from broker.replica.isr import IsrChange
 from broker.replica.manager import ReplicaManager
-from broker.shares.partitions import SharePartitions
-from broker.transactions.transactions import Transactions
+from broker.shares.partition_manager import SharePartitions
+from broker.transactions.wiring import Transactions
 from controller.active.controller import ActiveController
 from controller.plan.decision import Decision
 from controller.plan.view import View

@@ -13,7 +13,7 @@ from uuid import UUID
 import pytest
 
 from broker.coordination.decision import Decision
-from broker.groups import records, topic_patterns
+from broker.groups import group_records, topic_patterns
 from broker.groups.consumer import ConsumerGroup, by_name
 from broker.groups.consumer_records import CURRENT
 from broker.groups.group import Client, GroupKey, GroupLimits, Now
@@ -98,7 +98,7 @@ class ConsumerHistory:
             self.group.on_written(ErrorCode.COORDINATOR_NOT_AVAILABLE, self.now)
             return False
         for record in decision.records:
-            self.log.append(records.encode(record))
+            self.log.append(group_records.encode(record))
             self.group.replay(*record)
         return True
 
@@ -106,7 +106,7 @@ class ConsumerHistory:
         """Another broker becomes the coordinator."""
         self.group = ConsumerGroup("g")
         for record in self.log:
-            change = records.read(record.key, record.value)
+            change = group_records.read(record.key, record.value)
             assert change is not None
             key, value = change
             assert isinstance(key, GroupKey)

@@ -10,8 +10,7 @@ from uuid import UUID
 import pytest
 
 from broker.advanced_clock import AdvancedClock
-from broker.coordination import memory
-from broker.coordination import partition as coordination_partition
+from broker.coordination import coordinated_partition, memory
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC, GroupCoordinator
 from klamm.clock import SystemClock
@@ -118,7 +117,7 @@ async def test_a_damaged_offset_is_skipped_only_if_no_other_replica_is_complete(
     one: OneBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Not as if a later version had written it."""
-    monkeypatch.setattr(coordination_partition, "LOAD_AGAIN_S", 0.001)
+    monkeypatch.setattr(coordinated_partition, "LOAD_AGAIN_S", 0.001)
     assert await commit(one) is ErrorCode.NONE
     assert await commit(one) is ErrorCode.NONE
     await next_coordinator(one)  # Has verified the log.

@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 
 from broker.coordination.decision import Decision
-from broker.groups import records
+from broker.groups import group_records
 from broker.groups.assignors import shared
 from broker.groups.group import Client, GroupLimits, GroupState, Now
 from broker.groups.share import ShareGroup, validate
@@ -38,7 +38,7 @@ class Coordinator:
 
     def carry_out(self, decision: Decision[Any]) -> Any:
         for record in decision.records:
-            self.log.append(records.encode(record))
+            self.log.append(group_records.encode(record))
             self.group.replay(*record)
         return decision.response
 
@@ -58,7 +58,7 @@ class Coordinator:
         """Another broker becomes the coordinator."""
         self.group = ShareGroup("g")
         for record in self.log:
-            change: Any = records.read(record.key, record.value)
+            change: Any = group_records.read(record.key, record.value)
             self.group.replay(*change)
         self.group.resume(self.now)
 

@@ -10,7 +10,7 @@ import pytest
 
 from broker.replica.partition import Partition
 from broker.shares.deliveries import Acknowledgement, Acquired, Answer, Limits, Run, State, Wanted
-from broker.shares.partition import Readable, Services, SharePartition, Stored
+from broker.shares.share_partition import Readable, Services, SharePartition, Stored
 from klamm.errors import ApiError, ErrorCode
 from klamm.ids import Offset
 from tests.deadline import DEADLINE_MS, DEADLINE_S

@@ -6,8 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from broker.transactions.records import CorruptTransactionRecordError, read, transaction_record
 from broker.transactions.state import Status, Transaction
+from broker.transactions.transaction_records import (
+    CorruptTransactionRecordError,
+    read,
+    transaction_record,
+)
 from klamm.ids import TopicPartition
 
 KNOWN = Transaction(

@@ -20,7 +20,7 @@ from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from broker.transactions.state import EPOCH_MAX
-from broker.transactions.transactions import Transactions
+from broker.transactions.wiring import Transactions
 from klamm.clock import SystemClock
 from klamm.errors import ApiError, ErrorCode
 from klamm.ids import Epoch, Offset, TopicPartition

@@ -13,12 +13,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
+from broker.coordination.coordinated_partition import CoordinatedPartition, Entry
 from broker.coordination.decision import Decision, Response
-from broker.coordination.partition import CoordinatedPartition, Entry
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, ProducerEpoch
 from broker.replica.purgatory import Purgatory
-from broker.transactions import records, state
+from broker.transactions import state, transaction_records
 from broker.transactions.markers import MarkerSender
 from broker.transactions.state import PREPARED, Transaction
 from klamm.clock import Clock
@@ -94,7 +94,8 @@ class TransactionPartition(CoordinatedPartition[Change]):
         """Wait until the state of this transactional id may be changed, and return it.
 
         Raises:
-            ApiError: CONCURRENT_TRANSACTIONS: that was not possible in time; or as `wait_until_committed`.
+            ApiError: CONCURRENT_TRANSACTIONS: that was not possible in time; or as
+                `wait_until_committed`.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(CHANGEABLE_TIMEOUT_S):
@@ -149,11 +150,11 @@ class TransactionPartition(CoordinatedPartition[Change]):
 
     # The log, see `CoordinatedPartition`.
 
-    read = staticmethod(records.read)
+    read = staticmethod(transaction_records.read)
 
     @staticmethod
     def encode(change: Change) -> NewRecord:
-        return records.transaction_record(*change)
+        return transaction_records.transaction_record(*change)
 
     def begin_replay(self) -> None:
         self.transactions.clear()

@@ -10,9 +10,9 @@ from broker.replica.partition import Partition
 from broker.shares.configs import ShareConfigs, share_configs
 from broker.shares.dead_letters import DeadLetters
 from broker.shares.deliveries import FINISHED, Limits, Run
-from broker.shares.partition import Services, SharePartition
 from broker.shares.sessions import Member, ShareSession, ShareSessions
 from broker.shares.sessions import Partition as Place
+from broker.shares.share_partition import Services, SharePartition
 from broker.shares.stored_state import StoredState, runs_of
 from klamm.clock import Clock
 from klamm.config.broker import BrokerConfig

@@ -13,17 +13,17 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple, TypeVar, get_args
 
+from broker.coordination.coordinated_partition import CoordinatedPartition, Entry
 from broker.coordination.decision import Decision, Response, Ticket
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
-from broker.coordination.partition import CoordinatedPartition, Entry
 from broker.coordination.record_writer import Outcome, resolve
-from broker.groups import records
+from broker.groups import group_records
 from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
 from broker.groups.conversion import to_classic, to_consumer
 from broker.groups.group import GroupKey, GroupLimits, GroupRecord, GroupState, Now
+from broker.groups.group_records import Committed, TopicOffset
 from broker.groups.pending_offsets import PendingOffsets
-from broker.groups.records import Committed, TopicOffset
 from broker.groups.share import ShareGroup
 from broker.groups.topic_patterns import EVERYTHING, VisibleTopics
 from broker.replica.manager import ReplicaManager
@@ -65,7 +65,7 @@ class TransactionalOffset(NamedTuple):
     value: Committed
 
 
-Change = records.Change | TransactionalOffset | Marker
+Change = group_records.Change | TransactionalOffset | Marker
 """A change that is in the log."""
 
 
@@ -246,7 +246,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         written = []
         for place, offset in offsets.items():
             key = TopicOffset(group_id, *place)
-            written.append(records.offset_record(key, offset))
+            written.append(group_records.offset_record(key, offset))
             self.pending.supersede(key)
 
         def on_written(code: ErrorCode) -> None:
@@ -262,7 +262,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         """Delete offsets, and the group if nothing is left of it. Raises: ApiError: As `write` and
         `wait_until_committed`."""
         group, gone = entry.group, [place for place in places if place in entry.offsets]
-        changes: list[records.Change] = [
+        changes: list[group_records.Change] = [
             (TopicOffset(group.group_id, *place), None) for place in gone
         ]
         is_empty = group.state is GroupState.EMPTY and not keeps_group
@@ -278,7 +278,7 @@ class GroupPartition(CoordinatedPartition[Change]):
                 self.groups.pop(group.group_id, None)
 
         if changes:
-            entry.end = self._log.append([*map(records.encode, changes)])
+            entry.end = self._log.append([*map(group_records.encode, changes)])
             self._log.on_committed(entry.end, on_committed)
             await self.wait_until_committed(entry, None)
 
@@ -297,7 +297,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         """
         changes = [(TopicOffset(group_id, *place), value) for place, value in offsets.items()]
         end_offset = self._log.append(
-            [records.offset_record(*change) for change in changes], producer, verified_at
+            [group_records.offset_record(*change) for change in changes], producer, verified_at
         )
         self.replay([TransactionalOffset(producer.producer_id, *change) for change in changes])
         return self._outcome(end_offset)
@@ -325,7 +325,7 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     # The log.
 
-    read = staticmethod(records.read)
+    read = staticmethod(group_records.read)
 
     @classmethod
     def read_transaction(cls, header: BatchHeader, batch: memoryview) -> Iterator[Change]:
@@ -341,7 +341,7 @@ class GroupPartition(CoordinatedPartition[Change]):
     @staticmethod
     def encode(change: Change) -> NewRecord:
         assert not isinstance(change, (Marker, TransactionalOffset)), "written with a producer id"
-        return records.encode(change)
+        return group_records.encode(change)
 
     def begin_replay(self) -> None:
         self.groups.clear()
