@@ -173,7 +173,7 @@ class ClusterLayout:
     def with_controller(self, node_id: int, port: int, http_port: int) -> "ClusterLayout":
         """Add a controller."""
         new = NodeLayout(kind=NodeKind.CONTROLLER, node_id=node_id, port=port, http_port=http_port)
-        controllers = sorted((*self.controllers, new), key=lambda each: each.node_id)
+        controllers = sorted((*self.controllers, new), key=lambda node: node.node_id)
         return replace(self, controllers=tuple(controllers), grown=True)
 
     def without_controller(self, name: str) -> "ClusterLayout":
@@ -261,7 +261,7 @@ def _interleaved(controllers: int, brokers: int) -> tuple[tuple[NodeKind, int], 
             (number, 1, NodeKind.CONTROLLER, CONTROLLER_IDS_ABOVE + number)
             for number in range(1, controllers + 1)
         ],
-        key=lambda each: each[:2],
+        key=lambda node: node[:2],
     )
     return tuple((kind, node_id) for _, _, kind, node_id in ordered)
 
