@@ -78,7 +78,9 @@ def sweep(
                     typer.echo(report.text())
     except (StartError, TimeoutError) as error:
         raise UnreachableError(str(error)) from error
-    raise typer.Exit(FAILS_ALREADY if report.unsuitable else BREAKS if report.findings else 0)
+    if report.findings:
+        raise typer.Exit(BREAKS)
+    raise typer.Exit(FAILS_ALREADY if report.unsuitable or report.later_failure else 0)
 
 
 def _parsed(text: str) -> Fault:

@@ -1,7 +1,7 @@
 """Finds the request whose failure breaks a test. No node imports this.
 
     run without faults, twice ─▶ requests ─▶ trials ─▶ run with one fault each ─▶ report
-                                                        fails? run it once more
+                                                        fails? once more, then without
 
 trials   which faults to try, in which order
 search   runs the test again and again, within a budget

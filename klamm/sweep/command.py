@@ -56,7 +56,7 @@ def sweep(
     def run(trial: Trial | None, limit_s: float) -> Run:
         nonlocal before
         if trial is None:
-            say("without faults, to see what it sends")
+            say("  and without the fault" if before else "without faults, to see what it sends")
         elif trial is before:
             say("  it has failed; once more")
         else:

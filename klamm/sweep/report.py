@@ -14,7 +14,7 @@ LISTED_MAX = 5
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A fault with which the test has failed twice."""
+    """A fault with which the test has failed twice, and without which it has then passed."""
 
     trial: Trial
     failure: str
@@ -45,6 +45,8 @@ class Report:
     """Requests that not every run sends."""
     left: list[str] = field(default_factory=list)
     """Faults for which there was no time."""
+    later_failure: str = ""
+    """The error of a run without faults after others. It has ended the sweep."""
 
     def text(self) -> str:
         """For people."""
@@ -67,6 +69,12 @@ class Report:
         yield from _listed("It has failed only once if", self.irregular)
         yield from _listed("Not every run sends", self.differing)
         yield from _listed("There was no time to try", self.left)
+        if self.later_failure:
+            yield (
+                "  The sweep has ended early, since the test now fails without faults, too. Does a "
+                "run leave something behind, such as a client that is not closed?"
+            )
+            yield from _indented(self.later_failure)
 
     def _repetition(self, fault: Fault) -> Iterator[str]:
         """How to see a failure again."""
@@ -99,6 +107,7 @@ class Report:
             "failed_once": self.irregular,
             "differing_requests": self.differing,
             "no_time_for": self.left,
+            "later_failure_without_faults": self.later_failure,
         }
 
 

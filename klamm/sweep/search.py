@@ -73,7 +73,7 @@ def search(
     report.planned = len(trials)
     usual_s = max(without.took_s for without in runs)
 
-    def attempt(trial: Trial) -> Run | None:
+    def attempt(trial: Trial | None) -> Run | None:
         """Returns None if there is no time for a run that shows something."""
         limit_s = RUN_S + RUN_FACTOR * usual_s
         left_s = max(0.0, deadline_s - now()) + REST_S + REST_FACTOR * usual_s
@@ -93,6 +93,11 @@ def search(
             if again is not None and _shows_mistake(trial, again):
                 found.add(trial.kind)
                 report.findings.append(Finding(trial, again.failure, again.timeline, again.verdict))
+                check = attempt(None)
+                if check is not None and check.failure:
+                    report.findings.pop()
+                    report.later_failure = check.failure
+                    break
             else:
                 report.irregular.append(trial.what)
         report.tried += 1

@@ -133,3 +133,14 @@ def test_a_finding_needs_time_for_a_second_run() -> None:
     hangs = Run("still runs", hits=1, took_s=1_000.0)
     report = swept(lambda _: next(runs, hangs), seconds=9.0)
     assert report.irregular == ["the response to the 1st Produce for orders is lost"]
+
+
+def test_a_fault_is_not_blamed_if_the_test_has_begun_to_fail_without_it() -> None:
+    report, runs = Report("test_shop"), iter(2 * [Run(requests=ORDERS)])
+    search(report, lambda _, __: next(runs, FAILED), lambda: 0.0, 100.0)
+    assert report.text() == (
+        "test_shop: none of 0 faults break it\n"
+        "  The sweep has ended early, since the test now fails without faults, too. Does a run "
+        "leave something behind, such as a client that is not closed?\n"
+        "    assert 2 == 1"
+    )
