@@ -108,12 +108,17 @@ def _run(item: pytest.Item, trial: Trial | None, limit_s: float) -> Run:
     plugins = item.config.pluginmanager
     plugins.register(run)
     properties = len(item.user_properties)
+    # pytest makes one instance of the class for a test, not one for each run.
+    attributes = getattr(getattr(item, "instance", None), "__dict__", {})
+    attributes_before = dict(attributes)
     try:
         # The next test is unknown to it, so that only the fixtures of this one are torn down.
         reports = runtestprotocol(item, log=False, nextitem=item.parent)  # type: ignore[arg-type]
     finally:
         plugins.unregister(run)
         del item.user_properties[properties:]
+        attributes.clear()
+        attributes.update(attributes_before)
         item._report_sections.clear()  # noqa: SLF001  Otherwise, the last run shows all output.
         _forget_error()
     run.result.is_skipped = any(report.skipped for report in reports)

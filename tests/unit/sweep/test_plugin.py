@@ -1,0 +1,48 @@
+"""How pytest runs a test again. The tests in here have a fixture `kafka` that is no cluster."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+HEAD = """
+import time
+
+import pytest
+
+@pytest.fixture
+def kafka():
+    pass
+"""
+
+Pytest = Callable[..., str]
+
+
+@pytest.fixture
+def run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> Pytest:
+    """Runs tests, which must pass, with options. Returns the output."""
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.setattr("klamm.sweep.item.gc.collect", lambda: 0)  # It is slow after many tests.
+
+    def run(tests: str, *options: str) -> str:
+        file = tmp_path / f"{tmp_path.name}.py"
+        file.write_text(HEAD + tests)
+        own = ("-p", "klamm.pytest_plugin", "--import-mode=importlib", "--capture=sys")
+        status = pytest.main([*own, "--rootdir", str(tmp_path), *options, str(file)])
+        told = capsys.readouterr().out
+        assert status == pytest.ExitCode.OK, told
+        return told
+
+    return run
+
+
+def test_a_run_does_not_see_the_attributes_of_the_one_before(run: Pytest) -> None:
+    tests = """
+class TestShop:
+    def test_it(self, kafka):
+        assert not hasattr(self, "shop")
+        self.shop = "open"
+"""
+    assert "since it has sent nothing" in run(tests, "--klamm-sweep")
