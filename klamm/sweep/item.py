@@ -23,9 +23,12 @@ from klamm.sweep.report import Report
 from klamm.sweep.search import Run, search
 from klamm.sweep.trials import Trial
 
+STOP_AGAIN_S = 5.0
+"""A test is stopped again after this time: the error may have ended only a task of asyncio."""
 
-class StillRunningError(Exception):
-    """A test takes too long with a fault."""
+
+class StillRunning(BaseException):
+    """A test takes too long. It is no `Exception`, which loops that try again would catch."""
 
 
 class SweptRun:
@@ -60,11 +63,11 @@ class SweptRun:
 
         def stop(_: int, __: FrameType | None) -> None:
             self.result.is_stopped = True
-            raise StillRunningError(f"the test still runs after {self._limit_s:.0f} s")
+            raise StillRunning(f"the test still runs after {self._limit_s:.0f} s")
 
         began_s = time.monotonic()
         before = signal.signal(signal.SIGALRM, stop)
-        signal.setitimer(signal.ITIMER_REAL, self._limit_s)
+        signal.setitimer(signal.ITIMER_REAL, self._limit_s, STOP_AGAIN_S)
         try:
             result = yield
             self._has_passed = True

@@ -46,3 +46,18 @@ class TestShop:
         self.shop = "open"
 """
     assert "since it has sent nothing" in run(tests, "--klamm-sweep")
+
+
+def test_a_test_that_catches_all_errors_is_stopped(run: Pytest) -> None:
+    tests = """
+CAUGHT, RUNS = [], []
+
+def test_it(kafka):
+    RUNS.append(kafka)
+    try:
+        time.sleep(10 if len(RUNS) == 1 else 0)
+    except Exception as error:
+        CAUGHT.append(error)
+    assert not CAUGHT
+"""
+    assert "left out" in run(tests, "--klamm-sweep", "--klamm-sweep-seconds=0.05")
