@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from klamm.faults.recorded import RecordedRequest
 from klamm.sweep.report import Finding, Report
-from klamm.sweep.trials import Trial, planned
+from klamm.sweep.trials import Trial, is_tried, planned
 
 RUN_S, RUN_FACTOR = 10.0, 10.0
 """With a fault, a test may take RUN_S and RUN_FACTOR times as long as without one."""
@@ -62,8 +62,10 @@ def search(
             runs that know `is_assertion`.
     """
     deadline_s = now() + seconds
-    runs = [run(None, seconds) for _ in range(2)]
-    report.unsuitable = _unsuitable(runs)
+    runs = [run(None, seconds)]
+    if not runs[0].is_stopped:
+        runs.append(run(None, seconds))
+    report.unsuitable = _unsuitable(runs, seconds)
     if report.unsuitable:
         return
     trials, report.differing = planned(
@@ -104,15 +106,22 @@ def search(
     report.is_complete = True
 
 
-def _unsuitable(runs: Sequence[Run]) -> str:
+def _unsuitable(runs: Sequence[Run], seconds: float) -> str:
     """Why a test cannot be searched, from its runs without faults; or empty."""
     if any(run.is_skipped for run in runs):
         return "since it is skipped"
+    if any(run.is_stopped for run in runs):
+        return (
+            f"since it still runs without faults after {seconds:g} s, which is all the time for "
+            "its sweep"
+        )
     if failures := [run.failure for run in runs if run.failure]:
         often = "fails" if len(failures) == len(runs) else "fails in one of two runs"
         return f"since it {often} without faults: {failures[0]}"
     if not any(run.requests for run in runs):
         return "since it has sent nothing to the cluster"
+    if not any(is_tried(request) for run in runs for request in run.requests):
+        return "since the code under test has not produced, committed or changed topics"
     return ""
 
 

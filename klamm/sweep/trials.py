@@ -85,9 +85,14 @@ def planned(
     return [trial for _, trial in trials], list(_differences(ours, theirs))
 
 
+def is_tried(request: RecordedRequest) -> bool:
+    """Whether it is from the code under test, and changes something."""
+    return request.api in TROUBLES and request.client_id != TEST_PRODUCER
+
+
 def _subjects(request: RecordedRequest) -> Iterator[Subject]:
     """One for each topic of a request of the code under test, if faults of it are tried."""
-    if request.api not in TROUBLES or request.client_id == TEST_PRODUCER:
+    if not is_tried(request):
         return
     client = ("client_id", request.client_id)
     for named in dict.fromkeys(

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from klamm.faults.fault import Fault
+from klamm.faults.fault import TEST_PRODUCER, Fault
 from klamm.faults.recorded import RecordedRequest
 from klamm.sweep.report import Report
 from klamm.sweep.search import RUN_S, Run, search
@@ -90,6 +90,14 @@ def test_what_was_left_out_is_told() -> None:
         ([Run(), Run("boom")], "since it fails in one of two runs without faults: boom"),
         ([Run(is_skipped=True), Run(is_skipped=True)], "since it is skipped"),
         ([Run(), Run()], "since it has sent nothing to the cluster"),
+        (
+            [Run("still runs", is_stopped=True)],
+            "since it still runs without faults after 100 s, which is all the time for its sweep",
+        ),
+        (
+            2 * [Run(requests=[replace(ORDERS[0], client_id=TEST_PRODUCER)])],
+            "since the code under test has not produced, committed or changed topics",
+        ),
     ],
 )
 def test_a_test_must_pass_without_faults(runs: list[Run], why: str) -> None:
