@@ -54,9 +54,10 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.fixture
 def kafka(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     """A Kafka cluster whose nodes can be killed: see `klamm.testing.Cluster`."""
-    marker = request.node.get_closest_marker("klamm")
-    asked = {} if marker is None else {**marker.kwargs}
-    if marker is not None and (asked.pop("sweep", None) is None or asked):
+    markers = request.node.iter_markers("klamm")  # The closest one is the first.
+    marker = next((marker for marker in markers if set(marker.kwargs) != {"sweep"}), None)
+    if marker is not None:
+        asked = {name: value for name, value in marker.kwargs.items() if name != "sweep"}
         with _cluster(request.config, **asked) as own:
             request.node.stash[STARTED] = own, time.time()
             yield own

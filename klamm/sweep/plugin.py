@@ -57,9 +57,8 @@ def pytest_configure_node(node: Any) -> None:
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
     """Sweep before the test runs as usual, which reports whether it passes."""
-    marker = item.get_closest_marker("klamm")
     is_wanted = item.config.getoption("klamm_sweep")
-    if marker is not None:
+    for marker in reversed([*item.iter_markers("klamm")]):  # The closest one decides.
         is_wanted = marker.kwargs.get("sweep", is_wanted)
     if is_wanted and "kafka" in getattr(item, "fixturenames", ()):
         from klamm.sweep.item import sweep

@@ -1,6 +1,7 @@
 """How pytest runs a test again. The tests in here have a fixture `kafka` that is no cluster."""
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -61,3 +62,30 @@ def test_it(kafka):
     assert not CAUGHT
 """
     assert "left out" in run(tests, "--klamm-sweep", "--klamm-sweep-seconds=0.05")
+
+
+def test_markers_for_the_sweep_and_for_the_cluster_do_not_hide_one_another(
+    run: Pytest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def cluster(_: pytest.Config, **asked: object) -> object:
+        return nullcontext(asked)
+
+    monkeypatch.setattr("klamm.pytest_plugin._cluster", cluster)
+    tests = """
+del kafka
+
+@pytest.mark.klamm(brokers=1)
+class TestSmall:
+    @pytest.mark.klamm(sweep=True)
+    def test_one(self, kafka):
+        assert kafka == {"brokers": 1}
+
+@pytest.mark.klamm(sweep=True)
+class TestSwept:
+    @pytest.mark.klamm(brokers=2)
+    def test_two(self, kafka):
+        assert kafka == {"brokers": 2}
+"""
+    told = run(tests)
+    assert "test_one: left out" in told
+    assert "test_two: left out" in told
