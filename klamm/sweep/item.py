@@ -58,6 +58,15 @@ class SweptRun:
         return value
 
     @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_setup(self) -> Generator[None, object, object]:
+        """Count the requests of fixtures, which a fault that is set in the test does not see."""
+        try:
+            return (yield)
+        finally:
+            if self._injected is not None:
+                self.result.by_fixtures = self._injected.matches
+
+    @pytest.hookimpl(wrapper=True)
     def pytest_runtest_call(self, item: pytest.Item) -> Generator[None, object, object]:
         """End the test function after the time limit."""
 

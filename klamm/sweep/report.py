@@ -3,7 +3,7 @@
 import json
 import shlex
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 
 from klamm.faults.fault import Fault
 from klamm.sweep.trials import Trial
@@ -23,6 +23,8 @@ class Finding:
     """See `Cluster.timeline`."""
     verdict: Sequence[str] = ()
     """What went wrong with the data; see `sweep.verdict`."""
+    by_fixtures: int = 0
+    """See `search.Run`."""
 
 
 @dataclass(slots=True)
@@ -63,7 +65,7 @@ class Report:
         for finding in self.findings:
             yield f"  It breaks if {finding.trial.what}:"
             yield from _indented("\n".join((finding.failure, *finding.verdict)))
-            yield from self._repetition(finding.trial.fault)
+            yield from self._repetition(finding)
             yield "  What happened:"
             yield from _indented(finding.timeline)
         yield from _listed("It has failed only once if", self.irregular)
@@ -76,14 +78,19 @@ class Report:
             )
             yield from _indented(self.later_failure)
 
-    def _repetition(self, fault: Fault) -> Iterator[str]:
+    def _repetition(self, finding: Finding) -> Iterator[str]:
         """How to see a failure again."""
+        fault = finding.trial.fault
         if self.command:
             yield "  To run it with this fault alone:"
             wanted = json.dumps(fault.to_dict(), ensure_ascii=False)
             yield f"    klamm sweep --fault {shlex.quote(wanted)} -- {shlex.join(self.command)}"
         else:
             where = "when the topic exists" if fault.topic else "at the beginning"
+            if finding.by_fixtures > fault.after:
+                where = f"to the first fixture that uses kafka, {where}"
+            else:
+                fault = replace(fault, after=fault.after - finding.by_fixtures)
             yield f"  For a test that fails for this reason alone, add this line {where}:"
             yield f"    {fault_line(fault)}"
 

@@ -34,6 +34,8 @@ class Run:
     """Whether the test could do without one of the brokers."""
     hits: int = 0
     """How often the fault has happened."""
+    by_fixtures: int = 0
+    """How many requests that match the fault were sent before the test function began."""
     timeline: str = ""
     verdict: Sequence[str] = ()
     """See `Finding`."""
@@ -94,7 +96,7 @@ def search(
             again = attempt(trial)
             if again is not None and _shows_mistake(trial, again):
                 found.add(trial.kind)
-                report.findings.append(Finding(trial, again.failure, again.timeline, again.verdict))
+                report.findings.append(_finding(trial, again))
                 check = attempt(None)
                 if check is not None and check.failure:
                     report.findings.pop()
@@ -123,6 +125,10 @@ def _unsuitable(runs: Sequence[Run], seconds: float) -> str:
     if not any(is_tried(request) for run in runs for request in run.requests):
         return "since the code under test has not produced, committed or changed topics"
     return ""
+
+
+def _finding(trial: Trial, run: Run) -> Finding:
+    return Finding(trial, run.failure, run.timeline, run.verdict, run.by_fixtures)
 
 
 def _shows_mistake(trial: Trial, run: Run) -> bool:

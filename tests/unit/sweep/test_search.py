@@ -152,3 +152,19 @@ def test_a_fault_is_not_blamed_if_the_test_has_begun_to_fail_without_it() -> Non
         "leave something behind, such as a client that is not closed?\n"
         "    assert 2 == 1"
     )
+
+
+@pytest.mark.parametrize(
+    ("by_fixtures", "where", "after"),
+    [
+        (0, "at the beginning", ", after=1"),
+        (1, "at the beginning", ""),
+        (2, "to the first fixture that uses kafka, at the beginning", ", after=1"),
+    ],
+)
+def test_the_line_to_paste_does_not_count_what_was_sent_before_it(
+    by_fixtures: int, where: str, after: str
+) -> None:
+    failed = replace(FAILED, by_fixtures=by_fixtures)
+    report = swept(lambda fault: failed if (fault.then, fault.after) == (LOST, 1) else Run(hits=1))
+    assert f'line {where}:\n    kafka.fault("Produce", then="{LOST}"{after})' in report.text()
