@@ -61,7 +61,7 @@ def sweep(
     from klamm.sweep.cluster import SweptCluster
     from klamm.sweep.report import Report
 
-    report = Report(shlex.join(command), command)
+    report = Report(shlex.join(command), command, topics)
     try:
         with SweptCluster(brokers=BROKERS, topics=topics, base_port=None) as kafka:
             output.note(f"The cluster is up at {kafka.bootstrap_servers}.")

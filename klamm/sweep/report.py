@@ -34,6 +34,8 @@ class Report:
     test: str
     command: Sequence[str] = ()
     """What runs the test, if that is not pytest."""
+    topics: str = ""
+    """Those that the command needs, as for `--topics`."""
     is_complete: bool = False
     unsuitable: str = ""
     """Why no faults were tried."""
@@ -84,7 +86,9 @@ class Report:
         if self.command:
             yield "  To run it with this fault alone:"
             wanted = json.dumps(fault.to_dict(), ensure_ascii=False)
-            yield f"    klamm sweep --fault {shlex.quote(wanted)} -- {shlex.join(self.command)}"
+            topics = ("--topics", self.topics) if self.topics else ()
+            words = ("klamm", "sweep", *topics, "--fault", wanted, "--", *self.command)
+            yield f"    {shlex.join(words)}"
         else:
             where = "when the topic exists" if fault.topic else "at the beginning"
             if finding.by_fixtures > fault.after:

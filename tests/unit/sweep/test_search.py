@@ -168,3 +168,9 @@ def test_the_line_to_paste_does_not_count_what_was_sent_before_it(
     failed = replace(FAILED, by_fixtures=by_fixtures)
     report = swept(lambda fault: failed if (fault.then, fault.after) == (LOST, 1) else Run(hits=1))
     assert f'line {where}:\n    kafka.fault("Produce", then="{LOST}"{after})' in report.text()
+
+
+def test_a_command_is_repeated_with_its_topics() -> None:
+    report = Report("npm test", ["npm", "test"], topics="orders:6:3")
+    report.findings = swept(lambda _: FAILED).findings
+    assert "klamm sweep --topics orders:6:3 --fault '{" in report.text()
