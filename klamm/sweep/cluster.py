@@ -12,7 +12,7 @@ from klamm.faults.service import NOTICED_MAX, InjectedFault
 from klamm.http.listening import listen
 from klamm.http.thread import serving
 from klamm.sweep.evidence import read_logs
-from klamm.sweep.verdict import Evidence, verdict
+from klamm.sweep.verdict import NOT_LOOKED_AT, Evidence, verdict
 from klamm.testing.cluster import Cluster
 from klamm.v1 import metadata_pb2
 
@@ -81,6 +81,13 @@ class SweptCluster(Cluster):
         with self._http:
             super().close()
 
+    def timeline(self, since: float = 0.0) -> str:
+        """As `Cluster.timeline`, but without errors: in a hook they would end all of pytest."""
+        try:
+            return super().timeline(since)
+        except TimeoutError:
+            return "It is unknown, since no controller responds."
+
     def verdict(self) -> list[str]:
         """What went wrong with the data since the last `reset`, in words; see `sweep.verdict`."""
         began_s = time.monotonic()
@@ -88,7 +95,7 @@ class SweptCluster(Cluster):
         try:
             found = self._ask(lambda client: client.describe_topics(request), READ_S)
         except (KlammError, TimeoutError) as error:
-            return [f"The data was not looked at: {error or 'no controller responds'}"]
+            return [f"{NOT_LOOKED_AT} the data, since {str(error) or 'no controller responds'}."]
         # Internal topics first: a transaction that ends meanwhile is not open in the others.
         topics = sorted(found.topics, key=lambda topic: not topic.name.startswith("__"))
         logs, unread = read_logs(self._local.layout.directory, topics, began_s + READ_S)

@@ -35,6 +35,9 @@ NAMED_MAX = 3
 TEXT_MAX = 40
 """How many characters of a value are shown."""
 
+NOT_LOOKED_AT = "Not looked at:"
+"""The beginning of lines that are no facts about the data."""
+
 GROUP_OFFSETS = "__consumer_offsets"
 _OFFSET_KEYS = (b"\0\0", b"\0\1")
 """The versions with which the keys of committed offsets begin in this topic. The group, the topic
@@ -107,7 +110,7 @@ def verdict(evidence: Evidence) -> list[str]:
         lines[LINES_MAX:] = [f"… and {len(lines) - LINES_MAX} more"]
     for why in dict.fromkeys(evidence.unread.values()):
         places = [str(place) for place, reason in evidence.unread.items() if reason == why]
-        lines.append(f"Not looked at: {_some(places)}, since {why}.")
+        lines.append(f"{NOT_LOOKED_AT} {_some(places)}, since {why}.")
     return lines
 
 
