@@ -104,12 +104,13 @@ def _run(
         result.is_stopped = status is None
         if status != 0:
             result.failure = "\n".join((_described(status, limit_s), *_last_lines(output)))
+    result.verdict = kafka.verdict()
     if injected is None:
         result.requests = kafka.stop_recording()  # Brokers are not killed: see SERVERS_VARIABLES.
     else:
         result.hits = injected.hits
         if result.failure:
-            result.timeline, result.verdict = kafka.timeline(began_s), kafka.verdict()
+            result.timeline = kafka.timeline(began_s)
         kafka.end(injected)
     return result
 

@@ -107,7 +107,8 @@ class SweptRun:
             self.result.hits = self._injected.hits
             if self.result.hits and not self._has_passed:
                 self.result.timeline = self._kafka.timeline(self._began_s)
-                self.result.verdict = self._kafka.verdict()
+        if self._kafka is not None:
+            self.result.verdict = self._kafka.verdict()
 
 
 def sweep(item: pytest.Item, report: Report, seconds: float) -> None:

@@ -43,6 +43,8 @@ class Report:
     """How many faults there are to try. Similar ones are left out after a finding."""
     tried: int = 0
     findings: list[Finding] = field(default_factory=list)
+    unnoticed: dict[str, list[str]] = field(default_factory=dict)
+    """Faults with which the test passes, and what they have done to the data."""
     irregular: list[str] = field(default_factory=list)
     """Faults with which the test has failed only once."""
     differing: list[str] = field(default_factory=list)
@@ -70,6 +72,9 @@ class Report:
             yield from self._repetition(finding)
             yield "  What happened:"
             yield from _indented(finding.timeline)
+        for what, facts in self.unnoticed.items():
+            yield f"  It passes if {what}, but:"
+            yield from _indented("\n".join(facts))
         yield from _listed("It has failed only once if", self.irregular)
         yield from _listed("Not every run sends", self.differing)
         yield from _listed("There was no time to try", self.left)
@@ -115,6 +120,7 @@ class Report:
                 }
                 for finding in self.findings
             ],
+            "unnoticed": self.unnoticed,
             "failed_once": self.irregular,
             "differing_requests": self.differing,
             "no_time_for": self.left,

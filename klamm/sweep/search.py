@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from klamm.faults.recorded import RecordedRequest
 from klamm.sweep.report import Finding, Report
 from klamm.sweep.trials import Trial, is_tried, planned
+from klamm.sweep.verdict import NOT_LOOKED_AT
 
 RUN_S, RUN_FACTOR = 10.0, 10.0
 """With a fault, a test may take RUN_S and RUN_FACTOR times as long as without one."""
@@ -84,7 +85,9 @@ def search(
         result = run(trial, min(limit_s, left_s))
         return None if result.is_stopped and left_s < limit_s else result
 
+    is_data_in_order = not any(_facts(without) for without in runs)
     found: set[object] = set()
+    told: set[object] = set()
     for number, trial in enumerate(trials):
         if trial.kind in found:
             continue  # The same mistake, with the next request.
@@ -104,6 +107,9 @@ def search(
                     break
             else:
                 report.irregular.append(trial.what)
+        elif is_data_in_order and trial.kind not in told and (facts := _unnoticed(trial, once)):
+            told.add(trial.kind)
+            report.unnoticed[trial.what] = facts
         report.tried += 1
     report.is_complete = True
 
@@ -135,3 +141,13 @@ def _shows_mistake(trial: Trial, run: Run) -> bool:
     """After a final error, the code under test is right to fail; but if it does not, the test must
     find everything in order."""
     return bool(run.failure and run.hits and (run.is_assertion or not trial.is_final))
+
+
+def _unnoticed(trial: Trial, run: Run) -> list[str]:
+    """What a fault has done to the data of a test that passes. After a final error, records are
+    rightly missing."""
+    return [] if run.failure or trial.is_final else _facts(run)
+
+
+def _facts(run: Run) -> list[str]:
+    return [line for line in run.verdict if not line.startswith(NOT_LOOKED_AT)]

@@ -174,3 +174,25 @@ def test_a_command_is_repeated_with_its_topics() -> None:
     report = Report("npm test", ["npm", "test"], topics="orders:6:3")
     report.findings = swept(lambda _: FAILED).findings
     assert "klamm sweep --topics orders:6:3 --fault '{" in report.text()
+
+
+TWICE = "orders-0 has records twice"
+
+
+def test_what_a_fault_does_to_the_data_is_told_although_the_test_passes() -> None:
+    def weak(fault: Fault) -> Run:
+        return Run(hits=1, verdict=[TWICE if fault.then in (LOST, FINAL) else "Not looked at: x"])
+
+    report = swept(weak)
+    assert not report.findings
+    assert report.text().splitlines() == [
+        "test_shop: none of 6 faults break it",
+        "  It passes if the response to the 1st Produce for orders is lost, but:",
+        f"    {TWICE}",
+    ]
+
+
+def test_what_is_wrong_with_the_data_without_faults_is_not_blamed_on_them() -> None:
+    report, always = Report("test_shop"), Run(requests=ORDERS, hits=1, verdict=[TWICE])
+    search(report, lambda _, __: always, lambda: 0.0, 100.0)
+    assert report.text() == "test_shop: none of 6 faults break it"
