@@ -57,6 +57,8 @@ def sweep(
         raise typer.BadParameter(f"there is no command {command[0]}")
     alone = None if fault is None else _parsed(fault)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # As with nohup.
+        signal.signal(signal.SIGHUP, signal.default_int_handler)
     from klamm.sweep import command as swept
     from klamm.sweep.cluster import SweptCluster
     from klamm.sweep.report import Report

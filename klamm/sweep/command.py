@@ -164,11 +164,11 @@ def _end(process: "subprocess.Popen[bytes]") -> None:
 
 @contextmanager
 def _interrupted_later() -> Iterator[None]:
-    """Let Ctrl-C and SIGTERM have their effect after the block."""
+    """Let Ctrl-C, SIGTERM and SIGHUP have their effect after the block."""
     waiting: list[int] = []
     before = {
         number: signal.signal(number, lambda sent, _: waiting.append(sent))
-        for number in (signal.SIGINT, signal.SIGTERM)
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     }
     try:
         yield

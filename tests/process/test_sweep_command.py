@@ -96,7 +96,10 @@ def test_an_interruption_while_the_cluster_starts_is_quiet(tmp_path: Path) -> No
     assert [path.name for path in tmp_path.glob("klamm-*")] == []
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize(
+    "number",
+    [signal.SIGINT, signal.SIGTERM, pytest.param(signal.SIGHUP, marks=pytest.mark.long)],
+)
 def test_an_interruption_leaves_no_process(tmp_path: Path, number: signal.Signals) -> None:
     os.mkfifo(tmp_path / "child")
     with subprocess.Popen(
