@@ -95,6 +95,7 @@ def search(
         if once is None:
             report.left = [other.what for other in trials[number:] if other.kind not in found]
             break
+        report.tried += 1
         if _shows_mistake(trial, once):
             again = attempt(trial)
             if again is not None and _shows_mistake(trial, again):
@@ -110,7 +111,6 @@ def search(
         elif is_data_in_order and trial.kind not in told and (facts := _unnoticed(trial, once)):
             told.add(trial.kind)
             report.unnoticed[trial.what] = facts
-        report.tried += 1
     report.is_complete = True
 
 

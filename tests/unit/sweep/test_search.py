@@ -147,7 +147,7 @@ def test_a_fault_is_not_blamed_if_the_test_has_begun_to_fail_without_it() -> Non
     report, runs = Report("test_shop"), iter(2 * [Run(requests=ORDERS)])
     search(report, lambda _, __: next(runs, FAILED), lambda: 0.0, 100.0)
     assert report.text() == (
-        "test_shop: none of 0 faults break it\n"
+        "test_shop: none of 1 faults break it\n"
         "  The sweep has ended early, since the test now fails without faults, too. Does a run "
         "leave something behind, such as a client that is not closed?\n"
         "    assert 2 == 1"
