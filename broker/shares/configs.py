@@ -39,17 +39,18 @@ class ShareConfigs(NamedTuple):
 
 def share_configs(own: Mapping[str, str], config: BrokerConfig) -> ShareConfigs:
     """`own`: what is set on the group."""
+    own = {name: text.strip() for name, text in own.items()}
     values, topic = values_of(own, config), own.get(DEAD_LETTER_TOPIC, "")
     return ShareConfigs(
         Limits(
             lock_ms=values[SHARE_LOCK_DURATION],
             deliveries_max=values[SHARE_DELIVERY_LIMIT],
             locks_max=values[SHARE_LOCKS_MAX],
-            renews=own.get(SHARE_RENEW, "true") == "true",
+            renews=own.get(SHARE_RENEW, "true").lower() == "true",
             has_dead_letters=bool(topic),
         ),
         is_committed_only=own.get(SHARE_ISOLATION) == "read_committed",
         offset_reset=offset_reset(own.get(SHARE_OFFSET_RESET, "latest")),
         dead_letters_topic=topic,
-        copies_dead_letters=own.get(DEAD_LETTER_COPY) == "true",
+        copies_dead_letters=own.get(DEAD_LETTER_COPY, "false").lower() == "true",
     )
