@@ -33,7 +33,9 @@ from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 
-ATTEMPTS_MAX = 5
+ATTEMPTS_MAX = 8
+"""They take 25 s, in which a broker can restart. Kafka tries for 15 s."""
+
 TRY_AGAIN_S = 0.2
 """Seconds before the second attempt; each later pause is twice as long."""
 
@@ -75,7 +77,7 @@ class DeadLetters:
         while next_offset <= run.last:
             try:
                 next_offset = await self._write_some(group_id, partition, run, next_offset)
-                attempts = 0
+                pause_s, attempts = TRY_AGAIN_S, 0
                 continue
             except _ImpossibleError as error:
                 reason: object = error
