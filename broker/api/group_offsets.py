@@ -26,6 +26,7 @@ from broker.coordination.record_writer import resolve
 from broker.groups.classic import ClassicGroup
 from broker.groups.group_partition import GroupEntry, GroupPartition
 from broker.groups.group_records import NO_EXPIRY, Committed
+from broker.groups.share import ShareGroup
 from klamm.config.keys import LONG_MAX
 from klamm.errors import ApiError, ErrorCode
 from klamm.ids import TopicId
@@ -364,7 +365,7 @@ async def delete_offsets(
     try:
         partition = services.groups.partitions.of(request.group_id)
         entry = partition.groups.get(request.group_id)
-        if entry is None:
+        if entry is None or isinstance(entry.group, ShareGroup):
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"no group {request.group_id!r}")
         for topic in request.topics:
             image, reads = services.image.topics.named(topic.name), entry.group.reads(topic.name)

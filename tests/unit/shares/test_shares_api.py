@@ -15,6 +15,7 @@ from klamm.kafka.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsRequestGroup,
 )
+from klamm.kafka.messages.offset_delete import OffsetDeleteRequest
 from klamm.kafka.messages.share_acknowledge import (
     AcknowledgementBatch,
     AcknowledgePartition,
@@ -220,6 +221,11 @@ async def test_invalid_acknowledgements(
     await member.fetch(0)
     assert codes(await member.acknowledge(1, given)) == [code, 0]
     assert codes(await member.acknowledge(2, (0, 0, ACCEPT))) == [0, 0], "nothing has changed"
+
+
+async def test_a_share_group_has_no_offsets_of_consumers_to_delete(member: Member) -> None:
+    response = await member.client.ask(ApiKey.OFFSET_DELETE, 0, OffsetDeleteRequest(group_id="g"))
+    assert response.error_code == ErrorCode.GROUP_ID_NOT_FOUND
 
 
 async def test_unknown_partitions_get_an_error(member: Member) -> None:
