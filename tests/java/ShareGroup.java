@@ -3,6 +3,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Properties;
+import java.util.Set;
 import java.util.UUID;
 import java.util.stream.Collectors;
 import org.apache.kafka.clients.admin.Admin;
@@ -62,6 +63,8 @@ public class ShareGroup {
             member = join();
             take(member, "altered").forEach(member::acknowledge);
             member.close();
+            admin.deleteShareGroupOffsets(GROUP, Set.of(TOPIC)).all().get();
+            System.out.println("deleted: " + admin.listShareGroupOffsets(all).partitionsToOffsetInfo(GROUP).get());
         }
     }
 

@@ -112,6 +112,7 @@ def test_a_share_consumer_accepts_releases_rejects_and_renews(cluster: Running) 
         "released by close: e x1",
         "the next member: e x2",
         "altered: b x1, c x1, d x1, e x1",
+        "deleted: {}",
     ], done.stderr
 
 

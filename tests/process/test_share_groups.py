@@ -4,10 +4,12 @@ letters."""
 import time
 
 import pytest
-from confluent_kafka import AcknowledgeType, Message, Producer, ShareConsumer
+from confluent_kafka import AcknowledgeType, ShareConsumer
 
 from klamm.testing import Cluster, SharedRecord
 from tests.deadline import PROCESSES_S
+from tests.process import share_scenario
+from tests.process.share_scenario import take
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("stops_shared_cluster")]
 
@@ -59,38 +61,8 @@ def test_each_record_is_accepted_once_although_a_broker_is_killed(kafka: Cluster
         consumer.close()
 
 
-def test_poison_goes_to_the_dead_letters(kafka: Cluster) -> None:
-    kafka.create_topic(TOPIC)
-    kafka.create_topic("dlq.jobs", errors_deadletterqueue_group_enable="true")
-    kafka.configure_group(
-        GROUP,
-        share_auto_offset_reset="earliest",
-        share_delivery_count_limit=2,
-        errors_deadletterqueue_topic_name="dlq.jobs",
-        errors_deadletterqueue_copy_record_enable="true",
-    )
-    for value in ("good", "poison", "better"):
-        kafka.produce(TOPIC, value)
-    consumer, accepted, tries = member(kafka), 0, 0
-    while accepted < 2 or tries < 2:
-        for record in consumer.poll(1.0):
-            is_poison = record.value() == b"poison"
-            answer = AcknowledgeType.RELEASE if is_poison else AcknowledgeType.ACCEPT
-            consumer.acknowledge(record, answer)
-            tries += is_poison
-            accepted += not is_poison
-        consumer.commit_sync(5.0)
-    consumer.close()
-    kafka.until(lambda: kafka.records("dlq.jobs") == ["poison"], "the dead letter")
-    (headers,) = kafka.records("dlq.jobs", "headers")
-    assert dict(headers) == {
-        "__dlq.errors.topic": TOPIC,
-        "__dlq.errors.partition": "0",
-        "__dlq.errors.offset": "1",
-        "__dlq.errors.group": GROUP,
-        "__dlq.errors.delivery.count": "2",
-        "__dlq.errors.message": "Offset delivery count exceeded the threshold.",
-    }
+def test_librdkafka_sees_what_it_sees_in_kafka(kafka: Cluster) -> None:
+    assert list(share_scenario.run(kafka.bootstrap_servers)) == share_scenario.IN_KAFKA
 
 
 def test_who_has_which_record(kafka: Cluster) -> None:
@@ -123,35 +95,3 @@ def test_who_has_which_record(kafka: Cluster) -> None:
         "both are free again",
     )
     slow.close()
-
-
-def test_records_of_aborted_transactions_are_left_out(kafka: Cluster) -> None:
-    kafka.create_topic(TOPIC)
-    kafka.configure_group(
-        GROUP, share_auto_offset_reset="earliest", share_isolation_level="read_committed"
-    )
-    producer = Producer({**kafka.client_settings, "transactional.id": "jobs"})
-    producer.init_transactions(PROCESSES_S)
-    for value, is_committed in (("one", True), ("two", False), ("three", True)):
-        producer.begin_transaction()
-        producer.produce(TOPIC, value)
-        producer.flush(PROCESSES_S)
-        end = producer.commit_transaction if is_committed else producer.abort_transaction
-        end(PROCESSES_S)
-    consumer = member(kafka)
-    found: list[bytes | None] = []
-    while len(found) < 2:
-        for record in take(consumer):
-            found.append(record.value())
-            consumer.acknowledge(record)
-    consumer.close()
-    assert found == [b"one", b"three"]
-    assert kafka.share_group(GROUP) == []
-
-
-def take(consumer: ShareConsumer) -> list[Message]:
-    """The next records."""
-    deadline_s = time.monotonic() + PROCESSES_S
-    while not (records := list(consumer.poll(0.5))):
-        assert time.monotonic() < deadline_s, "no record came"
-    return records
