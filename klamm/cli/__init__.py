@@ -30,9 +30,9 @@ def main() -> None:
     """Run the `klamm` command. Ctrl-C during the imports exits without a traceback."""
     try:
         if sys.argv[1:2] in (["up"], ["tour"]):
-            from klamm.cluster import forked_process
+            from klamm.cluster.fork_server import fork_server
 
-            forked_process.prepare()  # It takes as long as the other imports, at the same time.
+            fork_server.prepare()  # It takes as long as the other imports, at the same time.
         from klamm.cli import app
     except KeyboardInterrupt:
         sys.exit(130)

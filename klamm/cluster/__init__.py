@@ -6,6 +6,6 @@
     Supervisor ─── a LocalCluster, and a socket in DIR for commands such as `klamm kill broker-1`
 
 `layout` has the nodes' names, ports and directories, `ports` chooses free ports, and `credentials`
-creates the certificates of a cluster with TLS. `forked_process` starts nodes quickly, with
-`fork_server`.
+creates the certificates of a cluster with TLS. `fork_server` starts nodes quickly, each as a
+`forked_process`.
 """

@@ -22,7 +22,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from klamm.cluster import cluster_file, credentials, forked_process, ports
+from klamm.cluster import cluster_file, credentials, ports
+from klamm.cluster.fork_server import fork_server
 from klamm.cluster.layout import (
     BROKERS_MAX,
     CONTROLLERS_MAX,
@@ -131,7 +132,7 @@ class LocalCluster:
         directory = directory.absolute()
         lock = _lock_directory(directory)
         if command is python_module:
-            forked_process.prepare()
+            fork_server.prepare()
         locks = ports.PortLocks()
         try:
             is_new = not (directory / LAYOUT_NAME).exists()

@@ -1,57 +1,201 @@
-"""`python -m klamm.cluster.fork_server`: a process that has imported the code of nodes, and starts
-each node as a fork of itself. `forked_process` starts it.
+"""The fork server: imports the code of nodes once, and starts each node as a fork of itself.
 
-Its standard input is a socket with the requests; it ends with the process at the other end. Threads
-and gRPC's connections do not survive a fork, so it must never have any.
+    this process ── command, environment; stdin, output, directory ──▶ fork server ── fork ──▶ node
+                 ◀───────────────────────────── process id, pidfd ─────────────────────────────┘
+
+A node that imports everything itself needs half a second more of processor time for its start, and
+15 MB more memory.
+
+It consists of two processes, for controllers and for brokers, which import their code at the same
+time. Both end with this process. Nodes do not need them: if one is killed, they continue, and the
+next node starts both again. Threads and gRPC's connections do not survive a fork, so the fork
+server must never have any.
+
+This module imports little, so that `klamm up` can start the fork server before anything else.
 """
 
+import atexit
 import ctypes
 import gc
 import json
 import os
 import signal
 import socket
+import subprocess
 import sys
-from collections.abc import Sequence
+import threading
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from importlib import import_module
+from pathlib import Path
 
 from klamm import run_node
 
+COMMON = ("klamm.node", "klamm.client.client", "klamm.metadata.loader", "klamm.telemetry.metrics")
+"""Most of what controllers and brokers both import."""
+
+ANSWER_S = 60.0
+"""The imports take half a second, and much longer on a busy machine."""
+ANSWER_BYTES_MAX = 32
 REQUEST_BYTES_MAX = 1024 * 1024
 """The kernel has a lower limit for such a message."""
+COMMAND_BYTES_MAX = 4_096
+"""How much of a node's command line `ps` can show."""
 STDIN, STDOUT, STDERR = 0, 1, 2
 COMMAND_FIELDS = slice(45, 47)
 """Where /proc/PID/stat has the addresses of the process's command line: its begin and its end. The
 fields are counted after the name."""
 
 
+def can_fork() -> bool:
+    """macOS has no pidfd, and gRPC does not work there after a fork."""
+    if sys.platform != "linux" or not hasattr(os, "pidfd_open"):
+        return False
+    try:
+        os.close(os.pidfd_open(os.getpid()))  # Some containers forbid it.
+    except OSError:
+        return False
+    return True
+
+
+class ForkServer:
+    """Starts the fork server of this process, and sends it requests."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._requests: dict[str, socket.socket] = {}
+        """For each kind of node."""
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def prepare(self) -> None:
+        """Start it unless it runs. That takes a moment, while this process does something else."""
+        if not self._requests and can_fork():
+            with self._lock:
+                self._start()
+
+    def _start(self) -> None:
+        if self._requests:
+            return
+        controller, stdin = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        broker, stdout = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with stdin, stdout:
+            self._process = subprocess.Popen(  # noqa: S603 - this interpreter, our module
+                [sys.executable, "-m", __name__, " " * COMMAND_BYTES_MAX],
+                stdin=stdin.fileno(),
+                stdout=stdout.fileno(),
+                stderr=subprocess.DEVNULL,
+                cwd="/",
+                start_new_session=True,
+            )
+        self._requests = {"controller": controller, "broker": broker}
+
+    def end(self) -> None:
+        """Kill it. It has nothing to lose."""
+        if self._requests and self._process is not None:
+            self.leave()
+            with suppress(ProcessLookupError):
+                os.killpg(self._process.pid, signal.SIGKILL)
+            self._process.wait()
+
+    def leave(self) -> None:
+        """Leave it to a fork of this process, which continues to use it."""
+        while self._requests:
+            self._requests.popitem()[1].close()
+
+    def fork(
+        self,
+        command: Sequence[str],
+        environment: Mapping[str, str],
+        log_file: Path,
+        directory: Path,
+    ) -> tuple[int, int, socket.socket]:
+        """Start a node.
+
+        Args:
+            command: `controller` or `broker`, and its arguments.
+            environment: All variables of the node.
+            log_file: For its output.
+            directory: Its working directory.
+
+        Returns:
+            The id of the new process, its pidfd, and the other end of its standard input.
+
+        Raises:
+            OSError: It could not be started.
+        """
+        request = json.dumps({"command": command, "environment": dict(environment)}).encode()
+        ours, theirs = socket.socketpair()
+        place = os.open(directory, os.O_RDONLY)
+        try:
+            with theirs, log_file.open("ab") as log, self._lock:
+                files = [theirs.fileno(), log.fileno(), place]
+                try:
+                    pid, pidfd = self._ask(command[0], request, files)
+                except OSError:  # The fork server had ended.
+                    pid, pidfd = self._ask(command[0], request, files)
+        finally:
+            os.close(place)
+        return pid, pidfd, ours
+
+    def _ask(self, kind: str, request: bytes, files: Sequence[int]) -> tuple[int, int]:
+        self._start()
+        requests = self._requests[kind]
+        try:
+            requests.settimeout(ANSWER_S)
+            socket.send_fds(requests, [request], files)
+            answer, received, _, _ = socket.recv_fds(requests, ANSWER_BYTES_MAX, 1)
+            if not received:
+                raise ConnectionResetError("the fork server has ended")
+            return int(answer), received[0]
+        except OSError:
+            self.end()
+            raise
+
+
+fork_server = ForkServer()
+atexit.register(fork_server.end)
+
+
+# ── in the fork server ───────────────────────────────────────────────────────────────────────────
+
+
 def main() -> None:
-    """Fork a node for each request, until there are no more, or an imported file has changed."""
+    """Standard input is a socket with the requests for controllers, and standard output one with
+    those for brokers."""
     _show_command(sys.orig_argv[:3])  # Without the argument that makes room for longer ones.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # grpcio reads this when it is imported.
     gc.disable()
     signal.signal(signal.SIGCHLD, _forget_ended)
     run_node.find_packages()
-    requests = socket.socket(fileno=os.dup(STDIN))
+    controllers, brokers = (socket.socket(fileno=os.dup(file)) for file in (STDIN, STDOUT))
+    for file in (STDIN, STDOUT):
+        os.dup2(STDERR, file)
+    for module in COMMON:
+        _import(module)
+    if os.fork() == 0:
+        controllers.close()
+        _serve("broker", brokers)
+    else:
+        brokers.close()
+        _serve("controller", controllers)
+
+
+def _serve(kind: str, requests: socket.socket) -> None:
+    """Fork a node for each request, until there are no more, or an imported file has changed."""
+    _import(f"{kind}.app")
     modified: dict[str, int] = {}
-    _import("controller")  # All clusters start a controller first.
     while True:
         data, files, _, _ = socket.recv_fds(requests, REQUEST_BYTES_MAX, 3)
-        if not data:
+        if not data or _have_changed(modified):  # A restarted node must run the installed version.
             return
         request = json.loads(data)
-        module, *arguments = request["command"]
-        _import(module)
-        if _have_changed(modified):
-            return  # A restarted node must run the installed version.
         gc.freeze()  # A collection would copy the memory that all nodes share.
         if os.fork() == 0:
             _become_node(request["environment"], *files)
-            _show_command(run_node.command(module, *arguments))
+            _show_command(run_node.command(*request["command"]))
             _send_process(requests)
             requests.close()
-            run_node.main([module, *arguments])
+            run_node.main(request["command"])
             return
         for file in files:
             os.close(file)
@@ -59,7 +203,7 @@ def main() -> None:
 
 def _import(module: str) -> None:
     with suppress(Exception):  # The node fails in the same way, and logs it.
-        import_module(f"{module}.app")
+        import_module(module)
 
 
 def _forget_ended(*_: object) -> None:

@@ -14,9 +14,10 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from klamm.cluster import cluster_file, credentials, forked_process, state
+from klamm.cluster import cluster_file, credentials, state
 from klamm.cluster.cluster import START_TIMEOUT_S, LocalCluster, make_directory
 from klamm.cluster.cluster_file import RunningNode
+from klamm.cluster.fork_server import fork_server
 from klamm.cluster.layout import NodeKind
 from klamm.cluster.node_process import STOP_TIMEOUT_S, NodeProcess, Say
 from klamm.cluster.supervisor import SUPERVISOR_FILE, NoSupervisorError, Supervisor, send_command
@@ -131,7 +132,7 @@ def start_detached(request: Request, say: Say, serve_http: ServeHttp | None = No
             words = [word for word in sys.argv[1:] if word not in ("--detach", "-d")]
             os.execv(sys.executable, [sys.executable, "-m", "klamm.cli", *words])  # noqa: S606
         return run(request, say, serve_http)
-    forked_process.leave()
+    fork_server.leave()
     path, ended = request.directory / SUPERVISOR_FILE, False
 
     def is_decided() -> bool:
