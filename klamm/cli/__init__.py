@@ -25,9 +25,12 @@ when they run, so that `--help` is quick.
 
 import sys
 
+from klamm.collector import collect_rarely
+
 
 def main() -> None:
     """Run the `klamm` command. Ctrl-C during the imports exits without a traceback."""
+    collect_rarely()
     try:
         if sys.argv[1:2] in (["up"], ["tour"]):
             from klamm.cluster.fork_server import fork_server

@@ -23,7 +23,7 @@ from klamm.cluster.node_process import STOP_TIMEOUT_S, NodeProcess, Say
 from klamm.cluster.supervisor import SUPERVISOR_FILE, NoSupervisorError, Supervisor, send_command
 from klamm.errors import StartError
 
-POLL_S = 0.02
+POLL_S = 0.005
 STDIN, STDOUT, STDERR = 0, 1, 2
 
 FORKS_ARE_SAFE = sys.platform == "linux"

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
+from klamm.collector import collect_rarely
 from klamm.errors import KlammError
 
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ class UsageError(ToolError):
 
 def main(run: Callable[[Sequence[str]], int]) -> None:
     """Run a tool with the arguments of this process, and exit."""
+    collect_rarely()
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:  # The caller has closed it, as with `>&-`.
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - until the end
