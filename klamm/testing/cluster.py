@@ -61,6 +61,9 @@ POLL_S = 0.02
 READ_S = 2.0
 """After this time without a response, `records` asks again who leads: a broker may be paused."""
 
+TIMELINE_MS = 5_000
+"""How long `timeline` waits for a controller. A failed test may have killed them."""
+
 CLEAN_UP_S = 3.0
 """The time in which nodes are stopped that run already when `start` is interrupted."""
 
@@ -136,6 +139,8 @@ class Cluster:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._cluster: LocalCluster | None = None
+        self._queries: ControllerClient | None = None
+        """Stays connected. Changes need new clients: this one may know a leader that is dead."""
         self._done: list[tuple[float, str]] = []
         """What was done to nodes, with the time in seconds since the Unix epoch."""
         self._faults: list[InjectedFault] = []
@@ -182,6 +187,9 @@ class Cluster:
 
     def close(self) -> None:
         """Stop all nodes. Also works if the cluster has not been started, or is closed already."""
+        if self._queries is not None:
+            self._run(self._queries.close())
+            self._queries = None
         if self._cluster is not None:
             self._run(self._cluster.close(), 2 * TIMEOUT_S)
             self._cluster = None
@@ -524,7 +532,12 @@ class Cluster:
     def topics(self, *names: str) -> list[metadata_pb2.Topic]:
         """Topics with leaders, replicas and ISRs. No name stands for all topics."""
         request = metadata_pb2.DescribeTopicsRequest(names=names, page_size=1_000)
-        return list(self._ask(lambda client: client.describe_topics(request)).topics)
+
+        async def describe() -> list[metadata_pb2.Topic]:
+            self._queries = self._queries or self._client()
+            return list((await self._queries.describe_topics(request)).topics)
+
+        return self._run(describe())
 
     def leader(self, topic: str, partition: int = 0) -> str:
         """The name of the broker that leads a partition. Waits until there is one."""
@@ -560,9 +573,9 @@ class Cluster:
         """The records that were delivered to a share group, and are not finished: who has each, and
         how often it was delivered.
 
-        A `SharedRecord` has `topic`, `partition`, `offset`, `state` ("acquired", or "available"
-        again), `deliveries`, and the `client_id` of the member that has it. They are ordered by
-        topic, partition and offset.
+        A `SharedRecord` has `topic`, `partition`, `offset`, `state` ("acquired", "available"
+        again, or "archiving" on its way to the dead letters), `deliveries`, and the `client_id` of
+        the member that has it. They are ordered by topic, partition and offset.
         """
         found = [
             SharedRecord(
@@ -775,7 +788,7 @@ class Cluster:
         client, past = self._client(), history.of_cluster(self._directory)
         lines: list[tuple[float, str]] = []
         try:
-            async for decision in history.read(client, past, round(1_000 * TIMEOUT_S)):
+            async for decision in history.read(client, past, TIMELINE_MS):
                 if not decision.is_internal:
                     at_s = decision.at_ms / 1_000
                     text = INDENT.join((decision.what, *decision.lines()))
