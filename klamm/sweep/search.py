@@ -56,6 +56,8 @@ def search(
 ) -> None:
     """Find the faults that break a test, and fill its report.
 
+    Long because all runs share one budget.
+
     Args:
         report: Has what was found so far if `run` is interrupted.
         run: Runs the test.
