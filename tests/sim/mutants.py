@@ -109,15 +109,16 @@ def measure(registry: tuple[tuple[Simulator, Mutant], ...], judges: str) -> int:
     """Implements the command: search a seed for the bugs named on the command line, or for all, and
     write the results."""
     logging.disable()
-    parser = argparse.ArgumentParser(description="Find the first seed that finds each bug.")
+    parser = argparse.ArgumentParser(description="Find a seed that finds each bug.")
     parser.add_argument("name", nargs="*", help="of planted bugs (default: all)")
     names = parser.parse_args().name
     known = {mutant.name for _, mutant in registry}
     if unknown := [name for name in names if name not in known]:
         parser.error(f"no planted bug is called {unknown[0]!r}")
+    before = recorded(judges)
     for simulator, mutant in registry:
         if not names or mutant.name in names:
-            seed = catching_seed(simulator, mutant)
+            seed = catching_seed(simulator, mutant, before.get(mutant.name))
             print(mutant.name, simulator.name, seed, sep=" · ", flush=True)
             write({mutant.name: seed}, judges)
     return 0
