@@ -1,10 +1,14 @@
 """What holds for all tests."""
 
 import gc
+from collections.abc import Iterator
 
+import pytest
 from hypothesis import settings
 
+from klamm.collector import YOUNG_OBJECTS_MAX
 from klamm.net import descriptors
+from klamm.pytest_plugin import SHARED
 
 # A machine that others use may stand still in the middle of an example: a property has no deadline,
 # and a test that hangs has pytest's.
@@ -15,8 +19,27 @@ pytest_plugins = ["tests.progress"]
 
 
 def pytest_configure() -> None:
-    """Allow the tests as many files as a node. On macOS, a process begins with 256."""
+    """Allow the tests as many files as a node: on macOS, a process begins with 256. And collect
+    garbage as rarely."""
     descriptors.raise_limit()
+    gc.set_threshold(YOUNG_OBJECTS_MAX)
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Give a worker a whole file of quick tests at a time, with `--dist loadgroup`. It takes longer
+    to hand out thousands one by one."""
+    for item in items:
+        if item.nodeid.startswith("tests/unit/") and not item.get_closest_marker("process"):
+            item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def stops_shared_cluster(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Stop the cluster of the fixture `kafka` after each file. Idle, it needs a tenth of a core."""
+    yield
+    if SHARED in request.session.stash:
+        request.session.stash[SHARED].close()
+        del request.session.stash[SHARED]
 
 
 def pytest_collection_finish() -> None:

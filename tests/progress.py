@@ -17,7 +17,6 @@ import os
 import resource
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -179,17 +178,25 @@ class Progress:
 
 
 class Measuring:
-    """Where tests run: says with each how much processor time it took."""
+    """Where tests run: says with the last test of a file how much processor time that took. To ask
+    for it after each test would take longer than most tests."""
 
-    @pytest.hookimpl(wrapper=True, tryfirst=True)
-    def pytest_runtest_protocol(self, item: pytest.Item) -> Iterator[None]:
-        self._began_s = processor_s()
-        return (yield)
+    def __init__(self) -> None:
+        self._spent_s = 0.0
+        self._is_last = False
+
+    def pytest_collection_finish(self) -> None:
+        self._spent_s = processor_s()
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_teardown(self, item: pytest.Item, nextitem: pytest.Item | None) -> None:
+        self._is_last = nextitem is None or nextitem.path != item.path
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo[None]) -> None:
-        if call.when == "teardown":
-            item.user_properties.append((PROCESSOR, processor_s() - self._began_s))
+        if call.when == "teardown" and self._is_last:
+            before_s, self._spent_s = self._spent_s, processor_s()
+            item.user_properties.append((PROCESSOR, self._spent_s - before_s))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -4,7 +4,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from klamm.pytest_plugin import SHARED
 from tests.process.running import Running, running
 
 
@@ -15,15 +14,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     soon = {"log.cleaner.backoff.ms": "200"}
     with running(tmp_path_factory.mktemp("cluster") / "dir", soon) as it:
         yield it
-
-
-@pytest.fixture(scope="module")
-def stops_shared_cluster(request: pytest.FixtureRequest) -> Iterator[None]:
-    """For files whose tests use the fixture `kafka`. Others need the processor after them."""
-    yield
-    if SHARED in request.session.stash:
-        request.session.stash[SHARED].close()
-        del request.session.stash[SHARED]
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

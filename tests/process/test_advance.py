@@ -9,7 +9,7 @@ from klamm.errors import StartError
 from klamm.testing import Cluster
 from tests.deadline import PROCESSES_S
 
-pytestmark = [pytest.mark.process, pytest.mark.usefixtures("stops_shared_cluster")]
+pytestmark = pytest.mark.process
 
 
 def consumer(kafka: Cluster, **keys: Any) -> Consumer:

@@ -10,7 +10,7 @@ from klamm.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.test_java import kafka_tool, needs_java
 
-pytestmark = [pytest.mark.process, pytest.mark.usefixtures("stops_shared_cluster")]
+pytestmark = pytest.mark.process
 
 
 def follower(kafka: Cluster, topic: str) -> str:

@@ -14,7 +14,7 @@ from klamm.testing import AsyncCluster, Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.test_java import kafka_tool, needs_java
 
-pytestmark = [pytest.mark.process, pytest.mark.usefixtures("stops_shared_cluster")]
+pytestmark = pytest.mark.process
 
 
 def produce(kafka: Cluster, topic: str, value: str, partition: int = 0, **keys: Any) -> None:

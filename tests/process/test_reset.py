@@ -34,7 +34,7 @@ from klamm.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command, klamm
 
-pytestmark = [pytest.mark.process, pytest.mark.usefixtures("stops_shared_cluster")]
+pytestmark = pytest.mark.process
 
 RESETS = 100
 

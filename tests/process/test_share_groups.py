@@ -11,7 +11,7 @@ from tests.deadline import PROCESSES_S
 from tests.process import share_scenario
 from tests.process.share_scenario import take
 
-pytestmark = [pytest.mark.process, pytest.mark.usefixtures("stops_shared_cluster")]
+pytestmark = pytest.mark.process
 
 GROUP, TOPIC = "workers", "jobs"
 COUNT = 60

@@ -14,7 +14,7 @@ from klamm.errors import ApiError, StartError
 from klamm.testing import AsyncCluster, Cluster
 from tests.deadline import PROCESSES_S
 
-pytestmark = [pytest.mark.process, pytest.mark.usefixtures("stops_shared_cluster")]
+pytestmark = pytest.mark.process
 
 
 def test_orders_survive_a_dead_broker(kafka: Cluster) -> None:

@@ -11,11 +11,7 @@ import pytest
 from klamm.sweep.cluster import SweptCluster
 from klamm.testing import AsyncCluster, Cluster
 
-pytestmark = [
-    pytest.mark.process,
-    pytest.mark.long,
-    pytest.mark.usefixtures("stops_shared_cluster"),
-]
+pytestmark = [pytest.mark.process, pytest.mark.long]
 
 TELLING_FAULTS = {
     "billing": ("OffsetCommit", "GROUP_AUTHORIZATION_FAILED"),
