@@ -53,6 +53,8 @@ class Network:
         """(sender, receiver) between which nothing is delivered. For membership only."""
         self.trace = blake2b()
         """Hash of everything that was sent, to compare runs."""
+        self.on_request: Callable[[NodeId], None] = lambda sender: None
+        """For checks of what lasts only until the sender gets a response."""
         self._rng = rng
         self._context = contextvars.copy_context()
 
@@ -76,6 +78,7 @@ class Network:
         Raises:
             ConnectionError: There was none. The request may have been carried out.
         """
+        self.on_request(sender)
         body = codec.encode_request(key, version, message)
         frame = b"".join(header.request_frame(key, version, 0, "simulated", body))[SIZE_BYTES:]
         self.trace.update(f"{self.loop.time()!r} {sender} {receiver}".encode() + frame)

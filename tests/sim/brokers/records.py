@@ -191,6 +191,8 @@ class Records(Scenario):
         """For each partition of `log`, the records below the highest high watermark that was
         seen."""
         self._checked: dict[tuple[NodeId, int], tuple[Partition, Offset]] = {}
+        self._ends: dict[Partition, Offset] = {}
+        world.network.on_request = self._check_high_watermarks
 
     def start(self) -> None:
         clients: tuple[Producer | ProducerWithAcks1 | KeyWriter | Renewing | Reader, ...] = (
@@ -223,6 +225,19 @@ class Records(Scenario):
                 found = broker.replicas and broker.replicas.partition(LOG, index)
                 if found and found.usable:
                     self._check_replica(broker, index, found)
+
+    def _check_high_watermarks(self, sender: NodeId) -> None:
+        """Those of a follower never go back, not even until a new leader has caught up."""
+        broker = self.world.brokers.get(sender)
+        if broker is None or broker.replicas is None or broker.is_damaged:
+            return
+        for index in range(PARTITIONS):
+            if partition := broker.replicas.partition(LOG, index):
+                end = partition.high_watermark
+                if end < self._ends.get(partition, 0):
+                    why = f"the high watermark of broker {sender} went back to {end}"
+                    self.world.found(AssertionError(why))
+                self._ends[partition] = end
 
     def _check_replica(self, broker: SimBroker, index: int, partition: Partition) -> None:
         known, checked = self._checked.get((broker.id, index), (partition, Offset(0)))
