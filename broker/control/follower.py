@@ -23,6 +23,7 @@ from klamm.client.client import ControllerClient
 from klamm.client.node_channel import Node
 from klamm.errors import KlammError, StartError, UnknownRecordError
 from klamm.ids import LOG_START, NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.log.record_batch import iter_batches
 from klamm.log.snapshot import CorruptSnapshotError
 from klamm.metadata.snapshot_batches import SnapshotReader
 from klamm.rpc.status import ConnectionLostError
@@ -107,19 +108,20 @@ class MetadataFollower:
             except KlammError as error:
                 if isinstance(error, StartError | UnknownRecordError):
                     raise
-                _log.info("leaving controller", controller=node.address, reason=error)
+                if failures < FAILURES_A_STEP:
+                    _log.info("leaving controller", controller=node.address, reason=error)
             failures = 0 if self.connected else failures + 1
             self.connected = False
             factor = min(1 + failures // FAILURES_A_STEP, PAUSE_FACTOR_MAX)
             low, high = PAUSE_MS
             await asyncio.sleep(factor * random.uniform(low, high) / 1_000)
-            node = self._choose(but=node.address)
+            node = self._choose(but=node.address, spares_leader=not failures)
 
-    def _choose(self, but: str = "") -> Node:
-        """Choose another controller than `but`: a standby if possible, to spare the leader the
-        work."""
+    def _choose(self, but: str = "", *, spares_leader: bool = True) -> Node:
+        """Choose another controller than `but`. At first a standby, to spare the leader the work;
+        but all others that are known may have left the quorum."""
         controllers = self._client.controllers
-        leader = controllers.leader
+        leader = controllers.leader if spares_leader else None
         others = [address for address in controllers.addresses if address != but]
         standbys = [other for other in others if leader is None or other != leader.address]
         return controllers.node(random.choice(standbys or others or [but]))
@@ -197,6 +199,8 @@ class MetadataFollower:
         self.high_watermark = max(self.high_watermark, Offset(response.high_watermark))
         if response.batches:
             self._loader.load(response.batches, self.high_watermark)
+            if any(header.is_control for header, _ in iter_batches(response.batches)):
+                self._client.controllers.refresh_soon()
 
     def _mark_diverged(self, address: str) -> None:
         """The controller's committed log contradicts this image. That controller alone may be

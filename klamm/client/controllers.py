@@ -11,6 +11,7 @@ of addresses now and then (`keep_refreshing`).
 import asyncio
 import random
 from collections.abc import Coroutine, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 import grpc.aio
@@ -82,6 +83,7 @@ class Controllers:
         self._leader: Leader | None = None
         self._by_id: dict[NodeId, str] = {}
         self._changed = asyncio.Event()
+        self._outdated = asyncio.Event()
         self._lost = Leader(NO_NODE, NO_EPOCH, "")
         self._search: asyncio.Task[Leader] | None = None
         self._next_any = random.randrange(len(self._nodes))
@@ -208,10 +210,18 @@ class Controllers:
             ) from None
 
     async def keep_refreshing(self) -> None:
-        """Refresh the addresses every LEARN_INTERVAL_S, until cancelled."""
+        """Refresh the addresses every LEARN_INTERVAL_S and after `refresh_soon`, until
+        cancelled."""
         while True:
-            await asyncio.sleep(LEARN_INTERVAL_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LEARN_INTERVAL_S):
+                    await self._outdated.wait()
+            self._outdated.clear()
             await self.refresh()
+
+    def refresh_soon(self) -> None:
+        """The voters may have changed. Those that are known now may be gone in a moment."""
+        self._outdated.set()
 
     async def refresh(self) -> None:
         """Ask a controller for the addresses of all. If it fails, the next call asks another

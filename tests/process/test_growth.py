@@ -280,6 +280,9 @@ def test_a_quorum_grows_from_one_to_five_and_shrinks_to_one(growing: Cluster) ->
             assert gone not in growing.voters()
             writes_go_on()
         assert growing.voters() == list(growing.processes()) == [105]
+        growing.klamm("topics", "create", "later", *words)
+        with Workload(growing.client_settings, "later", PARTITIONS) as later:
+            later.wait_acknowledged(1)  # So the broker has found the last controller.
     report = load.report()
     assert report.clean, report
     _judge(growing, clients.history)

@@ -13,6 +13,7 @@ import pytest
 from broker.control import follower as subject
 from broker.control.follower import MetadataFollower
 from klamm.client.client import ControllerClient
+from klamm.client.controllers import Leader
 from klamm.errors import StartError
 from klamm.ids import Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.log.record_batch import build_batch, iter_batches
@@ -194,6 +195,17 @@ async def test_the_follower_changes_to_another_controller_if_one_is_killed() -> 
         it.log.commit()
         await it.loader.reached(2)
         assert it.loader.loaded == [0, 1]
+
+
+async def test_the_follower_changes_to_the_leader_if_no_standby_is_left() -> None:
+    """As when a quorum has shrunk to one controller."""
+    async with world(3) as it:
+        leader, *standbys = it.controllers
+        it.client.controllers.leader = Leader(NodeId(1), Epoch(4), leader.address)
+        for standby in standbys:
+            await standby.server.stop(grace_ms=0)
+        it.log.commit()
+        await it.loader.reached(1)
 
 
 async def test_the_follower_changes_to_another_controller_if_one_does_not_respond(
