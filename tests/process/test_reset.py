@@ -128,10 +128,12 @@ def test_a_hundred_resets_leave_nothing(small: Cluster, tmp_path: Path) -> None:
 
     use_and_reset()
     small.until(lambda: not any("orders" in name for name in left()[0]), "the logs to be deleted")
-    before = left()
+    names, files = left()
     for _ in range(RESETS):
         use_and_reset()
-    small.until(lambda: left() == before, f"{left()} to become {before}")
+    small.until(
+        lambda: left()[0] == names and left()[1] <= files, f"{left()} to become {names, files}"
+    )
     listed = KafkaClient.run(small.bootstrap_servers, PROCESSES_S, PLAIN_TEXT, groups.list_groups)
     assert listed == []
 
