@@ -3,9 +3,12 @@
 import os
 import sys
 
+from klamm.collector import collect_rarely
+
 
 def main() -> int:
     """Runs until SIGTERM. Returns the exit code."""
+    collect_rarely()
     # gRPC reads this when it is first imported. Its own log lines do not help users.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from controller.app import serve

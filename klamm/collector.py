@@ -1,11 +1,13 @@
-"""Settings of Python's garbage collector for commands, which mostly import code and end soon."""
+"""Settings of Python's garbage collector for nodes and commands."""
 
 import atexit
 import gc
 
 YOUNG_OBJECTS_MAX = 50_000
-"""The collector runs after this number of allocations without deallocations; Python's default is
-700."""
+"""The garbage collector runs after this number of allocations without deallocations. Python's
+default of 700 is reached by twenty concurrent calls. With hundreds of them, the collector would
+take a tenth of a busy controller's time, without finding garbage. A run over this number takes up
+to 5 ms."""
 
 
 def collect_rarely() -> None:

@@ -25,12 +25,6 @@ from klamm.errors import RAISE_LIMIT, StartError, UnknownRecordError, lacks_desc
 from klamm.net import descriptors
 from klamm.telemetry import logs
 
-YOUNG_OBJECTS_MAX = 50_000
-"""The garbage collector runs after this number of allocations without deallocations. Python's
-default of 700 is reached by twenty concurrent calls. With hundreds of them, the collector would
-take a tenth of a busy controller's time, without finding garbage. A run over this number takes up
-to 5 ms."""
-
 STDIN, STDERR = 0, 2
 NO_MEMORY = b"klamm: out of memory; the node exits at once.\n"
 
@@ -131,7 +125,6 @@ def enable_collector() -> None:
     not even run once over them: that would take 20 ms, in which a leader could not respond.
     """
     gc.freeze()
-    gc.set_threshold(YOUNG_OBJECTS_MAX)
     gc.enable()
 
 
