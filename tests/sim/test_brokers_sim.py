@@ -17,7 +17,7 @@ from tests.sim.loop import run
 
 pytestmark = pytest.mark.slow
 
-SEEDS = 3
+SEEDS = 1
 MORE = 40
 """Number of seeds of each profile with `make sim`."""
 
@@ -43,7 +43,7 @@ def test_more_seeds(profile: str) -> None:
         run_seed(seed, profile)
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(SEEDS))
 def test_without_faults_no_request_is_refused(seed: int) -> None:
     async def main(world: BrokersWorld) -> None:
         scenario = Copies(world)

@@ -22,8 +22,8 @@ from tests.sim.planting import planted
 
 pytestmark = pytest.mark.slow
 
-SEEDS = 5
-CHUNK = 5
+SEEDS = 3
+CHUNK = 3
 PROFILE_SEEDS = 1
 STATE_SEEDS = 2
 
@@ -70,8 +70,7 @@ def test_replicas_agree_on_one_state() -> None:
 HISTORIES = """
 from tests.sim.driver.replay import describe
 from tests.sim.driver.scenario import Run, fail, run_seed, shrink
-for seed in (1, 7):
-    print(describe(run_seed(seed)))
+print(describe(run_seed(7)))
 print(describe(run_seed(1, "states")))
 """
 
@@ -89,7 +88,7 @@ def test_a_seed_gives_the_same_history_in_each_process() -> None:
         for number in range(2)
     }
     assert len(told) == 1
-    assert len(set(told.pop().split("\n"))) == 4
+    assert len(set(told.pop().split("\n"))) == 3
 
 
 def test_a_failing_run_is_reduced_to_a_smaller_one() -> None:

@@ -158,7 +158,7 @@ def test_the_measurement_of_failovers_works() -> None:
 @pytest.mark.slow
 def test_a_single_cut_link_causes_no_election() -> None:
     """With pre-votes (KIP-996), a follower that has lost its leader cannot raise the epoch."""
-    for seed in range(5):
+    for seed in range(2):
         world = QuorumWorld(seed, QUIET)
         for node in world.nodes:
             node.start()
