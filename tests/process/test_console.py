@@ -5,6 +5,7 @@ Needs Chromium and its driver (`chromium`, `chromedriver`) on the PATH; skipped 
 
 import os
 import re
+import re
 import shutil
 import time
 from collections.abc import Callable, Iterator
@@ -183,7 +184,8 @@ def test_share_groups_are_shown(page: webdriver.Chrome, console: str) -> None:
     assert httpx.put(start, json={"start_offset": 0}, timeout=30).status_code == 204
     until(lambda: "workers" in text(page, "groups"), "the group")
     press(page, "members and lag of share group workers")
-    until(lambda: "shown-5 0 0 0 a member to join" in text(page, "lags"), "its offset")
+    row = re.compile(r"shown-5 0 (\d+) \1 a member to join")  # Other tests have sent records.
+    until(lambda: row.search(text(page, "lags")), "its offset")
     assert "a share group with 0 members" in text(page, "group-state")
 
 
