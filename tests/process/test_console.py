@@ -5,7 +5,6 @@ Needs Chromium and its driver (`chromium`, `chromedriver`) on the PATH; skipped 
 
 import os
 import re
-import re
 import shutil
 import time
 from collections.abc import Callable, Iterator
