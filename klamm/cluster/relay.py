@@ -16,6 +16,7 @@ input as lines of JSON, and confirms each with a line:
 import asyncio
 import base64
 import json
+import os
 import sys
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -145,8 +146,8 @@ def _parsed(request: bytes) -> tuple[str, str]:
 
 
 def _say(what: object) -> None:
-    sys.stdout.write(f"{what}\n")
-    sys.stdout.flush()
+    with suppress(BrokenPipeError):  # The parent has ended, and so has the input.
+        os.write(sys.stdout.fileno(), f"{what}\n".encode())
 
 
 async def _main() -> None:
