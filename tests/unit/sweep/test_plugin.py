@@ -56,7 +56,7 @@ CAUGHT, RUNS = [], []
 def test_it(kafka):
     RUNS.append(kafka)
     try:
-        time.sleep(10 if len(RUNS) == 1 else 0)
+        time.sleep(10 if len(RUNS) == 1 else 0)  # A test that hangs; the sweep ends it at once.
     except Exception as error:
         CAUGHT.append(error)
     assert not CAUGHT
