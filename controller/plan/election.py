@@ -19,7 +19,8 @@ other replicas delete what the leader lacks. In case 3 they do not: one that has
 records reports that, and the partition is offline until somebody decides (`losses`).
 
 The leader epoch is raised when the leader changes or a replica is removed, but not when the ISR
-shrinks (as in Kafka since metadata.version 3.6-IV0).
+shrinks (as in Kafka since metadata.version 3.6-IV0). It is also raised when a replica has lost
+records, so that the leader forgets what that one has acknowledged.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -99,10 +100,11 @@ def change_to(
     updated = _update_replicas(partition, update)
     after, is_unclean = _elect(updated, may_lead, rules)
     removed = excluding(partition.replicas, after.replicas)
+    keeps_epoch = not removed and not (update.lost and after.leader != NO_NODE)
     change = PartitionChange(
         partition=partition.partition,
         isr=None if after.isr == partition.isr else after.isr,
-        leader=None if after.leader == partition.leader and not removed else after.leader,
+        leader=None if after.leader == partition.leader and keeps_epoch else after.leader,
         replicas=None if after.replicas == partition.replicas else after.replicas,
         elr=None if after.elr == partition.elr else after.elr,
         unclean=is_unclean,

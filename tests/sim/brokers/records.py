@@ -192,7 +192,9 @@ class Records(Scenario):
         seen."""
         self._checked: dict[tuple[NodeId, int], tuple[Partition, Offset]] = {}
         self._ends: dict[Partition, Offset] = {}
-        world.network.on_request = self._check_high_watermarks
+        self._highest = [Offset(0) for _ in of_each]
+        """For each partition of `log`, the highest high watermark with which a request was sent."""
+        world.network.on_request = self._check_sender
 
     def start(self) -> None:
         clients: tuple[Producer | ProducerWithAcks1 | KeyWriter | Renewing | Reader, ...] = (
@@ -226,18 +228,34 @@ class Records(Scenario):
                 if found and found.usable:
                     self._check_replica(broker, index, found)
 
-    def _check_high_watermarks(self, sender: NodeId) -> None:
-        """Those of a follower never go back, not even until a new leader has caught up."""
+    def _check_sender(self, sender: NodeId) -> None:
+        """Checks of states that last only for a moment."""
         broker = self.world.brokers.get(sender)
-        if broker is None or broker.replicas is None or broker.is_damaged:
+        if broker is None or broker.replicas is None:
             return
         for index in range(PARTITIONS):
             if partition := broker.replicas.partition(LOG, index):
-                end = partition.high_watermark
-                if end < self._ends.get(partition, 0):
-                    why = f"the high watermark of broker {sender} went back to {end}"
-                    self.world.found(AssertionError(why))
-                self._ends[partition] = end
+                self._highest[index] = max(self._highest[index], partition.high_watermark)
+                if broker.is_damaged:
+                    self._check_isr(broker, index, partition)
+                else:
+                    self._check_high_watermark(broker, partition)
+
+    def _check_high_watermark(self, broker: SimBroker, partition: Partition) -> None:
+        """That of a follower never goes back, not even until a new leader has caught up."""
+        end = partition.high_watermark
+        if end < self._ends.get(partition, 0):
+            why = f"the high watermark of broker {broker.id} went back to {end}"
+            self.world.found(AssertionError(why))
+        self._ends[partition] = end
+
+    def _check_isr(self, broker: SimBroker, index: int, partition: Partition) -> None:
+        """A replica that has dropped committed records is not in the ISR: it could be elected."""
+        end, highest = partition.log.end_offset, self._highest[index]
+        topic = self.world.controllers.image.topics.named(LOG)
+        if end < highest and topic is not None and broker.id in topic.partitions[index].isr:
+            why = f"broker {broker.id} is in the ISR with {end} of {highest} committed records"
+            self.world.found(AssertionError(why))
 
     def _check_replica(self, broker: SimBroker, index: int, partition: Partition) -> None:
         known, checked = self._checked.get((broker.id, index), (partition, Offset(0)))
@@ -276,7 +294,7 @@ class Records(Scenario):
         self.world.check()
 
     def _is_settled(self) -> bool:
-        """Whether everything is written, and all replicas have it."""
+        """Whether everything is written, all replicas have it, and none knows of damage."""
         writing = [*(keeper.is_done for keeper in self.keepers), self.renewing.is_done]
         producers: tuple[Producer | ProducerWithAcks1, ...] = (*self.producers, *self.loose)
         numbers = [len(producer.acked) == NUMBERS for producer in producers]
@@ -294,6 +312,8 @@ class Records(Scenario):
                 ]
                 ends = {(copy.log.end_offset, copy.high_watermark) for copy in copies if copy}
                 if len(row.isr) < len(BROKERS) or not all(copies) or len(ends) != 1:
+                    return False
+                if any(copy.damaged_from is not None for copy in copies if copy):
                     return False
         return True
 

@@ -18,11 +18,13 @@ from controller.plan.view import View
 from klamm.errors import ErrorCode
 from klamm.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.metadata.image import PartitionImage
+from klamm.metadata.records import PartitionChange
 from tests.sim.planting import Mutant, Patch
 
 _advanced = leader._advanced
 _propose = leader._propose
 _rules_of = election.rules_of
+_change_to = election.change_to
 _report = losses.report
 _become_follower = Partition.become_follower
 _read = Partition.read
@@ -62,6 +64,24 @@ def _cut_to_high_watermark(self: Partition, image: PartitionImage) -> bool:
     if new:
         self.storage.truncate_to(self.high_watermark)
     return new
+
+
+def _drop_in_any_epoch(self: Partition, image: PartitionImage) -> bool:
+    if self.damaged_from is not None:
+        self.follower = None
+    return _become_follower(self, image)
+
+
+def _drop_in_the_isr(self: Partition, image: PartitionImage) -> bool:
+    if self.damaged_from is not None:
+        image = image._replace(isr=(image.leader,), elr=())
+    return _become_follower(self, image)
+
+
+def _in_the_same_epoch(
+    partition: PartitionImage, update: election.Update, *rest: Any
+) -> PartitionChange | None:
+    return _change_to(partition, update._replace(lost=()), *rest)
 
 
 def _without_producers(self: Partition, image: PartitionImage) -> bool:
@@ -123,6 +143,7 @@ def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
 
 
 RECORDS, DISKS, POWER, LEADERS, LONELY = "records", "disks", "power", "leaders", "lonely"
+DECAY = "decay"
 
 MUTANTS = (
     Mutant(
@@ -136,6 +157,27 @@ MUTANTS = (
         "replicas that may have lost unsynced records stay eligible",
         _patch(losses, "report", _only_what_is_sure),
         POWER,
+    ),
+    Mutant(
+        "dropped records count as fetched",
+        "a damaged follower drops records in a leader epoch in which it has acknowledged them",
+        lambda: [
+            (Partition, "become_follower", _drop_in_any_epoch),
+            (election, "change_to", _in_the_same_epoch),
+        ],
+        DECAY,
+    ),
+    Mutant(
+        "records are dropped in the ISR",
+        "a damaged follower drops records before the controllers know of the damage",
+        _patch(Partition, "become_follower", _drop_in_the_isr),
+        DECAY,
+    ),
+    Mutant(
+        "no new epoch after a loss",
+        "the leader adds a damaged follower to the ISR again, which never drops its records",
+        _patch(election, "change_to", _in_the_same_epoch),
+        DECAY,
     ),
     Mutant(
         "replicas stay eligible",

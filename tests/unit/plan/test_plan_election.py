@@ -112,6 +112,13 @@ class TestLosses:
     def test_a_leader_that_lost_records_is_replaced(self) -> None:
         assert state(reported(orders(), 1)) == (2, (2, 3), ())
 
+    @pytest.mark.parametrize("view", [orders(), fenced(orders(), 3), fenced(orders(), 2, 3)])
+    def test_a_follower_that_lost_records_causes_a_new_leader_epoch(self, view: View) -> None:
+        """Whether it is in the ISR, eligible or neither: its last fetch must not count any more."""
+        before, after = partition(view), partition(reported(view, 3))
+        assert (after.leader, after.leader_epoch) == (1, before.leader_epoch + 1)
+        assert 3 not in (*after.isr, *after.elr)
+
     def test_a_leader_that_lost_records_stays_if_all_others_are_fenced(self) -> None:
         view = fenced(orders(), 3, 2)
         assert reported(view, 1) == view

@@ -221,8 +221,9 @@ class TestDamage:
         assert held.log.end_offset == 3, (
             "the log must not be deleted while the replica is in the ISR"
         )
-        assert held.fetch_position() is None, "it would acknowledge what it is about to delete"
         again.publish(partition_image(isr=(TWO,), leader=TWO, leader_epoch=2, partition_epoch=3))
+        assert held.log.end_offset == 3, "this leader may count on what it has acknowledged"
+        again.publish(partition_image(isr=(TWO,), leader=TWO, leader_epoch=3, partition_epoch=4))
         assert held.log.end_offset == held.high_watermark == 0
         position = held.fetch_position()
         assert position is not None
