@@ -263,6 +263,14 @@ async def members(
         member.fetch_timeout_ms = fetch_timeout_ms
         await member.start(group.ports)
     try:
+        # The first leader writes a record for each voter's disk, which would surprise a test.
+        active = await group.active()
+        await active.machine.until(
+            lambda: (
+                all(voter.directory_id for voter in active.node.voters.voters)
+                and active.machine.end == active.node.log_end.offset
+            )
+        )
         yield group
     finally:
         for member in group.all:
