@@ -1,7 +1,8 @@
 """What holds for all tests."""
 
+import fcntl
 import gc
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 
 import pytest
 from hypothesis import settings
@@ -23,6 +24,19 @@ def pytest_configure() -> None:
     garbage as rarely."""
     descriptors.raise_limit()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Let one worker at a time collect a file. In a fresh clone, the first one compiles it, and
+    the others get its bytecode."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open() as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
