@@ -7,6 +7,8 @@ from tests.process.running import Running
 
 TOPICS = 100
 KEY = "retention.ms"
+DIGITS = 150
+"""Values begin with zeros, so that fewer of them make the log long."""
 
 
 def create_topics(cluster: Running) -> None:
@@ -33,16 +35,20 @@ class ConfigWriter:
     values."""
 
     def __init__(self, cluster: Running) -> None:
-        self.value = 1_000_000
-        """The last value that was acknowledged or may have been written."""
         self.ending = False
+        self._number = 1_000_000
         self._client = cluster.controller_client()
+
+    @property
+    def value(self) -> str:
+        """The last value that was acknowledged or may have been written."""
+        return str(self._number).zfill(DIGITS)
 
     async def write(self, calls: int) -> None:
         for _ in range(calls):
             if self.ending:
                 break
-            self.value += 1
+            self._number += 1
             resources = [
                 admin_pb2.AlterConfigResource(
                     resource_type=records_pb2.CONFIG_RESOURCE_TYPE_TOPIC,
@@ -51,7 +57,7 @@ class ConfigWriter:
                         admin_pb2.AlterConfig(
                             key=KEY,
                             operation=admin_pb2.ALTER_CONFIG_OPERATION_SET,
-                            value=str(self.value),
+                            value=self.value,
                         )
                     ],
                 )

@@ -66,7 +66,7 @@ def test_old_segments_are_deleted_on_a_full_disk(cluster: Running) -> None:
         for _ in range(20):
             cluster.until(written, f"a write with {victim}", PROCESSES_S)
         cluster.do(writer.close())
-        assert values(cluster) == {str(writer.value)}
+        assert values(cluster) == {writer.value}
         assert cluster.log(victim).count("quorum opened") == lives, "the controller was restarted"
         cluster.start(other)
         cluster.stop(victim)

@@ -73,7 +73,7 @@ def trim(cluster: Running) -> str:
 
     cluster.until(trimmed, "every log to begin later", PROCESSES_S)
     cluster.do(writer.close())
-    return str(writer.value)
+    return writer.value
 
 
 def test_what_was_before_the_log_begins_has_no_reason(small: Running) -> None:
@@ -135,5 +135,5 @@ def test_a_controller_that_was_down_catches_up_by_snapshot(small: Running) -> No
     small.kill(active)
     small.wait_active_controller(other_than=active)
     small.do(writer.close())
-    assert values(small) == {str(writer.value)}
+    assert values(small) == {writer.value}
     small.start(active)
