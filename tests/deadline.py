@@ -5,8 +5,26 @@ these only end a test that would hang. Where a test shows that something does no
 time-out of the product, it sets that time-out to more.
 """
 
+import threading
+import time
+from collections.abc import Callable
+
 DEADLINE_S = 60.0
 DEADLINE_MS = 60_000
 
 PROCESSES_S = 300.0
 """The same for several processes that start, elect a leader and catch up."""
+
+
+def pause_s(began_s: float) -> float:
+    """Seconds until the next check of a condition, for which a test has waited since `began_s`
+    (`time.monotonic`). They grow: a check that connects to all controllers is expensive."""
+    return min(0.01 + (time.monotonic() - began_s) / 4, 0.25)
+
+
+def until(condition: Callable[[], object], what: str) -> None:
+    """Wait for a condition that depends on other processes, at most `PROCESSES_S`."""
+    began_s, never = time.monotonic(), threading.Event()
+    while not condition():
+        assert time.monotonic() < began_s + PROCESSES_S, f"timed out waiting for {what}"
+        never.wait(pause_s(began_s))

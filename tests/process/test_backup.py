@@ -20,7 +20,7 @@ from controller.recovery.epoch_bump import OFFSET_JUMP, PARTITION_EPOCHS_JUMP, b
 from klamm.cluster.node_process import node_environment
 from klamm.log.files import SystemFiles
 from klamm.metadata.backup import read
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 from tests.process.running import free_address
 from tests.process.test_members import Quorum, registered
 from tests.process.test_recover import register
@@ -66,14 +66,14 @@ class Cluster(Quorum):
                 stderr=log,
                 env=node_environment(),
             )
-        self.wait(lambda: self.states().get(BROKER) == "active", "the broker to serve")
+        until(lambda: self.states().get(BROKER) == "active", "the broker to serve")
 
     def stop_broker(self) -> None:
         assert self.broker is not None
         self.broker.terminate()
         self.broker.wait(PROCESSES_S)
         self.broker = None
-        self.wait(lambda: self.states().get(BROKER) == "fenced", "the broker to be fenced")
+        until(lambda: self.states().get(BROKER) == "fenced", "the broker to be fenced")
 
     def lines(self) -> list[str]:
         """The topic's records, as a Kafka client reads them."""
@@ -120,7 +120,7 @@ def nodes(tmp_path: Path) -> Iterator[Cluster]:
 def test_a_cluster_restored_after_the_loss_of_all_disks_is_the_same(
     nodes: Cluster, tmp_path: Path
 ) -> None:
-    nodes.wait(lambda: nodes.leader() == 1, "the first leader")
+    until(lambda: nodes.leader() == 1, "the first leader")
     for node in (2, 3):
         nodes.join(node, tmp_path / str(node))
     _work(nodes)
@@ -178,7 +178,7 @@ def _restore(nodes: Cluster, path: Path, where: Path, taken: dict[str, Any]) -> 
     assert told["cluster_id"] == told["from_cluster_id"] == taken["cluster_id"]
     assert (told["offset"], told["epoch"]) == (taken["offset"], taken["epoch"])
     nodes.start(1, where)
-    nodes.wait(lambda: nodes.voters() == [1], "the only voter")
+    until(lambda: nodes.voters() == [1], "the only voter")
     assert nodes.describe()["leader_epoch"] >= told["new_epoch"] > taken["epoch"] + 1_000_000
 
 
@@ -202,7 +202,7 @@ def _check_same(nodes: Cluster, root: Path, taken: dict[str, Any], before: dict[
 
 def _check_old_controller_is_refused(nodes: Cluster, root: Path) -> None:
     nodes.start(3, root / "3")
-    nodes.wait(lambda: 3 in nodes.observers(), "the old one to follow")
+    until(lambda: 3 in nodes.observers(), "the old one to follow")
     described = nodes.describe()
     assert described["leader_id"] == 1
     assert [voter["id"] for voter in described["current_voters"]] == [1]
@@ -215,7 +215,7 @@ def test_a_broker_continues_with_records_that_are_newer_than_the_backup(
 ) -> None:
     """The broker has records with later leader epochs than the backup, and is not even
     restarted."""
-    nodes.wait(lambda: nodes.leader() == 1, "the only controller to lead")
+    until(lambda: nodes.leader() == 1, "the only controller to lead")
     nodes.start_broker()
     nodes.ask("topics", "create", TOPIC, "-p", "1", "-r", "1")
     path = tmp_path / "monday.klamm"
@@ -229,7 +229,7 @@ def test_a_broker_continues_with_records_that_are_newer_than_the_backup(
     nodes.kill(1)
     shutil.rmtree(tmp_path / "1")
     _restore(nodes, path, tmp_path / "1", taken)
-    nodes.wait(lambda: _leads(nodes), "the broker to lead in the new generation")
+    until(lambda: _leads(nodes), "the broker to lead in the new generation")
     nodes.klamm("produce", TOPIC, "--bootstrap-server", nodes.bootstrap, typed=LINES[cut:])
     assert nodes.lines() == sorted(LINES.splitlines())
     nodes.stop_broker()

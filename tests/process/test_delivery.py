@@ -7,6 +7,7 @@ at most once     it commits, then processes the record: some are lost, none is p
 import json
 import subprocess
 import sys
+import threading
 import time
 from pathlib import Path
 
@@ -20,6 +21,8 @@ pytestmark = [pytest.mark.process, pytest.mark.kills]
 
 RECORDS = 300
 KILLS = 3
+PAUSE_S = 0.005
+"""Between two looks at what is handled: the time of a few records."""
 
 APPLICATION = """
 import json, sys
@@ -69,6 +72,7 @@ def test_what_a_killed_application_processes_again(
         while max(handled(path), default=0) < goal - 1:
             assert time.monotonic() < deadline_s, f"{len(handled(path))} handled, not {goal}"
             assert application.poll() is None, "the application has ended by itself"
+            threading.Event().wait(PAUSE_S)
         application.kill()
         application.wait()
     values = handled(path)

@@ -12,7 +12,7 @@ import re
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Self
 
@@ -25,7 +25,7 @@ from klamm.errors import DefiniteError
 from klamm.rpc.status import from_call
 from klamm.rpc.transport import Transport
 from klamm.v1 import metadata_pb2 as metadata
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
 from tests.process.namespaces.clients import CALL_DEADLINE_S, CONFIG, describe, set_config
 from tests.process.namespaces.history import Entry, Kind, Outcome, Written, judge
@@ -241,13 +241,6 @@ async def written(cluster: Cluster, address: str) -> list[Written]:
         await node.close()
 
 
-def wait(condition: Callable[[], bool], what: str) -> None:
-    deadline, never = time.monotonic() + PROCESSES_S, threading.Event()
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        never.wait(PAUSE_S)
-
-
 @pytest.fixture
 def growing(tmp_path: Path) -> Iterator[Cluster]:
     it = Cluster(tmp_path)
@@ -268,7 +261,7 @@ def test_a_quorum_grows_from_one_to_five_and_shrinks_to_one(growing: Cluster) ->
 
         def writes_go_on() -> None:
             before = clients.acknowledged
-            wait(lambda: clients.have_written(before + WRITES_BETWEEN), "writes")
+            until(lambda: clients.have_written(before + WRITES_BETWEEN), "writes")
 
         for there in (2, 3, 4, 5):
             growing.change("quorum", "add")
@@ -320,10 +313,10 @@ def test_a_broker_finds_controllers_that_were_added_later(growing: Cluster) -> N
     growing.change("quorum", "add")
     log = growing.directory / "logs" / "broker-1.log"
     later = [address for node_id, address in growing.processes().items() if node_id != 101]
-    wait(lambda: all(name in log.read_text() for name in later), "the broker to know them all")
+    until(lambda: all(name in log.read_text() for name in later), "the broker to know them all")
     growing.kill(101)
     growing.klamm("topics", "create", TOPIC, "--partitions", "1", "--replication-factor", "1")
     load = Workload(growing.client_settings, TOPIC, 1)
     with load:
-        wait(lambda: len(load.acknowledged) > WRITES_BETWEEN, "records to be acknowledged")
+        until(lambda: len(load.acknowledged) > WRITES_BETWEEN, "records to be acknowledged")
     assert load.report().clean

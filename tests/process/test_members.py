@@ -16,7 +16,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -29,7 +29,7 @@ from klamm.errors import ApiError, KlammError
 from klamm.metadata.codec import features_to_proto
 from klamm.metadata.features import supported
 from klamm.v1 import controller_pb2, metadata_pb2, records_pb2
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
 from tests.process.running import ask_page
 
@@ -136,12 +136,6 @@ class Quorum:
         replicas = self.describe()["replicas"]
         return any(replica["node_id"] == node and replica["lag"] == 0 for replica in replicas)
 
-    def wait(self, condition: Callable[[], bool], what: str) -> None:
-        deadline = time.monotonic() + PROCESSES_S
-        while not condition():
-            assert time.monotonic() < deadline, f"timed out waiting for {what}"
-            self._never.wait(PAUSE_S)
-
     def close(self) -> None:
         for node in list(self.processes):
             self.kill(node)
@@ -239,7 +233,7 @@ def test_the_first_controller_does_not_begin_a_new_cluster_with_an_empty_disk(
     quorum: Quorum, tmp_path: Path
 ) -> None:
     """Its configuration still names it as the only voter."""
-    quorum.wait(lambda: quorum.leader() == 1, "the first leader")
+    until(lambda: quorum.leader() == 1, "the first leader")
     for node in (2, 3):
         quorum.join(node, tmp_path / str(node))
     quorum.kill(1)
@@ -255,7 +249,7 @@ def test_the_first_controller_does_not_begin_a_new_cluster_with_an_empty_disk(
 
 @pytest.mark.long
 def test_a_quorum_grows_and_shrinks_under_load(quorum: Quorum, tmp_path: Path) -> None:
-    quorum.wait(lambda: quorum.leader() == 1, "the first leader")
+    until(lambda: quorum.leader() == 1, "the first leader")
     for node in (2, 3):
         quorum.join(node, tmp_path / str(node))
     load = Load(tuple(quorum.addresses.values()), quorum.describe()["cluster_id"])
@@ -270,9 +264,9 @@ def test_a_quorum_grows_and_shrinks_under_load(quorum: Quorum, tmp_path: Path) -
         while len(quorum.voters()) > 1:
             _remove_another(quorum)
         (last,) = quorum.voters()
-        quorum.wait(lambda: quorum.leader() == last, "the last one to lead")
+        until(lambda: quorum.leader() == last, "the last one to lead")
         count = len(load.acknowledged)
-        quorum.wait(lambda: quorum.leader() == last and len(load.acknowledged) > count, "a write")
+        until(lambda: quorum.leader() == last and len(load.acknowledged) > count, "a write")
     finally:
         load.stop()
     there = asyncio.run(registered((quorum.addresses[last],)))
@@ -288,7 +282,7 @@ def _remove_leader(quorum: Quorum, root: Path) -> None:
     quorum.kill(leader)
     begun_ms = time.time() * 1_000
     quorum.start(leader, root / str(leader))
-    quorum.wait(lambda: quorum.is_observer(leader, since_ms=begun_ms), "the removed to follow")
+    until(lambda: quorum.is_observer(leader, since_ms=begun_ms), "the removed to follow")
     assert "removed" in quorum.change("add", leader, fails=True)
     assert leader not in quorum.voters()
 
@@ -297,7 +291,7 @@ def _remove_another(quorum: Quorum) -> None:
     before = quorum.voters()
     gone = before[0]
     quorum.change("remove", gone)
-    quorum.wait(lambda: quorum.voters() == before[1:], f"{gone} to be gone")
+    until(lambda: quorum.voters() == before[1:], f"{gone} to be gone")
 
 
 def _move_voter(quorum: Quorum, root: Path) -> None:
@@ -318,7 +312,7 @@ def _move_voter(quorum: Quorum, root: Path) -> None:
         voters = {voter["id"]: voter["endpoints"] for voter in quorum.describe()["current_voters"]}
         return bool(voters[mover] == [f"CONTROLLER://{address}"])
 
-    quorum.wait(found, f"{mover} to be known at {address}")
+    until(found, f"{mover} to be known at {address}")
 
 
 def _replace_wiped_disk(quorum: Quorum, root: Path) -> None:
@@ -336,7 +330,7 @@ def test_a_removed_controller_without_its_vote_file_says_what_to_do(
     quorum: Quorum, tmp_path: Path
 ) -> None:
     """Its log does not have the removal. So it votes in a later epoch, and the others refuse it."""
-    quorum.wait(lambda: quorum.leader() == 1, "the first leader")
+    until(lambda: quorum.leader() == 1, "the first leader")
     quorum.join(2, tmp_path / "2")
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -347,39 +341,39 @@ def test_a_removed_controller_without_its_vote_file_says_what_to_do(
     (tmp_path / "3" / "data" / "__cluster_metadata-0" / "quorum-state").unlink()
     quorum.start(3, tmp_path / "3")
     says = "if it was removed, empty its directory and restart it"
-    quorum.wait(lambda: says in ask_page(f"http://127.0.0.1:{port}/readyz")[1], "it to say so")
+    until(lambda: says in ask_page(f"http://127.0.0.1:{port}/readyz")[1], "it to say so")
     quorum.kill(3)
     shutil.rmtree(tmp_path / "3" / "data")
     begun_ms = time.time() * 1_000
     quorum.start(3, tmp_path / "3")
-    quorum.wait(lambda: quorum.is_observer(3, since_ms=begun_ms), "it to follow")
+    until(lambda: quorum.is_observer(3, since_ms=begun_ms), "it to follow")
 
 
 def test_a_removed_controller_that_knows_it_does_not_start_without_its_vote_file(
     quorum: Quorum, tmp_path: Path
 ) -> None:
     """It says that its directory can be emptied, and then starts as an observer."""
-    quorum.wait(lambda: quorum.leader() == 1, "the first leader")
+    until(lambda: quorum.leader() == 1, "the first leader")
     quorum.join(2, tmp_path / "2")
     quorum.change("remove", 2)
-    quorum.wait(lambda: quorum.has_all(2), "the removed to hear of it")
+    until(lambda: quorum.has_all(2), "the removed to hear of it")
     quorum.kill(2)
     data, log = tmp_path / "2" / "data", tmp_path / "2" / "controller.log"
     (data / "__cluster_metadata-0" / "quorum-state").unlink()
     quorum.start(2, tmp_path / "2")
     says = "This controller is not a voter, and does not need its old data: empty"
-    quorum.wait(lambda: says in log.read_text(), "it to say so")
+    until(lambda: says in log.read_text(), "it to say so")
     quorum.kill(2)
     shutil.rmtree(data)
     begun_ms = time.time() * 1_000
     quorum.start(2, tmp_path / "2")
-    quorum.wait(lambda: quorum.is_observer(2, since_ms=begun_ms), "it to follow")
+    until(lambda: quorum.is_observer(2, since_ms=begun_ms), "it to follow")
     assert quorum.voters() == [1]
 
 
 def test_join_reports_why_a_controller_cannot_start(quorum: Quorum, tmp_path: Path) -> None:
     """When the reason is removed, the same command continues."""
-    quorum.wait(lambda: quorum.leader() == 1, "the first leader")
+    until(lambda: quorum.leader() == 1, "the first leader")
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         other.listen()

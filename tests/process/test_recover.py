@@ -11,6 +11,7 @@ import pytest
 
 from klamm.client.client import ControllerClient
 from klamm.v1 import records_pb2
+from tests.deadline import until
 from tests.process.test_members import CALL_MS, Quorum, _registration, registered
 from tests.unit.recovery.test_restore import ID, SOURCE, prepare
 
@@ -49,18 +50,18 @@ async def register(quorum: Quorum, *brokers: int, fat: bool = False) -> None:
 def test_one_of_three_voters_continues_and_an_old_one_with_a_longer_log_is_refused(
     quorum: Quorum, tmp_path: Path
 ) -> None:
-    quorum.wait(lambda: quorum.leader() == 1, "the first leader")
+    until(lambda: quorum.leader() == 1, "the first leader")
     for node in (2, 3):
         quorum.join(node, tmp_path / str(node))
     asyncio.run(register(quorum, 1_001))
-    quorum.wait(lambda: quorum.has_all(3), "the survivor to have it")
+    until(lambda: quorum.has_all(3), "the survivor to have it")
     quorum.kill(3)
     asyncio.run(register(quorum, 1_002))  # The survivor does not know this record.
     quorum.kill(2)
     shutil.rmtree(tmp_path / "2")
     data = str(tmp_path / "3" / "data")
     recover = ("quorum", "recover", "--dir", data)
-    quorum.wait(lambda: quorum._run(*recover, "--dry-run")[0] == 0, "the lock to be free")
+    until(lambda: quorum._run(*recover, "--dry-run")[0] == 0, "the lock to be free")
     refused = ("quorum", "recover", "--dir", str(tmp_path / "1" / "data"), "--dry-run")
     assert "in use by another process" in quorum.klamm(*refused, fails=True)
     quorum.kill(1)
@@ -70,7 +71,7 @@ def test_one_of_three_voters_continues_and_an_old_one_with_a_longer_log_is_refus
     assert {removed_voter["id"] for removed_voter in account["removed_voters"]} == {1, 2}
     del quorum.addresses[2]
     quorum.start(3, tmp_path / "3")
-    quorum.wait(lambda: quorum.voters() == [3], "the survivor to lead")
+    until(lambda: quorum.voters() == [3], "the survivor to lead")
     asyncio.run(register(quorum, 1_003))
     _check_old_voter_is_refused(quorum, tmp_path)
     quorum.join(2, tmp_path / "2")
@@ -82,7 +83,7 @@ def test_one_of_three_voters_continues_and_an_old_one_with_a_longer_log_is_refus
 
 def _check_old_voter_is_refused(quorum: Quorum, root: Path) -> None:
     quorum.start(1, root / "1")
-    quorum.wait(lambda: 1 in quorum.observers(), "the old one to follow")
+    until(lambda: 1 in quorum.observers(), "the old one to follow")
     described = quorum.describe()
     assert described["leader_id"] == 3
     assert [voter["id"] for voter in described["current_voters"]] == [3]
@@ -122,7 +123,7 @@ def test_the_command_asks_before_it_changes_files_and_refuses_a_majority(tmp_pat
         assert "Node 3 is the only voter" in done
         del quorum.addresses[1], quorum.addresses[2]
         quorum.start(3, tmp_path / "3")
-        quorum.wait(lambda: quorum.voters() == [3], "the survivor to lead")
+        until(lambda: quorum.voters() == [3], "the survivor to lead")
         assert asyncio.run(registered((quorum.addresses[3],))) == brokers
     finally:
         quorum.close()
@@ -133,7 +134,7 @@ def _three_with_snapshots(quorum: Quorum, root: Path) -> None:
     quorum.klamm("format", "--dir", str(root / "1"), "--id", "1", *more)
     quorum._found(1, root / "1")
     quorum.start(1, root / "1")
-    quorum.wait(lambda: quorum.leader() == 1, "the first leader")
+    until(lambda: quorum.leader() == 1, "the first leader")
     for node in (2, 3):
         quorum.join(node, root / str(node), *more)
     begun = 1_000
@@ -144,7 +145,7 @@ def _three_with_snapshots(quorum: Quorum, root: Path) -> None:
         begun += 20
         return all(_begins_at(root / name) > 0 for name in "123")
 
-    quorum.wait(all_begin_later, "all three logs to begin at a snapshot")
+    until(all_begin_later, "all three logs to begin at a snapshot")
 
 
 def _begins_at(where: Path) -> int:
@@ -174,7 +175,7 @@ def test_a_snapshot_is_restored_into_a_new_cluster(tmp_path: Path) -> None:
         assert "already" in quorum.klamm(*restored, fails=True)
         quorum._found(1, where)
         quorum.start(1, where)
-        quorum.wait(lambda: quorum.voters() == [1], "the only voter")
+        until(lambda: quorum.voters() == [1], "the only voter")
         described = quorum.describe()
         assert described["cluster_id"] == "another"
         assert described["high_watermark"] > ID.offset

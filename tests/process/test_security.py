@@ -31,7 +31,7 @@ from kafka.net.sasl.oauth import AbstractTokenProvider as KafkaTokenProvider
 
 from klamm.v1 import admin_pb2
 from klamm.v1.admin_pb2_grpc import AdminServiceStub
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 from tests.process.commands import kafka_command, klamm
 from tests.process.secured import MECHANISMS, REAUTHENTICATE_MS, SecuredNode
 from tests.process.test_java import JARS, needs_java
@@ -308,9 +308,7 @@ def test_renewed_certificates_are_used(node: SecuredNode) -> None:
 
     before = serial()
     node.certify("broker", "CN=broker,O=Klamm\\, Inc")
-    deadline_s = time.monotonic() + PROCESSES_S
-    while serial() == before:
-        assert time.monotonic() < deadline_s, "the old certificate is still used"
+    until(lambda: serial() != before, "the new certificate")
 
 
 def test_only_the_owner_can_read_the_data(node: SecuredNode) -> None:

@@ -3,15 +3,14 @@
 import os
 import subprocess
 import sys
-import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, Producer
 
 from klamm.tools import storage
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
 from tests.process.running import free_address, parent_of
 
@@ -54,14 +53,14 @@ offsets.topic.replication.factor=1
 
 def nodes_with(file: Path) -> set[int]:
     """Nodes whose configuration is `file`, or a file in this directory."""
-    found = set()
+    found, prefix = set(), bytes(file)
     for path in Path("/proc").glob("[0-9]*"):
         try:
-            words = (path / "cmdline").read_bytes().split(b"\0")
+            words = (path / "cmdline").read_bytes().rstrip(b"\0").split(b"\0")
         except OSError:
             continue
         is_node = b"broker" in words or b"controller" in words
-        if is_node and any(word.startswith(bytes(file)) for word in words):
+        if is_node and any(word.startswith(prefix) for word in words):
             found.add(int(path.name))
     return found
 
@@ -79,15 +78,6 @@ def served(it: Server) -> Iterator[Server]:
         it.process.wait()
     until(lambda: not it.nodes(), "its nodes to end")
     assert "Traceback" not in it.log.read_text()
-
-
-def until(condition: Callable[[], bool], what: str) -> None:
-    pause = threading.Event()
-    for _ in range(int(PROCESSES_S / 0.05)):
-        if condition():
-            return
-        pause.wait(0.05)
-    raise AssertionError(f"waited {PROCESSES_S} s for {what}, in vain")
 
 
 def test_one_node_is_a_cluster_and_keeps_its_data(server: Server) -> None:
