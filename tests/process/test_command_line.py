@@ -9,10 +9,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from tests.deadline import PROCESSES_S
+from tests.process.commands import klamm
 
 pytestmark = pytest.mark.process
 
@@ -48,7 +50,12 @@ class Terminal:
         return done
 
     def json(self, *arguments: str, here: bool = True) -> Any:
-        return json.loads(self.type(*arguments, "-o", "json", here=here).stdout)
+        """The result of a command. It runs in this process, which is much quicker."""
+        where = ("--dir", str(self.directory)) if here else ()
+        with patch.dict(os.environ, KLAMM_STATE_DIR=str(self.directory / "state")):
+            status, told, complaint = klamm(*arguments, *where, "-o", "json")
+        assert status == 0, told + complaint
+        return json.loads(told)
 
     @property
     def file(self) -> dict[str, Any]:
@@ -101,7 +108,7 @@ def test_topics_from_creation_to_deletion(terminal: Terminal) -> None:
 
 
 def test_records_are_produced_and_consumed(terminal: Terminal) -> None:
-    terminal.type("topics", "create", "letters", "-p", "3")
+    terminal.json("topics", "create", "letters", "-p", "3")
     lines = "".join(f"k{number}:value {number}\n" for number in range(100))
     said = terminal.type("produce", "letters", "--key-separator", ":", stdin=lines).stderr
     assert "100 acknowledged, 0 failed." in said
@@ -140,14 +147,14 @@ def test_events_are_followed_through_a_broker(terminal: Terminal) -> None:
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as watching:
         assert watching.stdout is not None
         assert watching.stdout.readline()
-        terminal.type("topics", "create", "seen")
+        terminal.json("topics", "create", "seen")
         while "a client created seen" not in watching.stdout.readline():
             assert watching.poll() is None
         watching.kill()
 
 
 def test_a_failover_is_explained(terminal: Terminal) -> None:
-    terminal.type("topics", "create", "explained", "-p", "1", "-r", "3", "-c", "retention.ms=60000")
+    terminal.json("topics", "create", "explained", "-p", "1", "-r", "3", "-c", "retention.ms=60000")
     (topic,) = terminal.json("topics", "describe", "explained")
     leader = topic["partitions"][0]["leader_id"]
     began_ms = time.time() * 1_000
@@ -184,7 +191,7 @@ def test_a_cluster_is_found_by_any_address(terminal: Terminal) -> None:
         for row in told[node]:
             found = terminal.json("status", option, row[key], here=False)
             assert found["cluster_id"] == cluster_id
-            terminal.type("topics", "create", f"from-{row['id']}", option, row[key], here=False)
+            terminal.json("topics", "create", f"from-{row['id']}", option, row[key], here=False)
     assert terminal.json("status", here=False)["cluster_id"] == cluster_id
 
 
@@ -198,7 +205,7 @@ def test_a_node_is_killed_and_started_again(terminal: Terminal, node: str) -> No
     with pytest.raises(ProcessLookupError):
         os.kill(before, 0)
     # With two replicas, one could be on the dead broker, and acks=all would wait.
-    terminal.type("topics", "create", f"without-{node}", "-r", "3")
+    terminal.json("topics", "create", f"without-{node}", "-r", "3")
     terminal.type("produce", f"without-{node}", stdin="on it goes\n")
     terminal.type("start", node)
     os.kill(terminal.file[f"{kind}s"][row]["pid"], 0)
