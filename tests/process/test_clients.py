@@ -9,13 +9,11 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterable
+from importlib import import_module
 from itertools import count
-from types import ModuleType
 
 import aiokafka
 import confluent_kafka
-import faststream.confluent
-import faststream.kafka
 import kafka
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -220,12 +218,12 @@ async def test_aiokafka(cluster: Running, one_broker: Callable[[], str], acks: i
     assert_whole(read, records)
 
 
-@pytest.mark.parametrize("backend", [faststream.kafka, faststream.confluent])
-async def test_faststream(one_broker: Callable[[], str], backend: ModuleType) -> None:
+@pytest.mark.parametrize("module", ["faststream.kafka", "faststream.confluent"])
+async def test_faststream(one_broker: Callable[[], str], module: str) -> None:
     """An application that replies to each message of one topic in another, with consumer groups."""
-    name, found, count = backend.__name__, set[int](), 50
+    name, found, count = module, set[int](), 50
     done = asyncio.Event()
-    broker = backend.KafkaBroker(one_broker(), logger=None)
+    broker = import_module(module).KafkaBroker(one_broker(), logger=None)
 
     @broker.subscriber(f"{name}.in", group_id=f"{name}.doubles", auto_offset_reset="earliest")
     @broker.publisher(f"{name}.out")
