@@ -1,6 +1,7 @@
 """Invalid messages raise MalformedFrameError with the position, and take no memory."""
 
 import tracemalloc
+from functools import cache
 from random import Random
 from typing import Any
 
@@ -47,11 +48,17 @@ FUZZED_INPUTS = 2_000
 MEMORY_BYTES_MAX = 100_000
 
 
-def one(api_key: int, version: int, direction: str, bytes_max: int = 5_000) -> bytes:
-    """A random message: the largest of a dozen with at most `bytes_max`, or else the smallest."""
+@cache
+def dozen(api_key: int, version: int, direction: str) -> list[bytes]:
+    """Random messages, the smallest first."""
     random = Random(f"{api_key} {version} {direction}")
     messages = (random_message(api_key, version, direction, random) for _ in range(12))
-    bodies = sorted((encode(api_key, version, direction, message) for message in messages), key=len)
+    return sorted((encode(api_key, version, direction, message) for message in messages), key=len)
+
+
+def one(api_key: int, version: int, direction: str, bytes_max: int = 5_000) -> bytes:
+    """A random message: the largest of a dozen with at most `bytes_max`, or else the smallest."""
+    bodies = dozen(api_key, version, direction)
     return next((body for body in reversed(bodies) if len(body) <= bytes_max), bodies[0])
 
 
