@@ -68,7 +68,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
 
     def run_world(self, main: Coroutine[Any, Any, T]) -> T:
         """Run `main` to its end with the garbage collector off, and close the loop."""
-        gc.collect()
+        gc.collect(1)  # The last world. To look at all older objects, too, takes long.
         gc.disable()
         previous = asyncio.events._get_running_loop()
         asyncio.events._set_running_loop(self)
