@@ -172,9 +172,7 @@ class SnapshotFiles:
         self._files.remove(gone)
 
     def _open(self, snapshot_id: OffsetAndEpoch) -> File | None:
-        # Opening a file that does not exist would create it.
-        path = self._directory / format_name(snapshot_id)
-        return self._files.open(path) if self._files.exists(path) else None
+        return self._files.open_existing(self._directory / format_name(snapshot_id))
 
 
 def verify_file(files: Files, path: Path) -> None:
@@ -189,9 +187,9 @@ def verify_file(files: Files, path: Path) -> None:
 
 def verifying_file(files: Files, path: Path) -> Iterator[int]:
     """As `verify_file`, batch by batch. Yields the number of bytes that were verified so far."""
-    if not files.exists(path):
+    file = files.open_existing(path)
+    if file is None:
         raise CorruptSnapshotError(f"{path} does not exist")
-    file = files.open(path)
     try:
         yield from _verifying(file, path)
     finally:

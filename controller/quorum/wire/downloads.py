@@ -10,6 +10,7 @@ A snapshot that is damaged on this disk is not served; the receiver waits for th
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from aiofiles.os import wrap
@@ -118,6 +119,9 @@ async def _check(snapshots: SnapshotFiles, snapshot_id: OffsetAndEpoch) -> bool 
     try:
         await wrap(snapshots.verify)(snapshot_id)
     except CorruptSnapshotError as error:
+        with suppress(OSError):
+            if snapshot_id not in snapshots.list():  # It was deleted meanwhile.
+                return None
         _log.error("a snapshot is damaged; it is not served", reason=str(error))
         return False
     except OSError as error:

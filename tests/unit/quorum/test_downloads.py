@@ -1,7 +1,9 @@
 """How long a snapshot, and the log after it, are kept for followers that download it."""
 
 import errno
+import os
 import uuid
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +13,7 @@ from controller.quorum.wire.downloads import HELD_AFTER_CHUNK_MS, Downloads
 from controller.raft.state import HeldSnapshot
 from controller.raft.voters import ReplicaKey
 from klamm.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.log.files import SystemFiles
 from klamm.log.snapshot import SnapshotFiles, format_name
 from tests.clock import FakeClock
 from tests.unit.quorum.test_installs import DIRECTORY, disk, put
@@ -107,6 +110,32 @@ async def test_a_snapshot_is_verified_again_after_a_read_error_but_not_after_dam
     assert not await again.is_sound(snapshot_id, HELD)
     files.damage(DIRECTORY / format_name(snapshot_id), 100, 4)
     assert not await again.is_sound(snapshot_id, HELD), "one damaged read is enough"
+
+
+@pytest.mark.parametrize("verifies", [True, False])
+async def test_a_snapshot_that_is_deleted_just_as_it_is_opened_is_gone_and_not_damaged(
+    verifies: bool,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """Other threads delete snapshots than read them."""
+    snapshots, system_open = SnapshotFiles(SystemFiles(), tmp_path), os.open
+    (tmp_path / format_name(at(100))).write_bytes(b"records")
+
+    def too_late(file: Path, flags: int, mode: int) -> int:
+        monkeypatch.undo()
+        snapshots.delete(at(100))
+        return system_open(file, flags, mode)
+
+    monkeypatch.setattr(os, "open", too_late)
+    if verifies:
+        serving = Downloads(FakeClock(), snapshots, SnapshotScrub(snapshots))
+        assert not await serving.is_sound(at(100), HELD)
+    else:
+        assert snapshots.read(at(100), 0, 100) == b""
+    assert snapshots.list() == ()
+    assert "damaged" not in caplog.text
 
 
 def test_the_number_of_held_snapshots_is_limited(
