@@ -1,7 +1,12 @@
 """What holds for all tests."""
 
+import ctypes
 import fcntl
 import gc
+import os
+import platform
+import struct
+import sys
 from collections.abc import Generator, Iterator
 
 import pytest
@@ -18,12 +23,31 @@ settings.load_profile("klamm")
 
 pytest_plugins = ["tests.progress"]
 
+TIME_SLICE_NS = 20_000_000
+SCHED_SETATTR = {"x86_64": 314, "aarch64": 274}
+"""The number of this system call, for which Python has no function."""
 
-def pytest_configure() -> None:
+
+def pytest_configure(config: pytest.Config) -> None:
     """Allow the tests as many files as a node: on macOS, a process begins with 256. And collect
     garbage as rarely."""
     descriptors.raise_limit()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
+    if hasattr(config, "workerinput"):
+        lengthen_time_slice()
+
+
+def lengthen_time_slice() -> None:
+    """Let this process and its children run longer before others get their core.
+
+    There are more workers than cores. If they take turns every few milliseconds, they evict each
+    other from the processor's caches, and need a tenth more processor time. It has an effect from
+    Linux 6.12 on, and errors are ignored; see sched_setattr(2).
+    """
+    if sys.platform == "linux" and (call := SCHED_SETATTR.get(platform.machine())):
+        # Size, policy, flags, nice, priority, runtime, deadline, period.
+        attributes = struct.pack("IIQiIQQQ", 48, 0, 0, os.nice(0), 0, TIME_SLICE_NS, 0, 0)
+        ctypes.CDLL(None).syscall(call, 0, attributes, 0)
 
 
 @pytest.hookimpl(wrapper=True)
