@@ -188,6 +188,11 @@ class Member:
         await self.node.close()
         await server
 
+    def has_committed_all_disks(self) -> bool:
+        """Whether the committed log has the directory id of each voter."""
+        point = self.node.snapshot_point(self.machine.end)
+        return point is not None and all(voter.directory_id for voter in point.voters.voters)
+
     async def snapshot(self) -> OffsetAndEpoch:
         """Write a snapshot of everything that the state machine has applied."""
         point = self.node.snapshot_point(self.machine.end)
@@ -265,12 +270,7 @@ async def members(
     try:
         # The first leader writes a record for each voter's disk, which would surprise a test.
         active = await group.active()
-        await active.machine.until(
-            lambda: (
-                all(voter.directory_id for voter in active.node.voters.voters)
-                and active.machine.end == active.node.log_end.offset
-            )
-        )
+        await active.machine.until(active.has_committed_all_disks)
         yield group
     finally:
         for member in group.all:
