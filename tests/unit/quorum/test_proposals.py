@@ -106,13 +106,14 @@ async def test_each_caller_of_a_refused_group_gets_its_own_error() -> None:
 async def test_a_proposal_after_a_refused_one_is_refused_too() -> None:
     """The log may now end at its base offset, but with a record of the leader."""
     inbox = Inbox()
-    inbox.add(10, b"a")
+    first = inbox.add(10, b"a")
     inbox.proposals.take(inbox.groups[0])
-    inbox.add(11, b"b")  # This caller does not know yet that the first proposal was refused:
+    second = inbox.add(11, b"b")  # This caller does not know yet that the first one was refused:
     inbox.proposals.refuse(inbox.groups[0].call, lambda: LogMovedError(Offset(11)))
     assert inbox.proposals.refused_proposals == 1
     assert inbox.proposals.take(inbox.groups[1]).base_offset == IMPOSSIBLE_OFFSET
     inbox.proposals.refuse(inbox.groups[1].call, lambda: LogMovedError(Offset(11)))
+    assert {type(refused.exception()) for refused in (first, second)} == {LogMovedError}
     inbox.add(11, b"a")
     assert inbox.proposals.take(inbox.groups[2]).base_offset == 11, (
         "a proposal made after the refusal must be accepted"
