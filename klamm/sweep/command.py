@@ -1,6 +1,7 @@
 """Runs a command again, with a fault or while its requests are recorded. It is a test in any
 language: its exit status says whether it passes."""
 
+import math
 import os
 import signal
 import subprocess
@@ -33,6 +34,9 @@ OUTPUT_LINES, OUTPUT_BYTES = 30, 16_384
 
 END_S = 2.0
 """A command that is stopped has this time to end by itself."""
+
+POLL_S = 0.05
+"""A signal or a time limit stops the command after at most this time."""
 
 
 def variables(kafka: SweptCluster, http: str) -> dict[str, str]:
@@ -132,22 +136,24 @@ def ended(
     Returns:
         Its exit status; None if it was stopped.
     """
-    process = None
-    try:
-        with _interrupted_later():  # Otherwise, the process could run, but not be known here.
-            process = subprocess.Popen(  # noqa: S603 - the user's own command
-                command,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                start_new_session=True,
-            )
-        return process.wait(limit_s)
-    except subprocess.TimeoutExpired:
-        return None
-    finally:
-        if process is not None:
+    end_s = time.monotonic() + (math.inf if limit_s is None else limit_s)
+    # An exception within Popen could leave a process that is not known here, or one of its locks
+    # held, so that the next wait would never end.
+    with _interrupted_later() as signals:
+        process = subprocess.Popen(  # noqa: S603 - the user's own command
+            command,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
+        try:
+            while not signals and time.monotonic() < end_s:
+                with suppress(subprocess.TimeoutExpired):
+                    return process.wait(POLL_S)
+            return None
+        finally:
             _end(process)
 
 
@@ -163,15 +169,17 @@ def _end(process: "subprocess.Popen[bytes]") -> None:
 
 
 @contextmanager
-def _interrupted_later() -> Iterator[None]:
-    """Let Ctrl-C, SIGTERM and SIGHUP have their effect after the block."""
+def _interrupted_later() -> Iterator[Sequence[int]]:
+    """Let Ctrl-C, SIGTERM and SIGHUP have their effect after the block, which gets those that have
+    arrived."""
     waiting: list[int] = []
     before = {
         number: signal.signal(number, lambda sent, _: waiting.append(sent))
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+        if signal.getsignal(number) is not signal.SIG_IGN
     }
     try:
-        yield
+        yield waiting
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
