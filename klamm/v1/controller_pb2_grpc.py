@@ -92,7 +92,7 @@ class ControllerServiceServicer:
 
     def ReportLostReplicas(self, request, context):
         """Reports replicas that have lost committed records. They are removed from the ISRs, and can no
-        longer lead.
+        longer lead. A certain loss raises the partition's leader epoch, even if its leader stays.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -45,7 +45,7 @@ class ControllerServiceStub:
     """A partition leader proposes a new ISR."""
     ReportLostReplicas: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ReportLostReplicasRequest, _controller_pb2.ReportLostReplicasResponse]
     """Reports replicas that have lost committed records. They are removed from the ISRs, and can no
-    longer lead.
+    longer lead. A certain loss raises the partition's leader epoch, even if its leader stays.
     """
     AllocateProducerIds: _grpc.UnaryUnaryMultiCallable[_controller_pb2.AllocateProducerIdsRequest, _controller_pb2.AllocateProducerIdsResponse]
     """Allocates a block of producer ids to a broker."""
@@ -67,7 +67,7 @@ class ControllerServiceAsyncStub(ControllerServiceStub):
     """A partition leader proposes a new ISR."""
     ReportLostReplicas: _aio.UnaryUnaryMultiCallable[_controller_pb2.ReportLostReplicasRequest, _controller_pb2.ReportLostReplicasResponse]  # type: ignore[assignment]
     """Reports replicas that have lost committed records. They are removed from the ISRs, and can no
-    longer lead.
+    longer lead. A certain loss raises the partition's leader epoch, even if its leader stays.
     """
     AllocateProducerIds: _aio.UnaryUnaryMultiCallable[_controller_pb2.AllocateProducerIdsRequest, _controller_pb2.AllocateProducerIdsResponse]  # type: ignore[assignment]
     """Allocates a block of producer ids to a broker."""
@@ -110,7 +110,7 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_controller_pb2.ReportLostReplicasResponse, _abc.Awaitable[_controller_pb2.ReportLostReplicasResponse]]:
         """Reports replicas that have lost committed records. They are removed from the ISRs, and can no
-        longer lead.
+        longer lead. A certain loss raises the partition's leader epoch, even if its leader stays.
         """
 
     @_abc_1.abstractmethod
