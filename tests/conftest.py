@@ -29,8 +29,8 @@ SCHED_SETATTR = {"x86_64": 314, "aarch64": 274}
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Allow the tests as many files as a node: on macOS, a process begins with 256. And collect
-    garbage as rarely."""
+    """Allow the tests as many files as a node: on macOS, a process begins with 256. Collect garbage
+    as rarely as a node, and give workers longer time slices."""
     descriptors.raise_limit()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
     if hasattr(config, "workerinput"):
