@@ -8,9 +8,8 @@ from itertools import count
 from typing import Any
 
 from klamm.faults.added_time import AddedTime
-from klamm.faults.fault import Fault
+from klamm.faults.fault import LINE_BYTES_MAX, Fault
 from klamm.faults.recorded import ReadStart, RecordedRequest, SharedRecords
-from klamm.faults.service import LINE_BYTES_MAX
 
 CONNECT_TIMEOUT_S = 10.0
 

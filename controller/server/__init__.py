@@ -6,6 +6,8 @@
     controller_service  requests of brokers: registration, sessions, AlterPartition, producer ids
     metadata_service    queries: topics, brokers, ACLs …; with `watch`, `backup` and `listings`
 
+    grpc_server         serves the services on a port, with health checks and reflection
+    interceptor         runs before every call: authorization, invalid requests
     call_authorizer     authenticates callers, and checks ACLs
     validation          checks requests against limits
     requests            converts requests to domain types

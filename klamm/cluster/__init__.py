@@ -6,6 +6,7 @@
     Supervisor ─── a LocalCluster, and a socket in DIR for commands such as `klamm kill broker-1`
 
 `layout` has the nodes' names, ports and directories, `ports` chooses free ports, and `credentials`
-creates the certificates of a cluster with TLS. `fork_server` starts nodes quickly, each as a
-`forked_process`.
+creates the certificates of a cluster with TLS, signed by its `certificate_authority`. `fork_server`
+starts nodes quickly, each as a `forked_process`. Brokers ask the `fault_service` before a fault
+takes effect, so its counts are those of the whole cluster, and outlive a broker's restart.
 """

@@ -23,6 +23,7 @@ from types import TracebackType
 from typing import Self
 
 from klamm.cluster import cluster_file, credentials, ports
+from klamm.cluster.fault_service import FaultService
 from klamm.cluster.fork_server import fork_server
 from klamm.cluster.layout import (
     BROKERS_MAX,
@@ -42,7 +43,6 @@ from klamm.config.controller import ControllerConfig
 from klamm.config.sources import from_file, from_overrides, variable_of_key
 from klamm.directory import DataDirectory
 from klamm.errors import StartError
-from klamm.faults.service import FaultService
 from klamm.ids import random_cluster_id
 
 START_TIMEOUT_S = 30.0

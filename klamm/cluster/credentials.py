@@ -5,10 +5,10 @@ import ssl
 from collections.abc import Mapping
 from pathlib import Path
 
+from klamm.cluster.certificate_authority import Authority, Certificate
 from klamm.config.client import client_security
 from klamm.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.errors import StartError
-from klamm.security.authority import Authority, Certificate
 
 CLIENT_NAME = "client.properties"
 LIBRDKAFKA_NAME = "librdkafka.properties"

@@ -6,9 +6,9 @@ brokers and clients from which they are cut off. What was sent arrives after the
 
 from collections.abc import Collection, Iterable, Mapping
 
+from klamm.cluster.fault_service import FaultService
 from klamm.cluster.relay import Relay
 from klamm.errors import StartError
-from klamm.faults.service import FaultService
 
 CLIENTS = "clients"
 """Stands for all clients of a broker, but not for other nodes."""

@@ -5,6 +5,5 @@ tls         certificates and keys for TLS, reloaded when their files change
 handshake   explains why a TLS connection to a gRPC server fails
 scram       SCRAM: passwords that are never sent
 tokens      OAUTHBEARER: tokens that an issuer has signed
-authority   a certificate authority for a local cluster
 principals  converts the subject of a certificate to a user name
 """

@@ -16,8 +16,8 @@ from types import FrameType
 import pytest
 from _pytest.runner import runtestprotocol
 
+from klamm.cluster.fault_service import InjectedFault
 from klamm.faults.fault import Fault
-from klamm.faults.service import InjectedFault
 from klamm.sweep.cluster import SweptCluster
 from klamm.sweep.report import Report
 from klamm.sweep.search import Run, search

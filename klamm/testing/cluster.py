@@ -29,6 +29,7 @@ from klamm.admin.records import StoredRecord
 from klamm.client.client import ControllerClient
 from klamm.cluster import credentials
 from klamm.cluster.cluster import LocalCluster
+from klamm.cluster.fault_service import InjectedFault
 from klamm.cluster.layout import controller_name
 from klamm.cluster.network import CLIENTS
 from klamm.config.initial_topics import parse_topics
@@ -43,7 +44,6 @@ from klamm.faults.fault import (
     Fault,
     check_known,
 )
-from klamm.faults.service import InjectedFault
 from klamm.rpc.transport import Transport
 from klamm.testing.faults import RequestFault
 from klamm.testing.records import FIELDS, read_topic, selected

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol, Self
 
-from klamm.faults.service import FaultService, InjectedFault
+from klamm.cluster.fault_service import FaultService, InjectedFault
 
 TIMEOUT_S = 30.0
 

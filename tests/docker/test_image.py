@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import pkcs12
 
-from klamm.security.authority import Authority
+from klamm.cluster.certificate_authority import Authority
 from tests.docker.test_compose import docker, has_engine, health, until
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -66,7 +66,7 @@ def _send_more() -> None:
     """Add unknown fields to all gRPC requests and responses."""
     from grpc.aio._channel import Channel
 
-    from klamm.rpc import interceptor
+    from controller.server import interceptor
 
     def longer(serialize: Any) -> Any:
         return lambda message: serialize(message) + UNKNOWN_FIELDS

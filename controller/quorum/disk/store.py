@@ -24,6 +24,7 @@ from controller.quorum.control_records import build_control_batch, describe_batc
 from controller.quorum.disk.installs import Installs, voter_entry, voters_of
 from controller.quorum.disk.known_voters import HasPeers, IsVoter, always_voter
 from controller.quorum.disk.quorum_state import QUORUM_STATE, format_state
+from controller.quorum.disk.recent_batches import Tail
 from controller.quorum.disk.reserved_space import ReservedSpace
 from controller.quorum.disk.scrub import SCRUB_BYTES, SCRUB_EVERY_MS, SnapshotScrub
 from controller.quorum.disk.startup_recovery import (
@@ -48,7 +49,6 @@ from klamm.log.checkpoint import put_in_place, write_beside
 from klamm.log.epochs import EpochChain
 from klamm.log.files import FSYNC_THREADS, NO_ROOM, Buffer, Files
 from klamm.log.log import LogConfig
-from klamm.log.recent_batches import Tail
 from klamm.log.record_batch import build_batch, iter_batches
 from klamm.log.records import CorruptBatchError, NewRecord
 from klamm.log.snapshot import CorruptSnapshotError, format_name

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from controller.server.grpc_server import GrpcServer
 from klamm.client.client import ControllerClient
 from klamm.client.controllers import NODES_MAX
 from klamm.errors import (
@@ -20,7 +21,6 @@ from klamm.errors import (
     UnreachableError,
 )
 from klamm.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.rpc.server import GrpcServer
 from klamm.rpc.status import BadRequestError
 from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.controller_pb2 import AllocateProducerIdsRequest, SessionRequest

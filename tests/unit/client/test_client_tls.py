@@ -3,12 +3,12 @@
 import grpc.aio
 import pytest
 
+from controller.server.grpc_server import GrpcServer
 from klamm.client.client import ControllerClient
+from klamm.cluster.certificate_authority import Authority
 from klamm.config.controller import ControllerConfig
 from klamm.errors import HandshakeError
-from klamm.rpc.server import GrpcServer
 from klamm.rpc.transport import Transport
-from klamm.security.authority import Authority
 from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.metadata_pb2 import DescribeClusterRequest
 from tests.deadline import DEADLINE_MS

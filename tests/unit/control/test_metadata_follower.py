@@ -12,6 +12,7 @@ import pytest
 
 from broker.control import follower as subject
 from broker.control.follower import MetadataFollower
+from controller.server.grpc_server import GrpcServer
 from klamm.client.client import ControllerClient
 from klamm.client.controllers import Leader
 from klamm.errors import StartError
@@ -20,7 +21,6 @@ from klamm.log.record_batch import build_batch, iter_batches
 from klamm.log.records import NewRecord
 from klamm.metadata.image import MetadataImage
 from klamm.metadata.snapshot_batches import SnapshotReader
-from klamm.rpc.server import GrpcServer
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1.quorum_pb2_grpc import QuorumServiceServicer, add_QuorumServiceServicer_to_server
 from tests.deadline import DEADLINE_S

@@ -14,6 +14,7 @@ import pytest
 
 from broker.listener import listeners, tls
 from broker.listener.authentication import OPEN_APIS, REQUESTS_MAX
+from klamm.cluster.certificate_authority import Authority
 from klamm.kafka.api import ApiKey
 from klamm.kafka.codec import REQUEST
 from klamm.kafka.messages.api_versions import ApiVersionsRequest
@@ -22,7 +23,6 @@ from klamm.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
 from klamm.kafka.messages.sasl_handshake import SaslHandshakeRequest
 from klamm.metadata.quotas import REQUEST_PERCENTAGE, entity
 from klamm.metadata.records import ClientQuotaRecord
-from klamm.security.authority import Authority
 from tests.deadline import DEADLINE_S
 from tests.unit.api_admin.one_broker import OneBroker, RawClient
 from tests.unit.kafka.random_messages import random_message

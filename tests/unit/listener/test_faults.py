@@ -12,11 +12,11 @@ import pytest
 
 from broker.api.served import APIS
 from broker.listener.faults import Faults
+from klamm.cluster.fault_service import FaultService, InjectedFault
 from klamm.cluster.state import socket_path
 from klamm.errors import ErrorCode
 from klamm.faults.fault import Fault
 from klamm.faults.recorded import AffectedPartition, ReadStart
-from klamm.faults.service import FaultService, InjectedFault
 from klamm.ids import NodeId
 from klamm.kafka.api import ApiKey
 from klamm.log.record_batch import read_records

@@ -14,10 +14,10 @@ import pytest
 from broker.api import sasl
 from broker.listener import turns
 from broker.listener.turns import SHARE, TURN_S_MAX, Turns
+from klamm.cluster.certificate_authority import Authority
 from klamm.kafka import codec, header
 from klamm.kafka.api import ApiKey
 from klamm.kafka.messages.delete_groups import DeleteGroupsRequest
-from klamm.security.authority import Authority
 from tests.deadline import DEADLINE_S
 from tests.unit.listener.live import COORDINATOR, VERSION, answer, ask, connect, listening
 from tests.unit.listener.test_before_authentication import KEYS, log_in

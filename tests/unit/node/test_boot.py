@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm import boot
+from broker import boot_id as boot
 
 
 def test_the_id_stays_the_same_until_the_machine_restarts() -> None:

@@ -14,6 +14,7 @@ from controller.quorum.quorum import SERVICE, Quorum
 from controller.quorum.quorum_config import QuorumConfig
 from controller.raft.state import RaftConfig
 from controller.raft.voters import Voter, VoterSet
+from controller.server.grpc_server import GrpcServer
 from klamm.clock import SystemClock
 from klamm.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.log.files import SystemFiles
@@ -21,7 +22,6 @@ from klamm.log.record_batch import build_batch, iter_batches, read_records
 from klamm.log.records import NewRecord
 from klamm.log.snapshot import format_name
 from klamm.metadata.records import Endpoint
-from klamm.rpc.server import GrpcServer
 from tests.deadline import DEADLINE_S
 
 CLUSTER = "quorum-test"

@@ -288,7 +288,7 @@ async def test_a_node_ends_when_it_finds_damage_in_its_log(
 ) -> None:
     """It never sends damaged records. The scrub or the fetch of an observer finds them first."""
     # Otherwise, the read is answered from memory.
-    monkeypatch.setattr("klamm.log.recent_batches.TAIL_BATCHES_MAX", 1)
+    monkeypatch.setattr("controller.quorum.disk.recent_batches.TAIL_BATCHES_MAX", 1)
     monkeypatch.setattr("controller.quorum.disk.store.SCRUB_EVERY_MS", 10)
     async with members(tmp_path) as group:
         active = await group.active()

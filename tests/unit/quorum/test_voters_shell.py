@@ -22,11 +22,11 @@ from controller.raft.voters import (
     Voter,
     VoterChange,
 )
+from controller.server.grpc_server import GrpcServer
 from klamm.clock import SystemClock
 from klamm.errors import ApiError, ErrorCode, NotControllerError
 from klamm.ids import DirectoryId, Epoch, NodeId, Offset
 from klamm.metadata.records import Endpoint
-from klamm.rpc.server import GrpcServer
 from tests.deadline import DEADLINE_S
 from tests.unit.quorum.nodes import Member, VoterChanges, members, place
 

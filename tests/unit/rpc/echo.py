@@ -9,8 +9,8 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from klamm.rpc.interceptor import Check
-from klamm.rpc.server import GrpcServer
+from controller.server.grpc_server import GrpcServer
+from controller.server.interceptor import Check
 
 SERVICE = "test.Echo"
 

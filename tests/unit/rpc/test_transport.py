@@ -7,13 +7,13 @@ import grpc
 import grpc.aio
 import pytest
 
+from klamm.cluster.certificate_authority import Authority, Certificate
 from klamm.config.broker import BrokerConfig
 from klamm.config.security import TlsConfig
 from klamm.errors import UnreachableError
 from klamm.rpc.status import from_call
 from klamm.rpc.transport import Transport
 from klamm.security import tls
-from klamm.security.authority import Authority, Certificate
 from tests.deadline import DEADLINE_S
 from tests.unit.rpc.echo import Echo, path, serving
 from tests.unit.rpc.raw_calls import unary_unary

@@ -10,11 +10,11 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import pkcs12
 
+from klamm.cluster.certificate_authority import Authority
 from klamm.config.broker import BrokerConfig
 from klamm.config.security import TlsConfig
 from klamm.errors import StartError
 from klamm.security import tls
-from klamm.security.authority import Authority
 from tests.deadline import DEADLINE_S
 
 

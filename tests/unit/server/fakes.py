@@ -8,6 +8,7 @@ from uuid import UUID
 import grpc.aio
 
 from controller.active.decisions import DecisionLog
+from controller.server.grpc_server import GrpcServer
 from klamm.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.metadata.image import (
     BrokerImage,
@@ -18,7 +19,6 @@ from klamm.metadata.image import (
 )
 from klamm.persistent_map import Map
 from klamm.rpc.channel import open_channel
-from klamm.rpc.server import GrpcServer
 
 
 class FakeMetadata(DecisionLog):

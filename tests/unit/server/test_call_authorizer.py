@@ -7,6 +7,7 @@ from uuid import UUID
 import pytest
 
 from controller.server.call_authorizer import METHODS, CallAuthorizer
+from klamm.cluster.certificate_authority import Authority
 from klamm.config.security import AuthorizerConfig
 from klamm.errors import ApiError, ErrorCode
 from klamm.ids import Offset, TopicId, format_uuid
@@ -22,7 +23,6 @@ from klamm.metadata.image import MetadataImage
 from klamm.metadata.records import TopicRecord
 from klamm.persistent_map import Map
 from klamm.security.acls import Authorizer
-from klamm.security.authority import Authority
 from klamm.security.principals import PrincipalRules
 from klamm.security.tokens import Token, TokenError, TokenVerifier
 from klamm.v1 import admin_pb2, controller_pb2, metadata_pb2, quorum_pb2

@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from klamm.cluster.certificate_authority import Authority
 from klamm.config.broker import BrokerConfig
 from klamm.errors import StartError
 from klamm.security import tls
-from klamm.security.authority import Authority
 from klamm.telemetry import http
 from klamm.telemetry.http import HealthServer, Pages
 from tests.deadline import DEADLINE_S

@@ -34,7 +34,7 @@ from typing import Any
 
 from klamm.errors import StartError
 from klamm.faults.added_time import AddedTime
-from klamm.faults.fault import BROKER_KILLED, Fault, InvalidFaultError
+from klamm.faults.fault import BROKER_KILLED, LINE_BYTES_MAX, Fault, InvalidFaultError
 from klamm.faults.recorded import (
     AffectedPartition,
     ReadStart,
@@ -43,9 +43,6 @@ from klamm.faults.recorded import (
 )
 
 FAULTS_MAX = 100
-
-LINE_BYTES_MAX = 8 * 1024 * 1024
-"""More than FAULTS_MAX faults need."""
 
 FIRST_HITS_MAX = 10
 """How many hits of a fault are remembered with time and place."""

@@ -2,8 +2,8 @@
 
 import pytest
 
+from controller.quorum.disk.recent_batches import TAIL_BATCHES_MAX, TAIL_BYTES_MAX, Tail
 from klamm.ids import Epoch, Offset
-from klamm.log.recent_batches import TAIL_BATCHES_MAX, TAIL_BYTES_MAX, Tail
 from klamm.log.record_batch import build_batch
 from klamm.log.records import NewRecord
 

@@ -12,11 +12,11 @@ import grpc
 import grpc.aio
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
+from controller.server.interceptor import CallInterceptor
 from klamm.config.listeners import format_address
 from klamm.errors import StartError
 from klamm.net import descriptors
 from klamm.rpc.channel import CONNECTIONS_MAX, SERVER_OPTIONS
-from klamm.rpc.interceptor import CallInterceptor
 
 STOP_GRACE_MS = 500
 """Running calls are cancelled after this time."""
