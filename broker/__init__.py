@@ -4,13 +4,14 @@
        │
     api/            one file for each Kafka API: request message in, response message out
        │
+    shares/         share groups: which records are delivered and acknowledged
     groups/         consumer groups        transactions/  transactions
        └─── coordination/ ─────────────────────┘          state in a partition of an internal topic
                 │
     replica/        partitions: leaders, followers, storage
-    shares/         share groups: which records are delivered and acknowledged
     control/        registration, heartbeats and metadata, from the controllers
     quotas/         clients' quotas
+    faults/         makes requests of clients fail, for tests
 
 `python -m klamm.server` starts brokers and controllers.
 """

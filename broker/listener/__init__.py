@@ -10,8 +10,6 @@
     intake            which requests are handled next, and why a connection is not read from. Pure
     turns, queued     share the event loop and memory between connections; throttle: quotas
     pieces            divides requests with many elements
-    faults            injects faults, for tests; affected: what a request was to change; reads:
-                      where clients read
 
 Clients may send any bytes. If a frame is not a request of an API and version that is served here,
 its connection is closed, and one line is logged.

@@ -21,11 +21,11 @@ from broker.api.context import Answer, BrokerServices, Encoded, Handler, Request
 from broker.api.declaration import Api, Role
 from broker.api.error_responses import error_response
 from broker.api.served import APIS
-from broker.listener.affected import affected_partitions
+from broker.faults.affected import affected_partitions
+from broker.faults.link import Advance, Affected, FaultLink, Look
+from broker.faults.reads import Reads
+from broker.faults.responses import has_error, keep_innermost_errors, merge
 from broker.listener.dispatch import ConnectionFault
-from broker.listener.fault_link import Advance, Affected, FaultLink, Look
-from broker.listener.fault_responses import has_error, keep_innermost_errors, merge
-from broker.listener.reads import Reads
 from broker.replica.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
 from klamm.errors import ApiError, ErrorCode
 from klamm.faults.fault import OBSERVER, REQUEST_LOST, RESPONSE_LOST, Fault

@@ -8,7 +8,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from broker.api.context import Answer, BrokerServices, ConnectionState, Handler, RequestContext
-from broker.listener.affected import topic_name
+from broker.faults.affected import topic_name
 from klamm.faults.recorded import ReadStart
 
 POSITIONS_MAX = 10_000

@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from broker.api.served import APIS
-from broker.listener.faults import Faults
+from broker.faults.injector import Faults
 from klamm.cluster.fault_service import FaultService, InjectedFault
 from klamm.cluster.state import socket_path
 from klamm.errors import ErrorCode

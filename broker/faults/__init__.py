@@ -1,0 +1,12 @@
+"""Injects faults into the requests of clients, for tests.
+
+    FaultService ◀── link ──▶ injector ──▶ the handlers of broker/api
+
+    injector    wraps each handler, and makes matching requests fail, wait or get lost
+    link        the connection to the process that started the broker, which counts the faults
+    responses   merges a fault's errors with the results of the rest of a request
+    affected    reports what a failed request would have changed
+    reads       reports where clients begin to read
+
+The definition of a fault, and which requests match it, are in `klamm/faults`.
+"""
