@@ -27,18 +27,18 @@ from uuid import uuid4
 from confluent_kafka import Consumer, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from klamm.errors import ErrorCode
-from klamm.kafka import codec, header
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.find_coordinator import FindCoordinatorRequest
-from klamm.kafka.messages.heartbeat import HeartbeatRequest
-from klamm.kafka.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from klamm.kafka.messages.offset_commit import (
+from klamm.common.errors import ErrorCode
+from klamm.common.protocol import codec, header
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.common.protocol.messages.heartbeat import HeartbeatRequest
+from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from klamm.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from klamm.kafka.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 
 ROUNDS = 5
 MEMBERS = (3, 100)

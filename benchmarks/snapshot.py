@@ -24,24 +24,24 @@ from benchmarks.figures import Figure, figure, show
 from controller.quorum.control_records import build_snapshot_footer, build_snapshot_header
 from controller.raft.voters import Voter, VoterSet
 from controller.recovery.inspection import read_meta
-from klamm.client.client import ControllerClient
 from klamm.cluster.cluster import LocalCluster
 from klamm.cluster.layout import controller_name
-from klamm.errors import KlammError
-from klamm.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.log.files import SystemFiles
-from klamm.log.snapshot import format_name
-from klamm.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL
-from klamm.metadata.image import (
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.errors import KlammError
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.snapshot import format_name
+from klamm.common.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL
+from klamm.common.metadata.image import (
     BrokerImage,
     MetadataImage,
     PartitionImage,
     TopicImage,
     TopicsImage,
 )
-from klamm.metadata.records import Endpoint
-from klamm.metadata.snapshot_batches import image_batches
-from klamm.persistent_map import Map
+from klamm.common.metadata.records import Endpoint
+from klamm.common.metadata.snapshot_batches import image_batches
+from klamm.common.persistent_map import Map
 from klamm.v1 import admin_pb2, metadata_pb2, records_pb2
 
 START_S = 120.0

@@ -21,7 +21,7 @@ from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from klamm.admin.kafka_client import CoordinatorType, KafkaClient
-from klamm.config.security import PLAIN_TEXT
+from klamm.common.config.security import PLAIN_TEXT
 
 ROUNDS = 3
 TRANSACTIONS = 300

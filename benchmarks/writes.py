@@ -2,8 +2,8 @@
 
 import asyncio
 
-from klamm.client.client import ControllerClient
-from klamm.errors import IndefiniteError
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.errors import IndefiniteError
 from klamm.v1 import admin_pb2, records_pb2
 
 TOPIC = "failover"

@@ -1,7 +1,7 @@
-"""The clock of the coordinators, which a test can advance: see `klamm.faults.added_time`."""
+"""The clock of the coordinators, which a test can advance: see `klamm.common.faults.added_time`."""
 
-from klamm.clock import Clock
-from klamm.faults.added_time import AddedTime
+from klamm.common.clock import Clock
+from klamm.common.faults.added_time import AddedTime
 
 
 class AdvancedClock:

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
-from klamm.config.broker import BrokerConfig
-from klamm.ids import NodeId
-from klamm.kafka.api import ApiKey
-from klamm.metadata.image import MetadataImage
-from klamm.net.kafka_link import KafkaLink
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.ids import NodeId
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.net.kafka_link import KafkaLink
+from klamm.common.protocol.api import ApiKey
 
 
 class Link(Protocol):

@@ -3,7 +3,7 @@
 import os
 import sys
 
-from klamm.collector import collect_rarely
+from klamm.common.collector import collect_rarely
 
 
 def main() -> int:
@@ -12,8 +12,8 @@ def main() -> int:
     # gRPC reads this when it is first imported. Its own log lines do not help users.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from controller.app import serve
-    from klamm import node
-    from klamm.config.load import load_controller
+    from klamm.common import node
+    from klamm.common.config.load import load_controller
 
     return node.main("controller", sys.argv[1:], load_controller, serve)
 

@@ -12,10 +12,10 @@ format`, an operator says that the node is new. Otherwise it depends on the conf
 from pathlib import Path
 
 from controller.quorum.disk.startup_recovery import mark_new_disk
-from klamm.config.controller import ControllerConfig
-from klamm.directory import is_formatted, is_new
-from klamm.errors import StartError
-from klamm.log.files import Files
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.directory import is_formatted, is_new
+from klamm.common.errors import StartError
+from klamm.common.log.files import Files
 
 
 def check_unformatted_directory(config: ControllerConfig, path: Path, files: Files) -> None:

@@ -31,7 +31,7 @@ def find_packages() -> None:
 
 def main(argv: Sequence[str]) -> None:
     """Run the module in this process."""
-    gc.disable()  # Until `klamm.node.enable_collector`: there is little garbage at the start.
+    gc.disable()  # Until `node.enable_collector`: there is little garbage at the start.
     module, *arguments = argv
     find_packages()
     sys.argv = [module, *arguments]

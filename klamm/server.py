@@ -20,12 +20,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from klamm import run_node
-from klamm.config.broker import BrokerConfig
-from klamm.config.controller import ControllerConfig
-from klamm.config.load import META_PROPERTIES, gather, parse_arguments
-from klamm.config.node import data_directories
-from klamm.config.settings import Problems, resolve
-from klamm.errors import StartError
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.config.load import META_PROPERTIES, gather, parse_arguments
+from klamm.common.config.node import data_directories
+from klamm.common.config.settings import Problems, resolve
+from klamm.common.errors import StartError
 
 BOTH = ("controller", "broker")
 """In the order in which they start. They stop in reverse order, so that the broker can do a

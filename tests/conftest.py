@@ -12,8 +12,8 @@ from collections.abc import Generator, Iterator
 import pytest
 from hypothesis import settings
 
-from klamm.collector import YOUNG_OBJECTS_MAX
-from klamm.net import descriptors
+from klamm.common.collector import YOUNG_OBJECTS_MAX
+from klamm.common.net import descriptors
 from klamm.pytest_plugin import SHARED
 
 # A machine that others use may stand still in the middle of an example: a property has no deadline,

@@ -12,34 +12,34 @@ from typing import TypeVar
 from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, DESCRIBE, Api, Rule, on_cluster
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.create_acls import (
-    AclCreation,
-    AclCreationResult,
-    CreateAclsRequest,
-    CreateAclsResponse,
-)
-from klamm.kafka.messages.delete_acls import (
-    DeleteAclsFilter,
-    DeleteAclsFilterResult,
-    DeleteAclsMatchingAcl,
-    DeleteAclsRequest,
-    DeleteAclsResponse,
-)
-from klamm.kafka.messages.describe_acls import (
-    AclDescription,
-    DescribeAclsRequest,
-    DescribeAclsResource,
-    DescribeAclsResponse,
-)
-from klamm.metadata.access import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.metadata.access import (
     AclFilter,
     AclOperation,
     AclResourceType,
     PatternType,
     Permission,
     matches_filter,
+)
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.create_acls import (
+    AclCreation,
+    AclCreationResult,
+    CreateAclsRequest,
+    CreateAclsResponse,
+)
+from klamm.common.protocol.messages.delete_acls import (
+    DeleteAclsFilter,
+    DeleteAclsFilterResult,
+    DeleteAclsMatchingAcl,
+    DeleteAclsRequest,
+    DeleteAclsResponse,
+)
+from klamm.common.protocol.messages.describe_acls import (
+    AclDescription,
+    DescribeAclsRequest,
+    DescribeAclsResource,
+    DescribeAclsResponse,
 )
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import records_pb2

@@ -12,18 +12,18 @@ import re
 
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import Api, Rule
-from klamm.errors import ErrorCode
-from klamm.ids import NO_NODE
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.api_versions import (
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_NODE
+from klamm.common.metadata.features import supported
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import (
     ApiVersion,
     ApiVersionsRequest,
     ApiVersionsResponse,
     FinalizedFeatureKey,
     SupportedFeatureKey,
 )
-from klamm.metadata.features import supported
-from klamm.metadata.image import MetadataImage
 
 SOFTWARE_VERSION = 3
 """From this version on, requests have the name and version of the client's software."""

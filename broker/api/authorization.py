@@ -16,10 +16,10 @@ from typing import Any, cast
 from broker.api.context import Answer, BrokerServices, RequestContext
 from broker.api.declaration import DESCRIBE, Api, Caller, Rule
 from broker.api.error_responses import error_response
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.results import results_of
-from klamm.metadata.access import CLUSTER, OPERATIONS, AclOperation, AclResourceType
-from klamm.security.acls import Authorizer
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.metadata.access import CLUSTER, OPERATIONS, AclOperation, AclResourceType
+from klamm.common.protocol.results import results_of
+from klamm.common.security.acls import Authorizer
 
 _EVERYTHING = {
     kind: sum(1 << operation for operation in allowed) for kind, allowed in OPERATIONS.items()

@@ -12,8 +12,8 @@ from typing import Protocol, TypeVar
 from tenacity import AsyncRetrying, retry_if_exception, wait_random_exponential
 
 from broker.api.context import BrokerServices, RequestContext
-from klamm.clock import SystemClock
-from klamm.errors import (
+from klamm.common.clock import SystemClock
+from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
     DefiniteError,
@@ -21,12 +21,12 @@ from klamm.errors import (
     IndefiniteError,
     KlammError,
 )
-from klamm.ids import Offset
-from klamm.kafka.messages.create_partitions import CreatePartitionsTopic
-from klamm.kafka.messages.create_topics import CreatableTopic
-from klamm.metadata.image import MetadataImage
-from klamm.request_limits import PARTITIONS_MAX, TIMEOUT_MS_MAX
-from klamm.rpc.status import BadRequestError
+from klamm.common.ids import Offset
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.protocol.messages.create_partitions import CreatePartitionsTopic
+from klamm.common.protocol.messages.create_topics import CreatableTopic
+from klamm.common.request_limits import PARTITIONS_MAX, TIMEOUT_MS_MAX
+from klamm.common.rpc.status import BadRequestError
 from klamm.v1 import admin_pb2 as pb
 
 RETRY_PAUSE_S = (0.005, 0.1)

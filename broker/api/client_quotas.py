@@ -8,15 +8,17 @@ from collections.abc import Callable
 from broker.api.changes import change, check_count, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER_CONFIGS, DESCRIBE_CONFIGS, Api, Rule, on_cluster
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages import alter_client_quotas as altering
-from klamm.kafka.messages.alter_client_quotas import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.metadata.quotas import CLIENT_ID, DEFAULT, IP, USER
+from klamm.common.metadata.records import QuotaEntity
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages import alter_client_quotas as altering
+from klamm.common.protocol.messages.alter_client_quotas import (
     AlterClientQuotasRequest,
     AlterClientQuotasResponse,
     RequestEntryData,
 )
-from klamm.kafka.messages.describe_client_quotas import (
+from klamm.common.protocol.messages.describe_client_quotas import (
     ComponentData,
     DescribeClientQuotasRequest,
     DescribeClientQuotasResponse,
@@ -24,9 +26,7 @@ from klamm.kafka.messages.describe_client_quotas import (
     EntryData,
     ValueData,
 )
-from klamm.metadata.quotas import CLIENT_ID, DEFAULT, IP, USER
-from klamm.metadata.records import QuotaEntity
-from klamm.request_limits import RESOURCES_MAX
+from klamm.common.request_limits import RESOURCES_MAX
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import records_pb2
 

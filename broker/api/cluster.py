@@ -4,9 +4,9 @@ from broker.api.authorization import cluster_operations
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import Api, Rule
 from broker.api.metadata_rows import controller_of
-from klamm.errors import ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.describe_cluster import (
+from klamm.common.errors import ErrorCode
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_cluster import (
     DescribeClusterBroker,
     DescribeClusterRequest,
     DescribeClusterResponse,

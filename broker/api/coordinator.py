@@ -12,14 +12,14 @@ from broker.api.declaration import DESCRIBE, Api, Caller, Rule
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
-from klamm.errors import ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.find_coordinator import (
+from klamm.common.errors import ErrorCode
+from klamm.common.metadata.access import AclResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.find_coordinator import (
     Coordinator,
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
-from klamm.metadata.access import AclResourceType
 
 BATCHED_KEYS_VERSION = 4
 """From this version on, requests have several keys (KIP-699)."""

@@ -5,14 +5,14 @@ from functools import partial
 from broker.api.changes import change, charge, check_assignments, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, Api, Rule, on_topic
-from klamm.errors import ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.create_partitions import (
+from klamm.common.errors import ErrorCode
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.create_partitions import (
     CreatePartitionsRequest,
     CreatePartitionsResponse,
     CreatePartitionsTopicResult,
 )
-from klamm.metadata.image import MetadataImage
 from klamm.v1 import admin_pb2 as pb
 
 STRICT_VERSION = 3

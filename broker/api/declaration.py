@@ -11,13 +11,13 @@ from enum import Enum
 from typing import Any
 
 from broker.api.context import BrokerServices, Handler
-from klamm.errors import ErrorCode
-from klamm.ids import TopicId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.schema import ZERO_UUID
-from klamm.metadata.access import CLUSTER, AclOperation, AclResourceType
-from klamm.metadata.records import ResourceType
-from klamm.security.acls import Authorizer, Requester
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import TopicId
+from klamm.common.metadata.access import CLUSTER, AclOperation, AclResourceType
+from klamm.common.metadata.records import ResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.schema import ZERO_UUID
+from klamm.common.security.acls import Authorizer, Requester
 
 ELEMENTS_AT_ONCE = 1_000
 """Handlers need up to 20 microseconds for an element."""

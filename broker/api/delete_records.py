@@ -10,10 +10,10 @@ import asyncio
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import DELETE, SLOW_ELEMENTS_AT_ONCE, Api, Role, Rule, on_topic
 from broker.replica.partition import Partition
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import Offset, TopicPartition
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.delete_records import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Offset, TopicPartition
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsPartitionResult,
     DeleteRecordsRequest,

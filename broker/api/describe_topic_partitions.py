@@ -9,18 +9,18 @@ from broker.api.authorization import may, operations
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import Api, Rule
 from broker.api.metadata_rows import INTERNAL_TOPICS, TopicRows
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NodeId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.describe_topic_partitions import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NodeId
+from klamm.common.metadata.access import AclOperation, AclResourceType
+from klamm.common.metadata.image import MetadataImage, PartitionImage
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_topic_partitions import (
     Cursor,
     DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsResponse,
     DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,
 )
-from klamm.metadata.access import AclOperation, AclResourceType
-from klamm.metadata.image import MetadataImage, PartitionImage
 
 PARTITIONS_MAX = 2_000
 """Limit for one response; Kafka's default of `max.request.partition.size.limit`."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any
 
-from klamm.errors import (
+from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
     ErrorCode,
@@ -20,21 +20,21 @@ from klamm.errors import (
     UnreachableError,
     lacks_descriptor,
 )
-from klamm.kafka.api import ApiKey
-from klamm.kafka.codec import RESPONSE, message_layout
-from klamm.kafka.layout import StructLayout
-from klamm.kafka.messages.alter_replica_log_dirs import (
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.codec import RESPONSE, message_layout
+from klamm.common.protocol.layout import StructLayout
+from klamm.common.protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDirPartitionResult,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
     AlterReplicaLogDirTopicResult,
 )
-from klamm.kafka.messages.alter_user_scram_credentials import (
+from klamm.common.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
     AlterUserScramCredentialsResult,
 )
-from klamm.kafka.results import Results, results_of
+from klamm.common.protocol.results import Results, results_of
 
 IDENTITY = frozenset(
     {

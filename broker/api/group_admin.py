@@ -26,39 +26,49 @@ from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
 from broker.groups.group import GroupState
 from broker.groups.share import ShareGroup
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.consumer_group_describe import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicId
+from klamm.common.metadata.access import AclResourceType
+from klamm.common.metadata.image import TopicsImage
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.consumer_group_describe import (
     Assignment,
     ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse,
     TopicPartitions,
 )
-from klamm.kafka.messages.consumer_group_describe import DescribedGroup as DescribedConsumerGroup
-from klamm.kafka.messages.consumer_group_describe import Member as DescribedConsumer
-from klamm.kafka.messages.delete_groups import (
+from klamm.common.protocol.messages.consumer_group_describe import (
+    DescribedGroup as DescribedConsumerGroup,
+)
+from klamm.common.protocol.messages.consumer_group_describe import Member as DescribedConsumer
+from klamm.common.protocol.messages.delete_groups import (
     DeletableGroupResult,
     DeleteGroupsRequest,
     DeleteGroupsResponse,
 )
-from klamm.kafka.messages.describe_groups import (
+from klamm.common.protocol.messages.describe_groups import (
     DescribedGroup,
     DescribedGroupMember,
     DescribeGroupsRequest,
     DescribeGroupsResponse,
 )
-from klamm.kafka.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
-from klamm.kafka.messages.share_group_describe import Assignment as ShareAssignment
-from klamm.kafka.messages.share_group_describe import DescribedGroup as DescribedShareGroup
-from klamm.kafka.messages.share_group_describe import Member as DescribedShareMember
-from klamm.kafka.messages.share_group_describe import (
+from klamm.common.protocol.messages.list_groups import (
+    ListedGroup,
+    ListGroupsRequest,
+    ListGroupsResponse,
+)
+from klamm.common.protocol.messages.share_group_describe import Assignment as ShareAssignment
+from klamm.common.protocol.messages.share_group_describe import (
+    DescribedGroup as DescribedShareGroup,
+)
+from klamm.common.protocol.messages.share_group_describe import Member as DescribedShareMember
+from klamm.common.protocol.messages.share_group_describe import (
     ShareGroupDescribeRequest,
     ShareGroupDescribeResponse,
 )
-from klamm.kafka.messages.share_group_describe import TopicPartitions as ShareTopicPartitions
-from klamm.metadata.access import AclResourceType
-from klamm.metadata.image import TopicsImage
+from klamm.common.protocol.messages.share_group_describe import (
+    TopicPartitions as ShareTopicPartitions,
+)
 
 MISSING_GROUP_VERSION = 6
 """From this version on, DescribeGroups returns GROUP_ID_NOT_FOUND for an unknown group; before, a

@@ -27,24 +27,24 @@ from broker.groups.classic import ClassicGroup
 from broker.groups.group_partition import GroupEntry, GroupPartition
 from broker.groups.group_records import NO_EXPIRY, Committed
 from broker.groups.share import ShareGroup
-from klamm.config.keys import LONG_MAX
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.offset_commit import (
+from klamm.common.config.keys import LONG_MAX
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicId
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitResponse,
     OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
 )
-from klamm.kafka.messages.offset_delete import (
+from klamm.common.protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteResponse,
     OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 )
-from klamm.kafka.messages.offset_fetch import (
+from klamm.common.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchResponse,
@@ -54,11 +54,11 @@ from klamm.kafka.messages.offset_fetch import (
     OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 )
-from klamm.kafka.messages.txn_offset_commit import (
+from klamm.common.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
 )
-from klamm.kafka.schema import ZERO_UUID
+from klamm.common.protocol.schema import ZERO_UUID
 
 NOTHING_COMMITTED = -1
 

@@ -10,10 +10,13 @@ Source: KIP-98, KIP-360.
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import TOPIC, TRANSACTIONAL_ID, WRITE, Api, Caller, Role, Rule
 from broker.replica.producer_state import ProducerEpoch
-from klamm.errors import ApiError, ErrorCode, KlammError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
-from klamm.metadata.access import AclOperation
+from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.common.metadata.access import AclOperation
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.init_producer_id import (
+    InitProducerIdRequest,
+    InitProducerIdResponse,
+)
 
 WAIT_MS = 5_000
 """How long to wait for a block of ids. Request timeouts of clients are 30 s or more."""

@@ -4,8 +4,8 @@ Source: KIP-951.
 
 from dataclasses import dataclass
 
-from klamm.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
-from klamm.metadata.image import MetadataImage
+from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
+from klamm.common.metadata.image import MetadataImage
 
 
 @dataclass(frozen=True, slots=True)

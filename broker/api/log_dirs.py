@@ -8,23 +8,23 @@ from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, DESCRIBE, READ, Api, Role, Rule, on_cluster, on_topic
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Producers
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicPartition
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.alter_replica_log_dirs import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDirPartitionResult,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
     AlterReplicaLogDirTopicResult,
 )
-from klamm.kafka.messages.describe_log_dirs import (
+from klamm.common.protocol.messages.describe_log_dirs import (
     DescribeLogDirsPartition,
     DescribeLogDirsRequest,
     DescribeLogDirsResponse,
     DescribeLogDirsResult,
     DescribeLogDirsTopic,
 )
-from klamm.kafka.messages.describe_producers import (
+from klamm.common.protocol.messages.describe_producers import (
     DescribeProducersRequest,
     DescribeProducersResponse,
     PartitionResponse,

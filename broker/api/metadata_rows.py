@@ -1,13 +1,13 @@
 """Makes the parts of Metadata responses from an image, for clients of one listener."""
 
-from klamm.errors import ErrorCode
-from klamm.ids import NO_NODE, NodeId
-from klamm.kafka.messages.metadata import (
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_NODE, NodeId
+from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage
+from klamm.common.protocol.messages.metadata import (
     MetadataResponseBroker,
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
-from klamm.metadata.image import MetadataImage, PartitionImage, TopicImage
 
 INTERNAL_TOPICS = frozenset({"__consumer_offsets", "__transaction_state"})
 

@@ -7,10 +7,10 @@ Source: KIP-101, KIP-320.
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import CLUSTER_ACTION, DESCRIBE, TOPIC, Api, Caller, Role, Rule
 from broker.replica.manager import ReplicaManager
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import Epoch, TopicPartition
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.offset_for_leader_epoch import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Epoch, TopicPartition
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,

@@ -11,8 +11,8 @@ from typing import NamedTuple
 from broker import records_thread
 from broker.api.context import BrokerServices, ConnectionState
 from broker.replica import admission
-from klamm.errors import ApiError
-from klamm.kafka.messages.produce import ProduceRequest
+from klamm.common.errors import ApiError
+from klamm.common.protocol.messages.produce import ProduceRequest
 
 AT_ONCE_BYTES = 32 * 1024
 """Limit for the `admission.opening_cost` of all batches that are opened at once. That takes up to a

@@ -8,10 +8,11 @@ from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, DESCRIBE, Api, Rule, on_cluster
 from broker.api.error_responses import code_of
-from klamm.errors import ApiError, ErrorCode, KlammError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.add_raft_voter import AddRaftVoterRequest, AddRaftVoterResponse
-from klamm.kafka.messages.describe_quorum import (
+from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.common.metadata.topic_names import METADATA_TOPIC
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, AddRaftVoterResponse
+from klamm.common.protocol.messages.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumResponse,
     Listener,
@@ -20,13 +21,15 @@ from klamm.kafka.messages.describe_quorum import (
     ReplicaState,
     TopicData,
 )
-from klamm.kafka.messages.remove_raft_voter import RemoveRaftVoterRequest, RemoveRaftVoterResponse
-from klamm.kafka.messages.unregister_broker import (
+from klamm.common.protocol.messages.remove_raft_voter import (
+    RemoveRaftVoterRequest,
+    RemoveRaftVoterResponse,
+)
+from klamm.common.protocol.messages.unregister_broker import (
     UnregisterBrokerRequest,
     UnregisterBrokerResponse,
 )
-from klamm.kafka.schema import ZERO_UUID
-from klamm.metadata.topic_names import METADATA_TOPIC
+from klamm.common.protocol.schema import ZERO_UUID
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import quorum_pb2
 from klamm.v1.records_pb2 import Endpoint, Voter

@@ -9,20 +9,20 @@ from collections.abc import Iterable
 from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, DESCRIBE, Api, Rule, on_cluster
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.alter_partition_reassignments import (
+from klamm.common.metadata.image import PartitionImage, TopicImage
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,
     ReassignablePartitionResponse,
     ReassignableTopicResponse,
 )
-from klamm.kafka.messages.list_partition_reassignments import (
+from klamm.common.protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse,
     OngoingPartitionReassignment,
     OngoingTopicReassignment,
 )
-from klamm.metadata.image import PartitionImage, TopicImage
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import records_pb2
 

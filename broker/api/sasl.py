@@ -9,13 +9,16 @@ import asyncio
 
 from broker.api.context import Authentication, BrokerServices, LastAnswerError, RequestContext
 from broker.api.declaration import Api, Rule
-from klamm.errors import ApiError, ErrorCode, KlammError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.sasl_authenticate import (
+from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.sasl_authenticate import (
     SaslAuthenticateRequest,
     SaslAuthenticateResponse,
 )
-from klamm.kafka.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
+from klamm.common.protocol.messages.sasl_handshake import (
+    SaslHandshakeRequest,
+    SaslHandshakeResponse,
+)
 
 WITH_HEADERS_VERSION = 1
 """From this version of SaslHandshake on, SASL messages are sent in SaslAuthenticate requests."""

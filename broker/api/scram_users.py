@@ -9,21 +9,21 @@ from collections import Counter
 from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, DESCRIBE, Api, Rule, on_cluster
-from klamm.errors import ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.alter_user_scram_credentials import (
+from klamm.common.errors import ErrorCode
+from klamm.common.metadata.access import ScramMechanism
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
     AlterUserScramCredentialsResult,
 )
-from klamm.kafka.messages.describe_user_scram_credentials import (
+from klamm.common.protocol.messages.describe_user_scram_credentials import (
     CredentialInfo,
     DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 )
-from klamm.metadata.access import ScramMechanism
-from klamm.security import scram
+from klamm.common.security import scram
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import records_pb2
 

@@ -24,12 +24,12 @@ from broker.groups.assignors import Partition
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import NOT_BEGUN, DeliveriesValue
 from broker.shares.deliveries import FINISHED
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages import alter_share_group_offsets as altering
-from klamm.kafka.messages import delete_share_group_offsets as deleting
-from klamm.kafka.messages import describe_share_group_offsets as describing
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicId
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages import alter_share_group_offsets as altering
+from klamm.common.protocol.messages import delete_share_group_offsets as deleting
+from klamm.common.protocol.messages import describe_share_group_offsets as describing
 
 UNKNOWN_LAG = -1
 

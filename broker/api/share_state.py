@@ -12,10 +12,10 @@ from broker.api.declaration import CLUSTER_ACTION, Api, Role, Rule, on_cluster
 from broker.coordination.decision import Decision
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import DeliveriesValue
-from klamm.errors import ApiError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages import read_share_group_state as reading
-from klamm.kafka.messages import write_share_group_state as writing
+from klamm.common.errors import ApiError
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages import read_share_group_state as reading
+from klamm.common.protocol.messages import write_share_group_state as writing
 
 
 async def read(

@@ -27,12 +27,12 @@ from broker.shares.sessions import (
     ShareSession,
 )
 from broker.shares.share_partition import Readable, SharePartition
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages import share_acknowledge as acknowledging
-from klamm.kafka.messages import share_fetch as fetching
-from klamm.metadata.quotas import CONSUMER_BYTE_RATE, client_of
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicId
+from klamm.common.metadata.quotas import CONSUMER_BYTE_RATE, client_of
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages import share_acknowledge as acknowledging
+from klamm.common.protocol.messages import share_fetch as fetching
 
 RENEW_VERSION = 2
 """From this version on, members can renew their locks."""

@@ -20,27 +20,27 @@ from broker.api.declaration import (
     on_name,
     on_topic,
 )
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.create_topics import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicId
+from klamm.common.metadata import topic_names
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import ResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.create_topics import (
     CreatableTopic,
     CreatableTopicConfigs,
     CreatableTopicResult,
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
-from klamm.kafka.messages.delete_topics import (
+from klamm.common.protocol.messages.delete_topics import (
     DeletableTopicResult,
     DeleteTopicsRequest,
     DeleteTopicsResponse,
     DeleteTopicState,
 )
-from klamm.kafka.schema import ZERO_UUID
-from klamm.metadata import topic_names
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.records import ResourceType
-from klamm.request_limits import TOPICS_MAX
+from klamm.common.protocol.schema import ZERO_UUID
+from klamm.common.request_limits import TOPICS_MAX
 from klamm.v1 import admin_pb2 as pb
 
 DESCRIBED_VERSION = 5

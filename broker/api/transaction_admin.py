@@ -15,15 +15,15 @@ from broker.api.declaration import (
 )
 from broker.groups.topic_patterns import compiled
 from broker.transactions.state import Status, Transaction, by_topic
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages import describe_transactions, list_transactions
-from klamm.kafka.messages.describe_transactions import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages import describe_transactions, list_transactions
+from klamm.common.protocol.messages.describe_transactions import (
     DescribeTransactionsRequest,
     DescribeTransactionsResponse,
     TopicData,
 )
-from klamm.kafka.messages.list_transactions import (
+from klamm.common.protocol.messages.list_transactions import (
     ListTransactionsRequest,
     ListTransactionsResponse,
 )

@@ -19,16 +19,16 @@ from typing import Protocol
 from uuid import UUID
 
 from broker.control.snapshots import download, refusal_name
-from klamm.client.client import ControllerClient
-from klamm.client.node_channel import Node
-from klamm.errors import KlammError, StartError, UnknownRecordError
-from klamm.ids import LOG_START, NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.record_batch import iter_batches
-from klamm.log.snapshot import CorruptSnapshotError
-from klamm.metadata.snapshot_batches import SnapshotReader
-from klamm.rpc.status import ConnectionLostError
-from klamm.rpc.stream import MessageStream
-from klamm.telemetry.logs import logger
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.controller_client.node_channel import Node
+from klamm.common.errors import KlammError, StartError, UnknownRecordError
+from klamm.common.ids import LOG_START, NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.record_batch import iter_batches
+from klamm.common.log.snapshot import CorruptSnapshotError
+from klamm.common.metadata.snapshot_batches import SnapshotReader
+from klamm.common.rpc.status import ConnectionLostError
+from klamm.common.rpc.stream import MessageStream
+from klamm.common.telemetry.logs import logger
 from klamm.v1 import quorum_pb2 as pb
 
 _log = logger(__name__)

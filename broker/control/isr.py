@@ -15,9 +15,9 @@ from typing import Protocol
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wait_random
 
 from broker.replica.isr import IsrAnswer, IsrChange
-from klamm.errors import ErrorCode, KlammError
-from klamm.ids import Epoch, NodeId, Offset, TopicId
-from klamm.telemetry.logs import logger
+from klamm.common.errors import ErrorCode, KlammError
+from klamm.common.ids import Epoch, NodeId, Offset, TopicId
+from klamm.common.telemetry.logs import logger
 from klamm.v1 import controller_pb2 as pb
 
 ROWS_MAX = 1_000

@@ -13,9 +13,9 @@ from typing import Protocol
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wait_random
 
 from broker.control.isr import ATTEMPT_MS_MAX, RETRY_PAUSE_S, ROWS_MAX, BrokerEpochSource
-from klamm.errors import KlammError
-from klamm.ids import Epoch, NodeId, TopicId
-from klamm.telemetry.logs import logger
+from klamm.common.errors import KlammError
+from klamm.common.ids import Epoch, NodeId, TopicId
+from klamm.common.telemetry.logs import logger
 from klamm.v1 import controller_pb2 as pb
 
 _log = logger(__name__)

@@ -7,8 +7,8 @@ next block     [4000 … 4999]   requested before the current one is used up, so
 import asyncio
 from typing import Protocol
 
-from klamm.errors import KlammError, UnreachableError
-from klamm.ids import NodeId, Offset
+from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.ids import NodeId, Offset
 from klamm.v1 import controller_pb2 as pb
 
 PREFETCH_LEFT = 100

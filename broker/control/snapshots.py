@@ -10,15 +10,15 @@ an interrupted download starts again from the beginning.
 
 import asyncio
 
-from klamm.client.node_channel import Node
-from klamm.clock import Clock, SystemClock
-from klamm.ids import Epoch, OffsetAndEpoch
-from klamm.log.record_batch import HEADER_BYTES, peek_header
-from klamm.log.records import CorruptBatchError
-from klamm.log.snapshot import CorruptSnapshotError, format_name
-from klamm.metadata.snapshot_batches import SnapshotReader
-from klamm.rpc.status import ConnectionLostError
-from klamm.rpc.stream import MessageStream
+from klamm.common.clock import Clock, SystemClock
+from klamm.common.controller_client.node_channel import Node
+from klamm.common.ids import Epoch, OffsetAndEpoch
+from klamm.common.log.record_batch import HEADER_BYTES, peek_header
+from klamm.common.log.records import CorruptBatchError
+from klamm.common.log.snapshot import CorruptSnapshotError, format_name
+from klamm.common.metadata.snapshot_batches import SnapshotReader
+from klamm.common.rpc.status import ConnectionLostError
+from klamm.common.rpc.stream import MessageStream
 from klamm.v1 import quorum_pb2 as pb
 
 CHUNK_BYTES_FIRST = 64 * 1024

@@ -22,12 +22,12 @@ from broker import records_thread
 from broker.coordination.record_writer import RecordWriter
 from broker.replica.partition import Partition
 from broker.replica.purgatory import Purgatory
-from klamm.clock import Clock
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import LOG_START, Epoch, Offset
-from klamm.log.record_batch import BatchHeader, iter_batches, read_records
-from klamm.log.records import CorruptBatchError, NewRecord, Record
-from klamm.telemetry.logs import logger
+from klamm.common.clock import Clock
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import LOG_START, Epoch, Offset
+from klamm.common.log.record_batch import BatchHeader, iter_batches, read_records
+from klamm.common.log.records import CorruptBatchError, NewRecord, Record
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -14,9 +14,9 @@ from typing import Any, Generic, TypeVar
 from broker.coordination.coordinated_partition import CoordinatedPartition
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NO_NODE, NodeId
-from klamm.metadata.image import MetadataImage
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NO_NODE, NodeId
+from klamm.common.metadata.image import MetadataImage
 
 codecs.lookup("utf-16-be")  # Otherwise Python opens its file when a client asks first.
 

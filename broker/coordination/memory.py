@@ -12,9 +12,9 @@ memory, so that a few huge ones leave room for thousands of usual ones.
 
 from collections.abc import Callable
 
-from klamm.clock import Clock
-from klamm.errors import ApiError, ErrorCode
-from klamm.telemetry.logs import RateLimitedLogger, logger
+from klamm.common.clock import Clock
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.telemetry.logs import RateLimitedLogger, logger
 
 BYTES_MAX = 256 * 1024 * 1024
 

@@ -16,11 +16,11 @@ from typing import TypeVar
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
 from broker.replica.purgatory import ParkedProduce, Purgatory
-from klamm.clock import Clock
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import Epoch, Offset
-from klamm.log.record_batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, build_batch
-from klamm.log.records import NewRecord
+from klamm.common.clock import Clock
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.record_batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, build_batch
+from klamm.common.log.records import NewRecord
 
 COMMIT_MS_MAX = 3_600_000
 """How long to wait for a record that is appended, since it may still be committed."""

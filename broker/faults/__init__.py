@@ -8,5 +8,5 @@
     affected    reports what a failed request would have changed
     reads       reports where clients begin to read
 
-The definition of a fault, and which requests match it, are in `klamm/faults`.
+The definition of a fault, and which requests match it, are in `klamm/common/faults`.
 """

@@ -4,9 +4,9 @@ from base64 import b64encode
 from typing import Any
 
 from broker.api.context import BrokerServices, RequestContext
-from klamm.ids import TopicId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.schema import ZERO_UUID
+from klamm.common.ids import TopicId
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.schema import ZERO_UUID
 
 RECORDS_BYTES_MAX = 64 * 1024
 """Larger batches are left out."""

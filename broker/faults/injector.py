@@ -1,4 +1,4 @@
-"""Injects faults into requests of clients, for tests; see `klamm.faults`.
+"""Injects faults into requests of clients, for tests; see `klamm.common.faults`.
 
     request ─▶ cut off? ─▶ authorized? ─▶ faults of the request ─▶ handler ─▶ faults of the response
                  waits                      error, lost, held, late              lost, held, late
@@ -27,17 +27,17 @@ from broker.faults.reads import Reads
 from broker.faults.responses import has_error, keep_innermost_errors, merge
 from broker.listener.dispatch import ConnectionFault
 from broker.replica.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
-from klamm.errors import ApiError, ErrorCode
-from klamm.faults.fault import OBSERVER, REQUEST_LOST, RESPONSE_LOST, Fault
-from klamm.faults.matching import SELECTORS, Affects, Place, divided
-from klamm.faults.recorded import ReadStart, RecordedRequest
-from klamm.ids import TopicId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.codec import decode_response
-from klamm.kafka.messages.fetch import FetchResponse
-from klamm.kafka.results import results_of
-from klamm.security.acls import Authorizer
-from klamm.telemetry.logs import logger
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.faults.fault import OBSERVER, REQUEST_LOST, RESPONSE_LOST, Fault
+from klamm.common.faults.matching import SELECTORS, Affects, Place, divided
+from klamm.common.faults.recorded import ReadStart, RecordedRequest
+from klamm.common.ids import TopicId
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.codec import decode_response
+from klamm.common.protocol.messages.fetch import FetchResponse
+from klamm.common.protocol.results import results_of
+from klamm.common.security.acls import Authorizer
+from klamm.common.telemetry.logs import logger
 
 log = logger(__name__)
 

@@ -7,9 +7,9 @@ from dataclasses import asdict
 from itertools import count
 from typing import Any
 
-from klamm.faults.added_time import AddedTime
-from klamm.faults.fault import LINE_BYTES_MAX, Fault
-from klamm.faults.recorded import ReadStart, RecordedRequest, SharedRecords
+from klamm.common.faults.added_time import AddedTime
+from klamm.common.faults.fault import LINE_BYTES_MAX, Fault
+from klamm.common.faults.recorded import ReadStart, RecordedRequest, SharedRecords
 
 CONNECT_TIMEOUT_S = 10.0
 

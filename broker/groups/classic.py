@@ -22,14 +22,14 @@ from broker.coordination.decision import Answers, Decision, Ticket
 from broker.coordination.memory import ENTRY_BYTES
 from broker.groups.group import NEVER_MS, Client, Group, GroupKey, GroupRecord, GroupState, Now
 from broker.groups.group_records import CLASSIC_GROUP, ClassicGroupValue, ClassicMemberValue
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.consumer_protocol import subscription
-from klamm.kafka.messages.join_group import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.protocol.consumer_protocol import subscription
+from klamm.common.protocol.messages.join_group import (
     JoinGroupRequest,
     JoinGroupResponse,
     JoinGroupResponseMember,
 )
-from klamm.kafka.messages.sync_group import SyncGroupRequest, SyncGroupResponse
+from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 
 ID_REQUIRED_VERSION = 4
 """From this version of JoinGroup on, a new member first gets an id and has to join again with it

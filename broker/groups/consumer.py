@@ -59,18 +59,18 @@ from broker.groups.group import (
     Now,
 )
 from broker.groups.topic_patterns import EVERYTHING, TopicPatterns, VisibleTopics
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicId
-from klamm.kafka import consumer_protocol
-from klamm.kafka.messages.consumer_group_heartbeat import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicId
+from klamm.common.metadata.image import TopicsImage
+from klamm.common.protocol import consumer_protocol
+from klamm.common.protocol.messages.consumer_group_heartbeat import (
     Assignment,
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
-from klamm.kafka.messages.join_group import JoinGroupRequest, JoinGroupResponse
-from klamm.kafka.messages.sync_group import SyncGroupRequest, SyncGroupResponse
-from klamm.metadata.image import TopicsImage
+from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse
+from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 
 JOIN_EPOCH = 0
 STATIC_LEAVE_EPOCH = -2

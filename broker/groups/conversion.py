@@ -20,8 +20,8 @@ from broker.groups.consumer_records import (
     MemberValue,
 )
 from broker.groups.group import Client, GroupKey, GroupRecord, Now
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.consumer_protocol import PROTOCOL_TYPE, assignment, subscription
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.protocol.consumer_protocol import PROTOCOL_TYPE, assignment, subscription
 
 
 def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:

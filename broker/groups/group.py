@@ -22,8 +22,8 @@ from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 from broker.coordination.decision import Answers, Decision
 from broker.groups.assignors import Partition
 from broker.groups.topic_patterns import EVERYTHING, VisibleTopics
-from klamm.errors import ApiError, ErrorCode
-from klamm.metadata.image import TopicsImage
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.metadata.image import TopicsImage
 
 NEVER_MS = 1 << 62
 

@@ -30,12 +30,12 @@ from broker.replica.manager import ReplicaManager
 from broker.replica.markers import read_marker
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, ProducerEpoch
-from klamm.clock import Clock
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import Offset
-from klamm.log.record_batch import BatchHeader, read_records
-from klamm.log.records import NewRecord
-from klamm.telemetry.logs import logger
+from klamm.common.clock import Clock
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Offset
+from klamm.common.log.record_batch import BatchHeader, read_records
+from klamm.common.log.records import NewRecord
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

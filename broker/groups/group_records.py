@@ -19,10 +19,10 @@ from typing import Any, NamedTuple
 
 from broker.groups import consumer_records, share_records
 from broker.groups.group import GroupKey, GroupRecord
-from klamm.kafka.embedded import Embedded
-from klamm.kafka.errors import MalformedFrameError
-from klamm.kafka.schema import Bytes, Int32, Int64, String, array, wire
-from klamm.log.records import NewRecord
+from klamm.common.log.records import NewRecord
+from klamm.common.protocol.embedded import Embedded
+from klamm.common.protocol.errors import MalformedFrameError
+from klamm.common.protocol.schema import Bytes, Int32, Int64, String, array, wire
 
 OFFSET_KEYS = (0, 1)
 CLASSIC_GROUP = 2

@@ -10,21 +10,21 @@ from typing import NamedTuple
 
 from broker.groups.group_partition import GroupPartition
 from broker.replica.manager import ReplicaManager
-from klamm.config.broker import BrokerConfig
-from klamm.errors import ErrorCode
-from klamm.ids import NO_NODE, NodeId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.list_offsets import (
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_NODE, NodeId
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.net.kafka_link import KafkaLink
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.list_offsets import (
     EARLIEST,
     LATEST,
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm.metadata.image import MetadataImage
-from klamm.net.kafka_link import KafkaLink
-from klamm.telemetry import metrics
-from klamm.telemetry.logs import logger
+from klamm.common.telemetry import metrics
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

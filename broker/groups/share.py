@@ -37,15 +37,15 @@ from broker.groups.share_records import (
     key_of,
     partition_of,
 )
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicId
-from klamm.kafka.messages.share_group_heartbeat import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicId
+from klamm.common.metadata.image import TopicsImage
+from klamm.common.protocol.messages.share_group_heartbeat import (
     Assignment,
     ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,
     TopicPartitions,
 )
-from klamm.metadata.image import TopicsImage
 
 JOIN_EPOCH, LEAVE_EPOCH = 0, -1
 

@@ -13,9 +13,9 @@ Kafka's records 12 to 15 are not needed: assignments follow from the members.
 from uuid import UUID
 
 from broker.groups.assignors import Partition
-from klamm.kafka.embedded import Embedded
-from klamm.kafka.messages.write_share_group_state import StateBatch
-from klamm.kafka.schema import Int32, Int64, String, array, message
+from klamm.common.protocol.embedded import Embedded
+from klamm.common.protocol.messages.write_share_group_state import StateBatch
+from klamm.common.protocol.schema import Int32, Int64, String, array, message
 
 MEMBER, GROUP, DELIVERIES = 10, 11, 100
 

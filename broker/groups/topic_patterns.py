@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import re2
 
-from klamm.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 
 PATTERN_CHARACTERS_MAX = 4_096
 PATTERN_MEMORY_MAX = 1024 * 1024

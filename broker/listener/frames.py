@@ -15,7 +15,7 @@ Smaller ones need one, too, if many clients have sent only a part of theirs.
 import struct
 
 from broker.listener.queued import Lease
-from klamm.kafka.errors import MalformedFrameError
+from klamm.common.protocol.errors import MalformedFrameError
 
 SCRATCH_BYTES = 64 * 1024
 

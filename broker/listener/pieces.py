@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import fields, replace
 from typing import Any
 
-from klamm.kafka.results import Results
+from klamm.common.protocol.results import Results
 
 PIECE_ELEMENTS_MAX = 1_000
 

@@ -15,12 +15,12 @@ from broker.listener.connection import Identify
 from broker.listener.dispatch import Client
 from broker.listener.frames import FrameReader
 from broker.listener.tls import ListenerContext
-from klamm.clock import Clock
-from klamm.config.security import ListenerSecurity, SaslConfig
-from klamm.errors import StartError
-from klamm.metadata.access import ScramCredential, ScramUser
-from klamm.security import tls
-from klamm.security.principals import PrincipalRules
+from klamm.common.clock import Clock
+from klamm.common.config.security import ListenerSecurity, SaslConfig
+from klamm.common.errors import StartError
+from klamm.common.metadata.access import ScramCredential, ScramUser
+from klamm.common.security import tls
+from klamm.common.security.principals import PrincipalRules
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,8 +14,7 @@ from typing import Any
 
 from broker.api.context import Answer, BrokerServices, RequestContext
 from broker.api.fetch import is_follower
-from klamm.kafka.api import ApiKey
-from klamm.metadata.quotas import (
+from klamm.common.metadata.quotas import (
     CONSUMER_BYTE_RATE,
     CONTROLLER_MUTATION_RATE,
     PRODUCER_BYTE_RATE,
@@ -23,7 +22,8 @@ from klamm.metadata.quotas import (
     Client,
     client_of,
 )
-from klamm.telemetry.metrics import BROKER_THROTTLED
+from klamm.common.protocol.api import ApiKey
+from klamm.common.telemetry.metrics import BROKER_THROTTLED
 
 NAMED_MAX = 100
 """Clients with metrics of their own; the others are counted together."""

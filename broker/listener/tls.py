@@ -15,8 +15,8 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any
 
-from klamm.net import descriptors
-from klamm.security.tls import ServerContext
+from klamm.common.net import descriptors
+from klamm.common.security.tls import ServerContext
 
 HANDSHAKE_TIMEOUT_S = 10.0
 """Clients that have not completed the handshake by then are disconnected."""

@@ -8,5 +8,6 @@
     clients.py      quotas of users and client ids: bytes, request time and partition changes
     connections.py  rates of new connections, for each address and in all
 
-`broker/listener/throttle.py` applies them. `klamm/metadata/quotas.py` finds the quota of a client.
+`broker/listener/throttle.py` applies them. `klamm/common/metadata/quotas.py` finds the quota of a
+client.
 """

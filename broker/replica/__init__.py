@@ -1,6 +1,6 @@
 """A broker's replicas of partitions: it leads some, and follows others.
 
-    metadata ──delta──▶ manager ──▶ Partition ── PartitionLog ── Log (klamm/log)
+    metadata ──delta──▶ manager ──▶ Partition ── PartitionLog ── Log (klamm/common/log)
                           │             │
               fetcher ◀───┤         role: leader | follower          pure:
       one for each leader │             │        leader, follower, producer_state, admission

@@ -17,10 +17,10 @@ from contextlib import suppress
 from broker.replica.isr import LossReports
 from broker.replica.partition import Partition
 from broker.replica.storage import PartitionStorage, Stored
-from klamm.ids import LOG_START, NO_NODE, Epoch, NodeId, Offset, TopicPartition
-from klamm.log.log import Log
-from klamm.metadata.image import PartitionImage, TopicImage
-from klamm.telemetry.logs import logger
+from klamm.common.ids import LOG_START, NO_NODE, Epoch, NodeId, Offset, TopicPartition
+from klamm.common.log.log import Log
+from klamm.common.metadata.image import PartitionImage, TopicImage
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -5,9 +5,9 @@
                      └ 1. find the last offset of each key  2. rewrite all segments before the end
 
 Each replica compacts its own log. New segments are written beside the old ones, flushed, and then
-replace them (`klamm/log`), so a crash leaves either the old ones or the new ones. Records are
-decoded in a separate thread, which pauses for as long as it has worked, so that the broker stays
-responsive.
+replace them (`klamm/common/log`), so a crash leaves either the old ones or the new ones. Records
+are decoded in a separate thread, which pauses for as long as it has worked, so that the broker
+stays responsive.
 
 Source: Kafka's LogCleanerManager.
 """
@@ -21,19 +21,19 @@ from typing import NamedTuple, ParamSpec, TypeVar
 from broker import records_thread
 from broker.replica.partition import Partition
 from broker.replica.storage import PartitionStorage
-from klamm.clock import Clock
-from klamm.config.broker import BrokerConfig
-from klamm.config.keys import LONG_MAX
-from klamm.config.topic import TopicConfig
-from klamm.errors import ApiError, CorruptLogError, StorageError
-from klamm.ids import Offset, OffsetAndEpoch
-from klamm.log.cleaner import KEY_BYTES, Cleaner, LatestOffsets
-from klamm.log.damage import append_damaged
-from klamm.log.index import NO_TIMESTAMP, RELATIVE_OFFSET_MAX
-from klamm.log.record_batch import headers_in_order
-from klamm.log.records import CorruptBatchError
-from klamm.log.segment import Segment
-from klamm.telemetry.logs import logger
+from klamm.common.clock import Clock
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.keys import LONG_MAX
+from klamm.common.config.topic import TopicConfig
+from klamm.common.errors import ApiError, CorruptLogError, StorageError
+from klamm.common.ids import Offset, OffsetAndEpoch
+from klamm.common.log.cleaner import KEY_BYTES, Cleaner, LatestOffsets
+from klamm.common.log.damage import append_damaged
+from klamm.common.log.index import NO_TIMESTAMP, RELATIVE_OFFSET_MAX
+from klamm.common.log.record_batch import headers_in_order
+from klamm.common.log.records import CorruptBatchError
+from klamm.common.log.segment import Segment
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

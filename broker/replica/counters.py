@@ -3,7 +3,7 @@
 from collections import deque
 from dataclasses import dataclass
 
-from klamm.ids import Offset
+from klamm.common.ids import Offset
 
 CHANGE_BYTES = 1 << 40
 """Stands for changes other than appended records: more than the `min.bytes` of any fetch, so that

@@ -1,8 +1,8 @@
 """Brokers that were fenced a moment ago: Metadata still names them for a while."""
 
-from klamm.clock import Clock
-from klamm.ids import NodeId
-from klamm.metadata.image import MetadataImage
+from klamm.common.clock import Clock
+from klamm.common.ids import NodeId
+from klamm.common.metadata.image import MetadataImage
 
 JUST_FENCED_MS = 3_000
 """How long Metadata responses still include a fenced broker."""

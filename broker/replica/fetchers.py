@@ -5,11 +5,11 @@ from collections.abc import Callable
 
 from broker.replica.fetcher import Fetcher, FollowedPartition
 from broker.replica.link import Connect
-from klamm.clock import Clock
-from klamm.config.broker import BrokerConfig
-from klamm.ids import NO_NODE, NodeId, TopicId
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.records import Endpoint
+from klamm.common.clock import Clock
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.ids import NO_NODE, NodeId, TopicId
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import Endpoint
 
 Key = tuple[TopicId, int]
 

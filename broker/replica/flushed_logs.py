@@ -14,9 +14,9 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from klamm.ids import Epoch, Offset, TopicId
-from klamm.log.checksummed_text import add_checksum, decode_json
-from klamm.log.flushed import FlushedLog, FlushedSegment
+from klamm.common.ids import Epoch, Offset, TopicId
+from klamm.common.log.checksummed_text import add_checksum, decode_json
+from klamm.common.log.flushed import FlushedLog, FlushedSegment
 
 _HEAD = b'{"version":0,"logs":[\n'
 _TAIL = b"null]}"

@@ -1,14 +1,14 @@
 """When a partition's log is flushed to the disk: `flush.messages` and `flush.ms`. With Kafka's
 defaults, that is left to the operating system.
 
-Too many open files, or a full disk, does not take a partition offline (klamm/log/failure.py): the
-flush is tried again with the next record, or at the next check.
+Too many open files, or a full disk, does not take a partition offline
+(klamm/common/log/failure.py): the flush is tried again with the next record, or at the next check.
 """
 
-from klamm.config.keys import LONG_MAX
-from klamm.config.topic import TopicConfig
-from klamm.errors import NoSpaceError
-from klamm.log.log import Log
+from klamm.common.config.keys import LONG_MAX
+from klamm.common.config.topic import TopicConfig
+from klamm.common.errors import NoSpaceError
+from klamm.common.log.log import Log
 
 
 class Flushing:

@@ -11,7 +11,7 @@ from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from broker.replica.partition import Partition
-from klamm.telemetry import metrics
+from klamm.common.telemetry import metrics
 
 _COUNTERS = (
     metrics.BROKER_BYTES_IN,

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from klamm.errors import ErrorCode
-from klamm.ids import Epoch, NodeId, TopicId
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Epoch, NodeId, TopicId
 
 BROKER_EPOCH_UNKNOWN = -1
 """In place of a member's broker epoch: the controller does not check it."""

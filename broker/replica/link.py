@@ -3,10 +3,10 @@
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
-from klamm.config.security import LinkSecurity
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.fetch import FetchRequest, FetchResponse
-from klamm.net.kafka_link import KafkaLink
+from klamm.common.config.security import LinkSecurity
+from klamm.common.net.kafka_link import KafkaLink
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
 
 FETCH_VERSION = 17
 """The version with topic ids (13) and the replica's broker epoch (15). Both brokers run the same

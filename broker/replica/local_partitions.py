@@ -16,19 +16,19 @@ from broker.replica.context import ReplicaContext
 from broker.replica.partition import Partition
 from broker.replica.pending_partitions import PendingPartitions
 from broker.replica.storage import PartitionStorage, Stored
-from klamm.config.topic import TopicConfig
-from klamm.errors import (
+from klamm.common.config.topic import TopicConfig
+from klamm.common.errors import (
     RAISE_LIMIT,
     NoSpaceError,
     StartError,
     StorageError,
     lacks_descriptor,
 )
-from klamm.ids import TopicPartition
-from klamm.log.files import NO_ROOM
-from klamm.metadata.image import MetadataImage, PartitionImage, TopicImage
-from klamm.net import descriptors
-from klamm.telemetry.logs import logger
+from klamm.common.ids import TopicPartition
+from klamm.common.log.files import NO_ROOM
+from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage
+from klamm.common.net import descriptors
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

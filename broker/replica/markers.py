@@ -9,9 +9,15 @@ Source: Kafka's EndTransactionMarker.
 import struct
 
 from broker.replica.producer_state import Marker
-from klamm.ids import Epoch, Offset
-from klamm.log.record_batch import BatchHeader, build_batch, walk_records
-from klamm.log.records import ControlType, CorruptBatchError, NewRecord, control_key, control_type
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.record_batch import BatchHeader, build_batch, walk_records
+from klamm.common.log.records import (
+    ControlType,
+    CorruptBatchError,
+    NewRecord,
+    control_key,
+    control_type,
+)
 
 _VALUE = struct.Struct(">hi")
 _ENDS = (ControlType.ABORT, ControlType.COMMIT)

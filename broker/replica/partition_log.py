@@ -14,14 +14,14 @@ from broker.replica.context import FetchRow
 from broker.replica.flushing import Flushing
 from broker.replica.producer_state_manager import Aborted, ProducerStateManager
 from broker.replica.retention import Retention
-from klamm.clock import Clock
-from klamm.config.topic import TopicConfig
-from klamm.errors import CorruptLogError, NoSpaceError
-from klamm.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
-from klamm.log.damaged_batch import is_lost, lost_batch
-from klamm.log.files import FileSlice
-from klamm.log.log import Log, LogConfig
-from klamm.log.record_batch import (
+from klamm.common.clock import Clock
+from klamm.common.config.topic import TopicConfig
+from klamm.common.errors import CorruptLogError, NoSpaceError
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
+from klamm.common.log.damaged_batch import is_lost, lost_batch
+from klamm.common.log.files import FileSlice
+from klamm.common.log.log import Log, LogConfig
+from klamm.common.log.record_batch import (
     HEADER_BYTES,
     BatchHeader,
     empty_batch,
@@ -29,9 +29,9 @@ from klamm.log.record_batch import (
     peek_header,
     verify_checksum,
 )
-from klamm.log.records import CorruptBatchError
-from klamm.log.segment import Segment
-from klamm.telemetry.logs import logger
+from klamm.common.log.records import CorruptBatchError
+from klamm.common.log.segment import Segment
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Iterable
 from itertools import islice
 
-from klamm.ids import TopicPartition
+from klamm.common.ids import TopicPartition
 
 MADE_AT_ONCE = 100
 """New partitions of one decision that are created immediately, which takes some 50 ms."""

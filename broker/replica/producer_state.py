@@ -16,9 +16,9 @@ KIP-890. As in Kafka, idempotent producers may have five batches in flight
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from klamm.errors import ErrorCode
-from klamm.ids import Offset
-from klamm.persistent_map import Map
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Offset
+from klamm.common.persistent_map import Map
 
 NO_PRODUCER_ID = -1
 """The producer is not idempotent."""

@@ -37,13 +37,13 @@ from broker.replica.producer_state import (
     ended,
     expired,
 )
-from klamm.errors import CorruptLogError, StorageError
-from klamm.ids import NO_EPOCH, Offset
-from klamm.log.checksummed_text import decode_json, encode_json
-from klamm.log.epochs import EpochChain
-from klamm.log.log import Log
-from klamm.log.record_batch import BatchHeader, iter_batches
-from klamm.log.records import CorruptBatchError
+from klamm.common.errors import CorruptLogError, StorageError
+from klamm.common.ids import NO_EPOCH, Offset
+from klamm.common.log.checksummed_text import decode_json, encode_json
+from klamm.common.log.epochs import EpochChain
+from klamm.common.log.log import Log
+from klamm.common.log.record_batch import BatchHeader, iter_batches
+from klamm.common.log.records import CorruptBatchError
 
 SAVE_INTERVAL_BATCHES = 512
 """Number of producers' batches between two saved tables."""

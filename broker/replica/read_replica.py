@@ -7,7 +7,7 @@ Source: KIP-392, and Kafka's RackAwareReplicaSelector and ReplicaManager.findPre
 from collections.abc import Callable
 
 from broker.replica.leader import Follower, LeaderState
-from klamm.ids import NO_NODE, NodeId, Offset
+from klamm.common.ids import NO_NODE, NodeId, Offset
 
 RackOf = Callable[[NodeId], str | None]
 """The rack of a broker; None if it has none, or if the consumer cannot reach it."""

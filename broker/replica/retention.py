@@ -11,13 +11,13 @@ import asyncio
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from klamm.config.topic import TopicConfig
-from klamm.errors import CorruptLogError, NoSpaceError
-from klamm.ids import NodeId, Offset
-from klamm.log.index import NO_TIMESTAMP
-from klamm.log.log import Log
-from klamm.log.segment import Segment, reading
-from klamm.log.segment_reader import SegmentReader
+from klamm.common.config.topic import TopicConfig
+from klamm.common.errors import CorruptLogError, NoSpaceError
+from klamm.common.ids import NodeId, Offset
+from klamm.common.log.index import NO_TIMESTAMP
+from klamm.common.log.log import Log
+from klamm.common.log.segment import Segment, reading
+from klamm.common.log.segment_reader import SegmentReader
 
 
 class SegmentSummary(NamedTuple):

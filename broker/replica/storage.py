@@ -38,11 +38,11 @@ from broker.replica import flushed_logs
 from broker.replica.flushed_logs import FlushedPartition
 from broker.replica.partition_log import log_config
 from broker.replica.producer_state_manager import ProducerStateManager
-from klamm.clock import Clock
-from klamm.config.keys import LONG_MAX
-from klamm.config.topic import TopicConfig
-from klamm.errors import CorruptLogError, NoSpaceError, StorageError, lacks_descriptor
-from klamm.ids import (
+from klamm.common.clock import Clock
+from klamm.common.config.keys import LONG_MAX
+from klamm.common.config.topic import TopicConfig
+from klamm.common.errors import CorruptLogError, NoSpaceError, StorageError, lacks_descriptor
+from klamm.common.ids import (
     LOG_START,
     Offset,
     OffsetAndEpoch,
@@ -51,10 +51,10 @@ from klamm.ids import (
     format_uuid,
     parse_uuid,
 )
-from klamm.log import checkpoint
-from klamm.log.files import NO_ROOM, Files
-from klamm.log.log import Log, LogConfig
-from klamm.telemetry.logs import logger
+from klamm.common.log import checkpoint
+from klamm.common.log.files import NO_ROOM, Files
+from klamm.common.log.log import Log, LogConfig
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

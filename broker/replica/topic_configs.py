@@ -2,12 +2,12 @@
 
 from collections.abc import Collection
 
-from klamm.config import dynamic_keys
-from klamm.config.topic import TopicConfig
-from klamm.ids import NodeId
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.records import ResourceType
-from klamm.persistent_map import Map
+from klamm.common.config import dynamic_keys
+from klamm.common.config.topic import TopicConfig
+from klamm.common.ids import NodeId
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import ResourceType
+from klamm.common.persistent_map import Map
 
 SHARED_MAX = 1_000
 """Limit for the configs that are kept, for topics that are created or changed next."""

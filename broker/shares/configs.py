@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from broker.groups.configs import values_of
 from broker.shares.deliveries import Limits
-from klamm.config.broker import BrokerConfig
-from klamm.config.group_keys import (
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.group_keys import (
     DEAD_LETTER_COPY,
     DEAD_LETTER_TOPIC,
     SHARE_DELIVERY_LIMIT,
@@ -17,7 +17,7 @@ from klamm.config.group_keys import (
     SHARE_RENEW,
     offset_reset,
 )
-from klamm.kafka.messages.list_offsets import EARLIEST, LATEST
+from klamm.common.protocol.messages.list_offsets import EARLIEST, LATEST
 
 
 class ShareConfigs(NamedTuple):
@@ -25,7 +25,7 @@ class ShareConfigs(NamedTuple):
     is_committed_only: bool
     """Whether records of open and aborted transactions are left out."""
     offset_reset: str | int
-    """See `klamm.config.group_keys.offset_reset`."""
+    """See `klamm.common.config.group_keys.offset_reset`."""
     dead_letters_topic: str
     """Empty: none."""
     copies_dead_letters: bool

@@ -16,20 +16,24 @@ from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.shares.configs import ShareConfigs
 from broker.shares.deliveries import Run
-from klamm.clock import Clock
-from klamm.config.broker import BrokerConfig
-from klamm.errors import ApiError, ErrorCode, StorageError
-from klamm.ids import NO_EPOCH, Offset
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.create_topics import (
+from klamm.common.clock import Clock
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.errors import ApiError, ErrorCode, StorageError
+from klamm.common.ids import NO_EPOCH, Offset
+from klamm.common.log.record_batch import HEADER_BYTES, build_batch, iter_batches, read_records
+from klamm.common.log.records import CorruptBatchError, NewRecord, Record
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.create_topics import (
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from klamm.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from klamm.log.record_batch import HEADER_BYTES, build_batch, iter_batches, read_records
-from klamm.log.records import CorruptBatchError, NewRecord, Record
-from klamm.telemetry.logs import logger
+from klamm.common.protocol.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    TopicProduceData,
+)
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -23,7 +23,7 @@ from enum import IntEnum
 from operator import attrgetter, itemgetter
 from typing import NamedTuple
 
-from klamm.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 
 NEVER_MS = 1 << 62
 

@@ -14,18 +14,18 @@ from broker.shares.sessions import Member, ShareSession, ShareSessions
 from broker.shares.sessions import Partition as Place
 from broker.shares.share_partition import Services, SharePartition
 from broker.shares.stored_state import StoredState, runs_of
-from klamm.clock import Clock
-from klamm.config.broker import BrokerConfig
-from klamm.errors import ApiError, ErrorCode
-from klamm.faults.recorded import SharedRecords
-from klamm.ids import NO_NODE, Offset, TopicId, TopicPartition
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.list_offsets import (
+from klamm.common.clock import Clock
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.faults.recorded import SharedRecords
+from klamm.common.ids import NO_NODE, Offset, TopicId, TopicPartition
+from klamm.common.metadata.records import ResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm.metadata.records import ResourceType
 
 LIST_OFFSETS_VERSION = 9
 

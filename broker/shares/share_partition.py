@@ -31,11 +31,11 @@ from broker.shares.deliveries import (
     Run,
     Wanted,
 )
-from klamm.clock import Clock
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NO_NODE, Offset
-from klamm.log.record_batch import iter_batches
-from klamm.telemetry.logs import logger
+from klamm.common.clock import Clock
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NO_NODE, Offset
+from klamm.common.log.record_batch import iter_batches
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -10,10 +10,10 @@ from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.shares.deliveries import Run, State
 from broker.shares.share_partition import Stored
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages import read_share_group_state as reading
-from klamm.kafka.messages import write_share_group_state as writing
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages import read_share_group_state as reading
+from klamm.common.protocol.messages import write_share_group_state as writing
 
 
 class StoredState:

@@ -11,8 +11,8 @@ from broker.groups.coordinator import OFFSETS_TOPIC, GroupCoordinator
 from broker.replica.manager import ReplicaManager
 from broker.replica.producer_state import Marker
 from broker.replica.purgatory import ParkedProduce
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicPartition
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
 
 TIMEOUT_MS = 10_000
 """How long to wait until all in-sync replicas have a marker. After that, the coordinator sends it

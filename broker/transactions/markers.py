@@ -14,16 +14,16 @@ from broker.replica.manager import ReplicaManager
 from broker.replica.producer_state import Marker
 from broker.transactions.marker_log import MarkerLog, Outcomes
 from broker.transactions.state import by_topic
-from klamm.errors import ErrorCode
-from klamm.ids import NO_NODE, NodeId, TopicPartition
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.write_txn_markers import (
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_NODE, NodeId, TopicPartition
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerResult,
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,
 )
-from klamm.telemetry.logs import logger
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -19,8 +19,8 @@ from dataclasses import dataclass, replace
 from enum import IntEnum
 
 from broker.replica.producer_state import ProducerEpoch
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicPartition
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
 
 EPOCH_MAX = 32_767
 """The largest producer epoch. Only markers have it: the producer gets a new producer id."""

@@ -21,10 +21,10 @@ from broker.replica.purgatory import Purgatory
 from broker.transactions import state, transaction_records
 from broker.transactions.markers import MarkerSender
 from broker.transactions.state import PREPARED, Transaction
-from klamm.clock import Clock
-from klamm.errors import ApiError, ErrorCode
-from klamm.log.records import NewRecord
-from klamm.telemetry.logs import logger
+from klamm.common.clock import Clock
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.log.records import NewRecord
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

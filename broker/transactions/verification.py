@@ -15,11 +15,11 @@ from broker.replica.manager import ReplicaManager
 from broker.replica.producer_state import ProducerEpoch, in_transaction, last_end
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC, TransactionCoordinator
 from broker.transactions.state import by_topic
-from klamm.config.broker import BrokerConfig
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NodeId, Offset, TopicPartition
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.add_partitions_to_txn import (
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NodeId, Offset, TopicPartition
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
     AddPartitionsToTxnTransaction,

@@ -15,12 +15,12 @@ from controller.plan.features import FeatureChange, FeatureUpdate, Support
 from controller.plan.view import View
 from controller.quorum.ports import Peer
 from controller.quorum.quorum import Quorum
-from klamm.clock import Clock
-from klamm.errors import ApiError, NotControllerError
-from klamm.ids import NodeId, Offset
-from klamm.metadata.features import Supported, supported
-from klamm.metadata.records import Cause
-from klamm.telemetry.logs import logger
+from klamm.common.clock import Clock
+from klamm.common.errors import ApiError, NotControllerError
+from klamm.common.ids import NodeId, Offset
+from klamm.common.metadata.features import Supported, supported
+from klamm.common.metadata.records import Cause
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -7,7 +7,7 @@ leader. If a broker died at the same time as that leader, nobody has seen its se
 import asyncio
 import socket
 
-from klamm.metadata.records import Endpoint
+from klamm.common.metadata.records import Endpoint
 
 CONNECT_TIMEOUT_S = 0.4
 

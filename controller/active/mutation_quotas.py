@@ -11,9 +11,9 @@ The buckets are in memory only: as in Kafka, a new active controller begins with
 
 from typing import NamedTuple
 
-from klamm.clock import Clock
-from klamm.errors import ApiError, ErrorCode
-from klamm.metadata.quotas import CONTROLLER_MUTATION_RATE, Client, Limit, Quotas, limit_of
+from klamm.common.clock import Clock
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.metadata.quotas import CONTROLLER_MUTATION_RATE, Client, Limit, Quotas, limit_of
 
 BUCKETS_MAX = 10_000
 """Clients whose buckets are kept. If there are more, those with the most tokens are dropped."""

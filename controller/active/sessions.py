@@ -19,7 +19,7 @@ not receive heartbeats meanwhile (as KAFKA-15019). Time is an argument.
 
 from dataclasses import dataclass
 
-from klamm.ids import NodeId, Offset
+from klamm.common.ids import NodeId, Offset
 
 LAG_MS_MIN = 50
 """If the event loop wakes up later than this, it was delayed."""

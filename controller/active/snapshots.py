@@ -21,15 +21,15 @@ from controller.active.decisions import DecisionLog
 from controller.plan.retention import Kept, Trigger, log_begins_at, log_begins_at_for_room
 from controller.quorum.control_records import snapshot_pieces
 from controller.quorum.quorum import Quorum
-from klamm.clock import Clock
-from klamm.config.controller import ControllerConfig
-from klamm.errors import KlammError
-from klamm.ids import Offset, OffsetAndEpoch
-from klamm.log.records import CorruptBatchError
-from klamm.log.snapshot import CorruptSnapshotError, PartFile, format_name
-from klamm.metadata.snapshot_batches import last_timestamp_ms
-from klamm.telemetry import metrics
-from klamm.telemetry.logs import logger
+from klamm.common.clock import Clock
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.errors import KlammError
+from klamm.common.ids import Offset, OffsetAndEpoch
+from klamm.common.log.records import CorruptBatchError
+from klamm.common.log.snapshot import CorruptSnapshotError, PartFile, format_name
+from klamm.common.metadata.snapshot_batches import last_timestamp_ms
+from klamm.common.telemetry import metrics
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 

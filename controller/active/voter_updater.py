@@ -13,11 +13,11 @@ import asyncio
 from controller.active.voter_changes import VoterChanges
 from controller.quorum.quorum import Quorum
 from controller.raft.voters import Voter
-from klamm.clock import Clock
-from klamm.errors import KlammError
-from klamm.ids import NodeId
-from klamm.metadata.records import Endpoint
-from klamm.telemetry import logs
+from klamm.common.clock import Clock
+from klamm.common.errors import KlammError
+from klamm.common.ids import NodeId
+from klamm.common.metadata.records import Endpoint
+from klamm.common.telemetry import logs
 
 _log = logs.logger("controller.active.voter_updater")
 

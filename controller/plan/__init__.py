@@ -23,6 +23,6 @@ Pure.
     retention        when to write and delete snapshots
     replica_index    partitions by broker
 
-A decision changes nothing by itself: only `klamm.metadata.delta` defines what a record means. Time
-and random numbers are arguments.
+A decision changes nothing by itself: only `klamm.common.metadata.delta` defines what a record
+means. Time and random numbers are arguments.
 """

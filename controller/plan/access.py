@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from controller.plan.decision import Decision
 from controller.plan.view import View
-from klamm.errors import ApiError, ErrorCode
-from klamm.metadata.access import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.metadata.access import (
     CLUSTER,
     AccessControlEntry,
     AclFilter,
@@ -22,7 +22,7 @@ from klamm.metadata.access import (
     ScramUser,
     matches_filter,
 )
-from klamm.metadata.records import AccessControlEntryRecord, UserScramCredentialRecord
+from klamm.common.metadata.records import AccessControlEntryRecord, UserScramCredentialRecord
 
 DELETED_MAX = 10_000
 """ACLs that one request may delete."""

@@ -10,8 +10,8 @@ Until the end, all five are replicas: no copy is deleted before another one is c
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from klamm.ids import NodeId
-from klamm.metadata.image import PartitionImage
+from klamm.common.ids import NodeId
+from klamm.common.metadata.image import PartitionImage
 
 Nodes = tuple[NodeId, ...]
 

@@ -28,11 +28,11 @@ from typing import NamedTuple
 
 from controller.plan.assignment import Assignment, excluding
 from controller.plan.view import View
-from klamm.config.dynamic_keys import MIN_INSYNC, UNCLEAN_ELECTION
-from klamm.config.topic import TopicConfig
-from klamm.ids import NO_NODE, NodeId, TopicId
-from klamm.metadata.image import PartitionImage
-from klamm.metadata.records import PartitionChange, PartitionChangeRecord, ResourceType
+from klamm.common.config.dynamic_keys import MIN_INSYNC, UNCLEAN_ELECTION
+from klamm.common.config.topic import TopicConfig
+from klamm.common.ids import NO_NODE, NodeId, TopicId
+from klamm.common.metadata.image import PartitionImage
+from klamm.common.metadata.records import PartitionChange, PartitionChangeRecord, ResourceType
 
 CHANGES_PER_RECORD_MAX = 10_000
 

@@ -12,14 +12,14 @@ from typing import NamedTuple
 
 from controller.plan.decision import Decision
 from controller.plan.view import View
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NodeId
-from klamm.metadata.features import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NodeId
+from klamm.common.metadata.features import (
     METADATA_VERSION,
     Supported,
     lacking,
 )
-from klamm.metadata.records import FeatureLevelRecord
+from klamm.common.metadata.records import FeatureLevelRecord
 
 
 class UpgradeType(IntEnum):

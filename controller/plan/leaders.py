@@ -14,9 +14,9 @@ from typing import NamedTuple
 from controller.plan import election
 from controller.plan.decision import Decision
 from controller.plan.view import View
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NO_NODE, NodeId
-from klamm.metadata.image import PartitionImage
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NO_NODE, NodeId
+from klamm.common.metadata.image import PartitionImage
 
 MOVED_AT_ONCE_MAX = 1_000
 """The most partitions whose leader `balance` changes in one decision; Kafka's value."""

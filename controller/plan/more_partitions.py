@@ -13,11 +13,11 @@ from controller.plan.topics import (
     usable_brokers,
 )
 from controller.plan.view import View
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NodeId
-from klamm.metadata.image import TopicImage
-from klamm.metadata.records import MetadataRecord, PartitionRecord
-from klamm.request_limits import PARTITIONS_MAX
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NodeId
+from klamm.common.metadata.image import TopicImage
+from klamm.common.metadata.records import MetadataRecord, PartitionRecord
+from klamm.common.request_limits import PARTITIONS_MAX
 
 OFFSETS_TOPIC = "__consumer_offsets"
 """Its number of partitions cannot change: a group's coordinator is found by the hash of its id

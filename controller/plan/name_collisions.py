@@ -4,8 +4,8 @@ An index finds such names without looking at all topics. It is immutable like th
 and updated with the same deltas.
 """
 
-from klamm.metadata.delta import MetadataDelta
-from klamm.persistent_map import Map
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.persistent_map import Map
 
 Collisions = Map[str, str]
 """Topics by collision key; only those with '.' or '_' in their names."""

@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from controller.plan.decision import Draw
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NodeId
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NodeId
 
 T = TypeVar("T")
 

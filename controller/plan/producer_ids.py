@@ -5,9 +5,9 @@ from dataclasses import dataclass
 from controller.plan.brokers import check_epoch
 from controller.plan.decision import Decision
 from controller.plan.view import View
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NodeId, Offset
-from klamm.metadata.records import ProducerIdsRecord
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NodeId, Offset
+from klamm.common.metadata.records import ProducerIdsRecord
 
 BLOCK_IDS = 1_000
 PRODUCER_ID_MAX = 2**63 - 1

@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from controller.plan.decision import Decision
 from controller.plan.view import View
-from klamm.errors import ApiError, ErrorCode
-from klamm.metadata.quotas import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.metadata.quotas import (
     CLIENT_ID,
     CLIENT_QUOTAS,
     CONNECTION_CREATION_RATE,
@@ -24,7 +24,7 @@ from klamm.metadata.quotas import (
     PRODUCER_BYTE_RATE,
     USER,
 )
-from klamm.metadata.records import ClientQuotaRecord, MetadataRecord, QuotaEntity
+from klamm.common.metadata.records import ClientQuotaRecord, MetadataRecord, QuotaEntity
 
 _WHOLE = {
     PRODUCER_BYTE_RATE: (2**63 - 1, "a LONG"),

@@ -14,9 +14,9 @@ from controller.plan.assignment import Assignment, excluding
 from controller.plan.decision import Decision
 from controller.plan.topics import check_replicas
 from controller.plan.view import View
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NodeId
-from klamm.metadata.image import PartitionImage
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NodeId
+from klamm.common.metadata.image import PartitionImage
 
 
 class Reassignment(NamedTuple):

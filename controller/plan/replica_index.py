@@ -6,10 +6,10 @@ partitions, not to all.
 It is immutable like the metadata image, and updated with the same deltas.
 """
 
-from klamm.ids import NodeId, TopicId
-from klamm.metadata.delta import MetadataDelta
-from klamm.metadata.image import TopicImage
-from klamm.persistent_map import Map
+from klamm.common.ids import NodeId, TopicId
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.image import TopicImage
+from klamm.common.persistent_map import Map
 
 PartitionsByBroker = Map[NodeId, Map[TopicId, tuple[int, ...]]]
 

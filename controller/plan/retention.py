@@ -10,7 +10,7 @@ always stays. On a full disk, everything that the newest snapshot includes is de
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from klamm.ids import OffsetAndEpoch
+from klamm.common.ids import OffsetAndEpoch
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,12 +10,12 @@ from controller.plan import name_collisions, placement
 from controller.plan.decision import Charge, Decision, Draw, no_quota
 from controller.plan.placement import UsableBroker
 from controller.plan.view import View
-from klamm.config.topic import violations
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NO_NODE, NodeId, TopicId
-from klamm.metadata import topic_names
-from klamm.metadata.image import TopicImage
-from klamm.metadata.records import (
+from klamm.common.config.topic import violations
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NO_NODE, NodeId, TopicId
+from klamm.common.metadata import topic_names
+from klamm.common.metadata.image import TopicImage
+from klamm.common.metadata.records import (
     ConfigRecord,
     MetadataRecord,
     NewPartition,
@@ -24,7 +24,7 @@ from klamm.metadata.records import (
     ResourceType,
     TopicRecord,
 )
-from klamm.request_limits import PARTITIONS_MAX
+from klamm.common.request_limits import PARTITIONS_MAX
 
 USE_DEFAULT = -1
 

@@ -14,11 +14,11 @@ from typing import NamedTuple
 
 from controller.plan import name_collisions, replica_index
 from controller.plan.replica_index import NOTHING, PartitionsByBroker
-from klamm.ids import NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.metadata.delta import MetadataDelta
-from klamm.metadata.image import EMPTY, MetadataImage, PartitionImage
-from klamm.metadata.records import MetadataRecord
-from klamm.persistent_map import Map
+from klamm.common.ids import NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.image import EMPTY, MetadataImage, PartitionImage
+from klamm.common.metadata.records import MetadataRecord
+from klamm.common.persistent_map import Map
 
 
 class View(NamedTuple):

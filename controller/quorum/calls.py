@@ -46,11 +46,16 @@ from controller.raft.events import (
 from controller.raft.messages import Refusal, Request, Response
 from controller.raft.state import RaftState
 from controller.raft.voters import ReplicaKey, VoterChange
-from klamm.clock import Clock
-from klamm.errors import CommitUnknownError, NoSpaceError, NotControllerError, OverloadedError
-from klamm.frozen import replace
-from klamm.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.telemetry import metrics
+from klamm.common.clock import Clock
+from klamm.common.errors import (
+    CommitUnknownError,
+    NoSpaceError,
+    NotControllerError,
+    OverloadedError,
+)
+from klamm.common.frozen import replace
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
+from klamm.common.telemetry import metrics
 
 PROPOSALS_TIMED_MAX = 4_096
 """Proposals whose commit latency is measured at the same time."""

@@ -13,12 +13,12 @@ from google.protobuf.message import DecodeError
 from controller.raft.effects import AppendControl, AppendVoters
 from controller.raft.messages import FetchedBatch
 from controller.raft.voters import REMOVED_MAX, ReplicaKey, Voter, VoterHistory, VoterSet
-from klamm.ids import DirectoryId, Epoch, NodeId, Offset
-from klamm.log.record_batch import build_batch, iter_batches, read_records
-from klamm.log.records import ControlType, NewRecord, control_key, control_type
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.records import Endpoint
-from klamm.metadata.snapshot_batches import image_batches
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
+from klamm.common.log.record_batch import build_batch, iter_batches, read_records
+from klamm.common.log.records import ControlType, NewRecord, control_key, control_type
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import Endpoint
+from klamm.common.metadata.snapshot_batches import image_batches
 from klamm.v1 import records_pb2 as pb
 
 ENDPOINT_CHARACTERS_MAX = 255

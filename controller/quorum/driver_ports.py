@@ -15,9 +15,9 @@ from controller.raft.effects import (
 )
 from controller.raft.events import Event
 from controller.raft.voters import VoterSet
-from klamm.ids import Offset, OffsetAndEpoch
-from klamm.log.files import Buffer
-from klamm.log.snapshot import CorruptSnapshotError
+from klamm.common.ids import Offset, OffsetAndEpoch
+from klamm.common.log.files import Buffer
+from klamm.common.log.snapshot import CorruptSnapshotError
 
 Flushed = Callable[[Offset | BaseException], None]
 """Called with the log's end when the flush began, once that is durable, or with the error."""

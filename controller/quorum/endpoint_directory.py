@@ -8,8 +8,8 @@ BeginQuorumEpoch contains the leader's endpoint, for followers whose log is not 
 from dataclasses import dataclass
 
 from controller.raft.voters import ReplicaKey
-from klamm.ids import NodeId
-from klamm.metadata.records import Endpoint
+from klamm.common.ids import NodeId
+from klamm.common.metadata.records import Endpoint
 
 ENDPOINTS_MAX = 64
 """Endpoints that are remembered; beyond that, the oldest is forgotten."""

@@ -11,7 +11,7 @@ from controller.raft.effects import (
     RefuseProposal,
 )
 from controller.raft.state import RaftState
-from klamm.errors import (
+from klamm.common.errors import (
     ApiError,
     DefiniteError,
     ErrorCode,

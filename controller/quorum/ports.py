@@ -10,7 +10,7 @@
     on_renounce(epoch)     it does not lead any more
 
 Errors are definite (nothing was appended) or indefinite (it may still be committed); see
-`klamm/errors.py`.
+`klamm/common/errors.py`.
 """
 
 from collections.abc import Iterator
@@ -19,8 +19,8 @@ from typing import Protocol
 
 from controller.raft.effects import ChangeRefusal
 from controller.raft.voters import VoterSet
-from klamm.errors import DefiniteError
-from klamm.ids import Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.errors import DefiniteError
+from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
 
 PROPOSAL_BYTES_MAX = 8 * 1024 * 1024
 """Bytes of one proposal, which is one batch, and must fit into one fetch."""

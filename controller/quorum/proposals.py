@@ -25,9 +25,9 @@ from typing import NamedTuple
 from controller.quorum.errors import fail, resolve
 from controller.quorum.ports import PROPOSAL_BYTES_MAX, PROPOSAL_RECORDS_MAX
 from controller.raft.events import ProposalMade
-from klamm.errors import ApiError, ErrorCode, OverloadedError
-from klamm.ids import Epoch, Offset
-from klamm.log.records import NewRecord
+from klamm.common.errors import ApiError, ErrorCode, OverloadedError
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.records import NewRecord
 
 GROUP_RECORDS_MAX = 10_000
 """Records in one batch of several proposals."""

@@ -6,7 +6,7 @@ await quorum.run(machine)                                   until cancelled
 await quorum.resign(…); …; await quorum.close()             orderly shutdown
 
 Errors are definite (nothing was appended) or indefinite (it may still be committed); see
-`klamm/errors.py`.
+`klamm/common/errors.py`.
 
 Long because it describes all that other parts of a controller use.
 """
@@ -37,9 +37,9 @@ from controller.raft.events import Moment, ResignRequested, SnapshotWritten, Tri
 from controller.raft.snapshots import Creation, may_create
 from controller.raft.state import HeldSnapshot, restore
 from controller.raft.voters import ReplicaKey, VoterChange, VoterSet, voters_at
-from klamm.clock import Clock
-from klamm.config.listeners import format_address
-from klamm.errors import (
+from klamm.common.clock import Clock
+from klamm.common.config.listeners import format_address
+from klamm.common.errors import (
     ApiError,
     ErrorCode,
     IndefiniteError,
@@ -48,15 +48,15 @@ from klamm.errors import (
     OverloadedError,
     UnreachableError,
 )
-from klamm.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.files import Files
-from klamm.log.log import LogConfig
-from klamm.log.records import NewRecord
-from klamm.log.snapshot import SnapshotFiles
-from klamm.metadata.features import Supported
-from klamm.metadata.records import Endpoint
-from klamm.rpc.transport import Transport
-from klamm.telemetry import logs, metrics
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.files import Files
+from klamm.common.log.log import LogConfig
+from klamm.common.log.records import NewRecord
+from klamm.common.log.snapshot import SnapshotFiles
+from klamm.common.metadata.features import Supported
+from klamm.common.metadata.records import Endpoint
+from klamm.common.rpc.transport import Transport
+from klamm.common.telemetry import logs, metrics
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
 

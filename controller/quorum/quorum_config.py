@@ -7,9 +7,9 @@ from controller.quorum.disk.known_voters import HasPeers, IsVoter, peers_of, vot
 from controller.quorum.wire.peers import FIRST_BOOTSTRAP
 from controller.raft.state import RaftConfig
 from controller.raft.voters import Voter, VoterSet
-from klamm.config.controller import ControllerConfig
-from klamm.ids import DirectoryId, NodeId
-from klamm.metadata.records import Endpoint
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.ids import DirectoryId, NodeId
+from klamm.common.metadata.records import Endpoint
 
 FETCH_BYTES_MAX = 1024 * 1024
 """Bytes in a response to a fetch between voters; but always at least one batch."""

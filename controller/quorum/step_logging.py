@@ -1,11 +1,11 @@
 """Log messages and metrics about changes of the Raft state."""
 
 from controller.raft.state import Download, Follower, Leader, RaftState, SavedState
-from klamm.clock import Clock
-from klamm.errors import CorruptLogError, NoSpaceError
-from klamm.ids import LOG_START, NO_NODE, OffsetAndEpoch
-from klamm.log.snapshot import CorruptSnapshotError
-from klamm.telemetry import logs, metrics
+from klamm.common.clock import Clock
+from klamm.common.errors import CorruptLogError, NoSpaceError
+from klamm.common.ids import LOG_START, NO_NODE, OffsetAndEpoch
+from klamm.common.log.snapshot import CorruptSnapshotError
+from klamm.common.telemetry import logs, metrics
 
 _log = logs.logger("controller.quorum")
 

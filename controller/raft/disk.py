@@ -19,7 +19,7 @@ from controller.raft import resign
 from controller.raft.effects import Effect, Effects, SendRequest
 from controller.raft.events import Moment
 from controller.raft.state import NEVER_MS, Follower, Leader, RaftState, Step
-from klamm.frozen import replace
+from klamm.common.frozen import replace
 
 DISK_FULL_MS = 3_000
 """How long a voter does not become a candidate after its disk was full."""

@@ -9,7 +9,7 @@ from enum import Enum
 
 from controller.raft.messages import FetchResponse, FetchSnapshotResponse, Request, Response
 from controller.raft.voters import ReplicaKey, VoterSet
-from klamm.ids import Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -53,8 +53,8 @@ from controller.raft.events import Moment
 from controller.raft.messages import FetchResponse, VoteRequest, VoteResponse
 from controller.raft.state import END_UNKNOWN, Follower, RaftState, Recovering, Unattached
 from controller.raft.voters import ReplicaKey
-from klamm.frozen import replace
-from klamm.ids import LOG_START, Epoch, Offset
+from klamm.common.frozen import replace
+from klamm.common.ids import LOG_START, Epoch, Offset
 
 FIRST_START_DELAY_MS = (10, 30)
 """Shortest and longest delay before the first election, so that the other voters can find out too

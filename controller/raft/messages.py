@@ -14,7 +14,7 @@ from enum import IntEnum
 from typing import assert_never
 
 from controller.raft.voters import VoterSet
-from klamm.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
 
 
 class Refusal(IntEnum):

@@ -25,8 +25,8 @@ leader that has never heard of the new disk. Why this is safe:
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from klamm.ids import DirectoryId, NodeId, Offset
-from klamm.metadata.records import Endpoint
+from klamm.common.ids import DirectoryId, NodeId, Offset
+from klamm.common.metadata.records import Endpoint
 
 BOOTSTRAP = Offset(-1)
 """Offset of the configured voters in the history: before all records."""

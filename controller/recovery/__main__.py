@@ -14,11 +14,11 @@ from controller.recovery.epoch_bump import OFFSET_JUMP
 from controller.recovery.generation import begin_generation, divergence
 from controller.recovery.inspection import Survivor, inspect, locate, read_meta, records_from
 from controller.recovery.restore import Restored, restore
-from klamm.clock import SystemClock
-from klamm.directory import DataDirectory, held
-from klamm.errors import KlammError, StartError
-from klamm.ids import format_uuid
-from klamm.log.files import SystemFiles
+from klamm.common.clock import SystemClock
+from klamm.common.directory import DataDirectory, held
+from klamm.common.errors import KlammError, StartError
+from klamm.common.ids import format_uuid
+from klamm.common.log.files import SystemFiles
 
 RECORDS_SHOWN_MAX = 10
 """How many records of each log are shown, from the offset on at which the logs diverge."""

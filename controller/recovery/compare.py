@@ -13,8 +13,8 @@ from dataclasses import dataclass
 
 from controller.raft.voters import REMOVED_MAX, ReplicaKey, Voter, VoterSet
 from controller.recovery.inspection import Survivor
-from klamm.errors import StartError
-from klamm.ids import EPOCH_MAX, Epoch, NodeId, Offset
+from klamm.common.errors import StartError
+from klamm.common.ids import EPOCH_MAX, Epoch, NodeId, Offset
 
 EPOCH_JUMP = 1_000_000
 """The new epoch is greater than the latest known one by this number. A lost voter may have begun

@@ -20,16 +20,16 @@ from controller.quorum.disk.store import LogStore
 from controller.raft.effects import SaveQuorumState
 from controller.recovery.compare import Comparison
 from controller.recovery.epoch_bump import bump_epochs
-from klamm.clock import Clock
-from klamm.errors import KlammError, StartError, StorageError, UnknownRecordError
-from klamm.ids import NO_NODE, Offset, format_uuid
-from klamm.log.checkpoint import write_atomically
-from klamm.log.files import Files
-from klamm.log.log import LogConfig
-from klamm.log.record_batch import iter_batches
-from klamm.log.records import CorruptBatchError
-from klamm.log.snapshot import CorruptSnapshotError, PartFile
-from klamm.metadata.loader import MetadataLoader
+from klamm.common.clock import Clock
+from klamm.common.errors import KlammError, StartError, StorageError, UnknownRecordError
+from klamm.common.ids import NO_NODE, Offset, format_uuid
+from klamm.common.log.checkpoint import write_atomically
+from klamm.common.log.files import Files
+from klamm.common.log.log import LogConfig
+from klamm.common.log.record_batch import iter_batches
+from klamm.common.log.records import CorruptBatchError
+from klamm.common.log.snapshot import CorruptSnapshotError, PartFile
+from klamm.common.metadata.loader import MetadataLoader
 
 READ_BYTES_MAX = 4 * 1024 * 1024
 """How much of the log is read at a time."""

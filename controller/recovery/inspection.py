@@ -18,17 +18,17 @@ from controller.quorum.disk.installs import voters_of
 from controller.quorum.disk.quorum_state import QUORUM_STATE, parse_state
 from controller.quorum.disk.startup_recovery import METADATA_LOG
 from controller.raft.voters import VoterSet
-from klamm.directory import META_PROPERTIES, MetaProperties, parse_meta
-from klamm.errors import StartError
-from klamm.ids import Epoch, Offset, format_uuid
-from klamm.log.checkpoint import CorruptCheckpointError, read_whole
-from klamm.log.damaged_batch import whole_batch_in
-from klamm.log.files import Files
-from klamm.log.lost_sectors import was_not_written
-from klamm.log.record_batch import iter_batches, read_records
-from klamm.log.records import ControlType, CorruptBatchError, control_type
-from klamm.log.snapshot import CorruptSnapshotError, SnapshotFiles
-from klamm.log.verify import find_damage
+from klamm.common.directory import META_PROPERTIES, MetaProperties, parse_meta
+from klamm.common.errors import StartError
+from klamm.common.ids import Epoch, Offset, format_uuid
+from klamm.common.log.checkpoint import CorruptCheckpointError, read_whole
+from klamm.common.log.damaged_batch import whole_batch_in
+from klamm.common.log.files import Files
+from klamm.common.log.lost_sectors import was_not_written
+from klamm.common.log.record_batch import iter_batches, read_records
+from klamm.common.log.records import ControlType, CorruptBatchError, control_type
+from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
+from klamm.common.log.verify import find_damage
 from klamm.v1 import records_pb2 as pb
 
 UUID_BYTES = 16
@@ -223,7 +223,7 @@ class _Inspection:
         return tuple(found)
 
     def _is_torn(self, data: bytes, position: int, expected: Offset) -> bool:
-        """Whether the damage is a torn tail, by the rules of `klamm/log/recovery.py`."""
+        """Whether the damage is a torn tail, by the rules of `klamm/common/log/recovery.py`."""
         behind = whole_batch_in(data[position:], expected)
         if behind is None:
             return True

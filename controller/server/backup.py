@@ -16,10 +16,10 @@ from controller.active.decisions import DecisionLog
 from controller.quorum.control_records import snapshot_pieces
 from controller.quorum.quorum import Quorum
 from controller.server.freshness import Freshness
-from klamm.clock import Clock
-from klamm.errors import OverloadedError
-from klamm.ids import Offset
-from klamm.rpc.status import BadRequestError
+from klamm.common.clock import Clock
+from klamm.common.errors import OverloadedError
+from klamm.common.ids import Offset
+from klamm.common.rpc.status import BadRequestError
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2
 

@@ -17,16 +17,16 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
-from klamm.clock import Clock
-from klamm.config.listeners import normal_address
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicId, format_uuid
-from klamm.metadata.access import CLUSTER, AclOperation, AclResourceType
-from klamm.metadata.image import MetadataImage
-from klamm.security.acls import ANYTHING, Authorizer, Requester
-from klamm.security.principals import ANONYMOUS, PrincipalRules
-from klamm.security.tokens import TokenError, TokenVerifier, bearer
-from klamm.telemetry.logs import logger
+from klamm.common.clock import Clock
+from klamm.common.config.listeners import normal_address
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicId, format_uuid
+from klamm.common.metadata.access import CLUSTER, AclOperation, AclResourceType
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.security.acls import ANYTHING, Authorizer, Requester
+from klamm.common.security.principals import ANONYMOUS, PrincipalRules
+from klamm.common.security.tokens import TokenError, TokenVerifier, bearer
+from klamm.common.telemetry.logs import logger
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import records_pb2

@@ -14,8 +14,8 @@ from controller.plan.isr import IsrResult
 from controller.quorum.quorum import Quorum
 from controller.server import requests, validation
 from controller.server.error_responder import ErrorResponder
-from klamm.errors import KlammError
-from klamm.ids import NodeId, Offset
+from klamm.common.errors import KlammError
+from klamm.common.ids import NodeId, Offset
 from klamm.v1 import controller_pb2 as pb
 from klamm.v1.controller_pb2_grpc import ControllerServiceServicer
 

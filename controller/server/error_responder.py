@@ -3,9 +3,9 @@
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from controller.quorum.quorum import Quorum
-from klamm.errors import KlammError, NotControllerError
-from klamm.ids import NO_NODE
-from klamm.rpc import status
+from klamm.common.errors import KlammError, NotControllerError
+from klamm.common.ids import NO_NODE
+from klamm.common.rpc import status
 
 if TYPE_CHECKING:
     import grpc.aio

@@ -8,9 +8,9 @@ from controller.active.decisions import DecisionLog
 from controller.active.snapshots import Snapshots
 from controller.quorum.quorum import Quorum
 from controller.server.responses import TopicCountsCache
-from klamm.ids import NO_NODE
-from klamm.metadata.features import METADATA_VERSION
-from klamm.telemetry import metrics
+from klamm.common.ids import NO_NODE
+from klamm.common.metadata.features import METADATA_VERSION
+from klamm.common.telemetry import metrics
 
 
 class Gauges:

@@ -13,10 +13,10 @@ import grpc.aio
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
 from controller.server.interceptor import CallInterceptor
-from klamm.config.listeners import format_address
-from klamm.errors import StartError
-from klamm.net import descriptors
-from klamm.rpc.channel import CONNECTIONS_MAX, SERVER_OPTIONS
+from klamm.common.config.listeners import format_address
+from klamm.common.errors import StartError
+from klamm.common.net import descriptors
+from klamm.common.rpc.channel import CONNECTIONS_MAX, SERVER_OPTIONS
 
 STOP_GRACE_MS = 500
 """Running calls are cancelled after this time."""
@@ -38,8 +38,8 @@ class GrpcServer:
         """Open the port at once, so that a port in use is known before anything else starts.
 
         grpcio does not report why it cannot open a port. If a name has several addresses, one that
-        works is enough for it. So call `klamm.net.listening.check` first if a user has configured
-        the address.
+        works is enough for it. So call `klamm.common.net.listening.check` first if a user has
+        configured the address.
 
         Args:
             host: A local address, or a name of one.

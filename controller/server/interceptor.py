@@ -19,8 +19,8 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError
 
-from klamm.errors import ApiError, ErrorCode
-from klamm.rpc.status import BadRequestError, abort
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.rpc.status import BadRequestError, abort
 
 if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]
@@ -127,7 +127,7 @@ async def _write_all(responses: Any, context: "Context") -> None:
 
 async def _run(handled: Awaitable[Any]) -> Any:
     """The result of a handler. A MemoryError concerns the whole process, which it stops
-    (klamm/node.py)."""
+    (klamm/common/node.py)."""
     try:
         return await handled
     except MemoryError as error:

@@ -9,14 +9,14 @@ is left when the caller's time is over. The last image is kept, because a list h
 import asyncio
 
 from controller.quorum.quorum import Quorum
-from klamm.errors import UnreachableError
-from klamm.ids import Offset, OffsetAndEpoch
-from klamm.log.record_batch import iter_batches
-from klamm.log.snapshot import CorruptSnapshotError, SnapshotFiles
-from klamm.metadata.image import EMPTY, MetadataImage
-from klamm.metadata.loader import MetadataLoader
-from klamm.metadata.snapshot_batches import SnapshotReader
-from klamm.rpc.status import CompactedError
+from klamm.common.errors import UnreachableError
+from klamm.common.ids import Offset, OffsetAndEpoch
+from klamm.common.log.record_batch import iter_batches
+from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
+from klamm.common.metadata.image import EMPTY, MetadataImage
+from klamm.common.metadata.loader import MetadataLoader
+from klamm.common.metadata.snapshot_batches import SnapshotReader
+from klamm.common.rpc.status import CompactedError
 
 PIECE_BYTES = 256 * 1024
 """How much of the log or a snapshot is read and replayed at a time."""

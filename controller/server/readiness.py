@@ -14,7 +14,7 @@ from typing import Protocol
 from controller.active.decisions import DecisionLog
 from controller.quorum.quorum import Quorum
 from controller.server.grpc_server import GrpcServer
-from klamm.ids import NO_NODE
+from klamm.common.ids import NO_NODE
 
 QUORUM = "klamm.v1.QuorumService"
 METADATA = "klamm.v1.MetadataService"

@@ -9,19 +9,19 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from klamm.config.topic import KAFKA_DEFAULTS, TopicConfig
-from klamm.config.topic_keys import TOPIC_KEYS
-from klamm.ids import NO_NODE, NodeId
-from klamm.metadata.codec import features_to_proto
-from klamm.metadata.features import supported
-from klamm.metadata.image import (
+from klamm.common.config.topic import KAFKA_DEFAULTS, TopicConfig
+from klamm.common.config.topic_keys import TOPIC_KEYS
+from klamm.common.ids import NO_NODE, NodeId
+from klamm.common.metadata.codec import features_to_proto
+from klamm.common.metadata.features import supported
+from klamm.common.metadata.image import (
     BrokerImage,
     MetadataImage,
     PartitionImage,
     TopicImage,
     TopicsImage,
 )
-from klamm.metadata.records import Endpoint, ResourceType
+from klamm.common.metadata.records import Endpoint, ResourceType
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2
 

@@ -8,11 +8,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from klamm.admin.kafka_client import KafkaClient, check
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.create_acls import AclCreation, CreateAclsRequest
-from klamm.kafka.messages.delete_acls import DeleteAclsFilter, DeleteAclsRequest
-from klamm.kafka.messages.describe_acls import DescribeAclsRequest
-from klamm.metadata.access import (
+from klamm.common.metadata.access import (
     AccessControlEntry,
     AclFilter,
     AclOperation,
@@ -20,6 +16,10 @@ from klamm.metadata.access import (
     PatternType,
     Permission,
 )
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.create_acls import AclCreation, CreateAclsRequest
+from klamm.common.protocol.messages.delete_acls import DeleteAclsFilter, DeleteAclsRequest
+from klamm.common.protocol.messages.describe_acls import DescribeAclsRequest
 
 
 async def describe(client: KafkaClient, which: AclFilter) -> list[AccessControlEntry]:

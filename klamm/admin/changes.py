@@ -128,7 +128,7 @@ def _changed(record: "pb.PartitionChangeRecord", topics: Mapping[bytes, str]) ->
 
 
 def _resource(config: "pb.ConfigRecord") -> Key:
-    from klamm.metadata.records import ResourceType
+    from klamm.common.metadata.records import ResourceType
 
     match config.resource_type:
         case ResourceType.TOPIC:
@@ -142,7 +142,12 @@ def _resource(config: "pb.ConfigRecord") -> Key:
 
 def _of_client(record: "pb.MetadataRecord") -> Value:
     """A quota, an ACL or a password."""
-    from klamm.metadata.access import AclOperation, AclResourceType, Permission, ScramMechanism
+    from klamm.common.metadata.access import (
+        AclOperation,
+        AclResourceType,
+        Permission,
+        ScramMechanism,
+    )
 
     if record.HasField("client_quota"):
         quota = record.client_quota

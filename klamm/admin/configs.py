@@ -9,19 +9,19 @@ from enum import IntEnum
 from typing import Any, NamedTuple
 
 from klamm.admin.kafka_client import KafkaClient, check
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.describe_configs import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
     DescribeConfigsResourceResult,
 )
-from klamm.kafka.messages.incremental_alter_configs import (
+from klamm.common.protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from klamm.kafka.messages.list_config_resources import ListConfigResourcesRequest
+from klamm.common.protocol.messages.list_config_resources import ListConfigResourcesRequest
 
 Config = DescribeConfigsResourceResult
 

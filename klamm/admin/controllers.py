@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from klamm.ids import Offset
+from klamm.common.ids import Offset
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
     from klamm.v1 import admin_pb2 as admin
@@ -11,7 +11,7 @@ if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
 
 
 class Controllers(Protocol):
-    """The methods of `klamm.client.client.ControllerClient` that commands use."""
+    """The methods of `klamm.common.controller_client.client.ControllerClient` that commands use."""
 
     async def close(self) -> None: ...
 

@@ -4,10 +4,10 @@ from collections.abc import Iterable
 from enum import IntEnum
 
 from klamm.admin.kafka_client import KafkaClient, check, error_of
-from klamm.errors import ApiError
-from klamm.ids import TopicPartition
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
+from klamm.common.errors import ApiError
+from klamm.common.ids import TopicPartition
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
 
 TIMEOUT_MS = 30_000
 

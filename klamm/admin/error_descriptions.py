@@ -7,7 +7,7 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from klamm.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 
 
 class ErrorDescription(NamedTuple):

@@ -22,25 +22,25 @@ from klamm.admin.kafka_client import (
     error_of,
 )
 from klamm.admin.offsets import Timestamp
-from klamm.errors import ApiError, ErrorCode, UnreachableError
-from klamm.kafka import consumer_protocol
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages import consumer_group_describe, describe_groups
-from klamm.kafka.messages.consumer_group_describe import ConsumerGroupDescribeRequest
-from klamm.kafka.messages.delete_groups import DeleteGroupsRequest
-from klamm.kafka.messages.describe_groups import DescribeGroupsRequest
-from klamm.kafka.messages.list_groups import ListedGroup, ListGroupsRequest
-from klamm.kafka.messages.offset_commit import (
+from klamm.common.errors import ApiError, ErrorCode, UnreachableError
+from klamm.common.protocol import consumer_protocol
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages import consumer_group_describe, describe_groups
+from klamm.common.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
+from klamm.common.protocol.messages.describe_groups import DescribeGroupsRequest
+from klamm.common.protocol.messages.list_groups import ListedGroup, ListGroupsRequest
+from klamm.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from klamm.kafka.messages.offset_delete import (
+from klamm.common.protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
 )
-from klamm.kafka.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
+from klamm.common.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
 
 DEAD = "Dead"
 

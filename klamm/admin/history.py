@@ -19,8 +19,8 @@ from klamm.admin.controllers import Controllers
 from klamm.admin.reasons import Reason, reason
 from klamm.cluster import cluster_file
 from klamm.cluster.cluster_file import NodeEvent
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import Offset
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Offset
 
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
     from klamm.v1 import metadata_pb2 as pb
@@ -270,7 +270,7 @@ async def read(
     Raises:
         UnreachableError: No controller responds in time.
     """
-    from klamm.rpc.status import CompactedError
+    from klamm.common.rpc.status import CompactedError
     from klamm.v1 import metadata_pb2 as pb
     from klamm.v1 import records_pb2
 

@@ -21,8 +21,8 @@ from confluent_kafka.admin import AdminClient
 
 from klamm.admin import reachable
 from klamm.admin.librdkafka import security_settings
-from klamm.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.errors import ErrorCode, KlammError, StartError, UnreachableError
+from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
+from klamm.common.errors import ErrorCode, KlammError, StartError, UnreachableError
 
 POLL_S = 0.1
 TOPIC_TRIES = 10

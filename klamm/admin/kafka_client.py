@@ -13,15 +13,25 @@ from enum import IntEnum
 from typing import Any, NamedTuple, Self, TypeVar
 
 from klamm.admin import error_descriptions
-from klamm.config.listeners import parse_address
-from klamm.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.errors import ApiError, CommitUnknownError, ErrorCode, StartError, UnreachableError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from klamm.kafka.messages.describe_cluster import DescribeClusterRequest
-from klamm.kafka.messages.find_coordinator import FindCoordinatorRequest
-from klamm.kafka.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
-from klamm.net.kafka_link import KafkaLink
+from klamm.common.config.listeners import parse_address
+from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
+from klamm.common.errors import (
+    ApiError,
+    CommitUnknownError,
+    ErrorCode,
+    StartError,
+    UnreachableError,
+)
+from klamm.common.net.kafka_link import KafkaLink
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from klamm.common.protocol.messages.describe_cluster import DescribeClusterRequest
+from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.common.protocol.messages.metadata import (
+    MetadataRequest,
+    MetadataRequestTopic,
+    MetadataResponse,
+)
 
 CLIENT_ID = "klamm-cli"
 

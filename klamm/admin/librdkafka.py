@@ -6,9 +6,9 @@ Most keys have the same names.
 from collections.abc import Iterable
 from typing import Any
 
-from klamm.config.client import security_of
-from klamm.config.security import LinkSecurity
-from klamm.config.sources import Given
+from klamm.common.config.client import security_of
+from klamm.common.config.security import LinkSecurity
+from klamm.common.config.sources import Given
 
 BYTES_A_KB = 1_024
 
@@ -76,7 +76,7 @@ def security_settings(security: LinkSecurity) -> dict[str, str]:
     tls, login = security.tls, security.login
     settings = {"security.protocol": security.protocol}
     if tls is not None:
-        from klamm.security.tls import load
+        from klamm.common.security.tls import load
 
         material = load(tls)
         settings |= {

@@ -7,14 +7,14 @@ from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
 
 from klamm.admin.kafka_client import KafkaClient, Place, Topics, error_of
-from klamm.errors import ApiError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.delete_records import (
+from klamm.common.errors import ApiError
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
     DeleteRecordsTopic,
 )
-from klamm.kafka.messages.list_offsets import (
+from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,

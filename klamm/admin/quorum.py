@@ -5,18 +5,18 @@ from typing import NamedTuple
 from uuid import UUID
 
 from klamm.admin.kafka_client import KafkaClient, check
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.add_raft_voter import AddRaftVoterRequest, Listener
-from klamm.kafka.messages.describe_cluster import DescribeClusterRequest
-from klamm.kafka.messages.describe_quorum import (
+from klamm.common.metadata.topic_names import METADATA_TOPIC
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, Listener
+from klamm.common.protocol.messages.describe_cluster import DescribeClusterRequest
+from klamm.common.protocol.messages.describe_quorum import (
     DescribeQuorumRequest,
     PartitionData,
     ReplicaState,
     RequestPartitionData,
     RequestTopicData,
 )
-from klamm.kafka.messages.remove_raft_voter import RemoveRaftVoterRequest
-from klamm.metadata.topic_names import METADATA_TOPIC
+from klamm.common.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
 
 TIMEOUT_MS = 30_000
 

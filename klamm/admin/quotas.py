@@ -8,13 +8,13 @@ from collections.abc import Iterable, Mapping
 from enum import IntEnum
 
 from klamm.admin.kafka_client import KafkaClient, check
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.alter_client_quotas import (
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.alter_client_quotas import (
     AlterClientQuotasRequest,
     OpData,
     RequestEntryData,
 )
-from klamm.kafka.messages.describe_client_quotas import (
+from klamm.common.protocol.messages.describe_client_quotas import (
     ComponentData,
     DescribeClientQuotasRequest,
     EntityData,

@@ -10,19 +10,19 @@ import time
 from collections.abc import Sequence
 
 from klamm.admin.kafka_client import KafkaClient, check
-from klamm.config.listeners import format_address, parse_address
-from klamm.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.errors import StartError, UnreachableError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.describe_quorum import (
+from klamm.common.config.listeners import format_address, parse_address
+from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
+from klamm.common.errors import StartError, UnreachableError
+from klamm.common.metadata.topic_names import METADATA_TOPIC
+from klamm.common.net.kafka_link import KafkaLink
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumResponse,
     RequestPartitionData,
     RequestTopicData,
 )
-from klamm.kafka.messages.metadata import MetadataRequest
-from klamm.metadata.topic_names import METADATA_TOPIC
-from klamm.net.kafka_link import KafkaLink
+from klamm.common.protocol.messages.metadata import MetadataRequest
 
 LISTEN_S = 1.0
 """How long a port may refuse connections. A container may still be starting."""

@@ -9,21 +9,24 @@ from typing import NamedTuple
 from klamm.admin import configs
 from klamm.admin.configs import Change, Operation, Resource, ResourceType
 from klamm.admin.kafka_client import KafkaClient, check, error_of
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicPartition
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.alter_partition_reassignments import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     ReassignablePartition,
     ReassignableTopic,
 )
-from klamm.kafka.messages.alter_replica_log_dirs import (
+from klamm.common.protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDir,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirTopic,
 )
-from klamm.kafka.messages.describe_log_dirs import DescribableLogDirTopic, DescribeLogDirsRequest
-from klamm.kafka.messages.list_partition_reassignments import (
+from klamm.common.protocol.messages.describe_log_dirs import (
+    DescribableLogDirTopic,
+    DescribeLogDirsRequest,
+)
+from klamm.common.protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     OngoingPartitionReassignment,
 )

@@ -11,11 +11,16 @@ from typing import Any, NamedTuple
 from klamm.admin import offsets
 from klamm.admin.kafka_client import KafkaClient, Topics, check
 from klamm.admin.offsets import Timestamp
-from klamm.errors import ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.fetch import AbortedTransaction, FetchPartition, FetchRequest, FetchTopic
-from klamm.log.record_batch import iter_batches, walk_records
-from klamm.log.records import Record
+from klamm.common.errors import ErrorCode
+from klamm.common.log.record_batch import iter_batches, walk_records
+from klamm.common.log.records import Record
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import (
+    AbortedTransaction,
+    FetchPartition,
+    FetchRequest,
+    FetchTopic,
+)
 
 PARTITION_BYTES_MAX = 1024 * 1024
 """Limit for the batches of a partition in one response; a larger batch is returned alone."""

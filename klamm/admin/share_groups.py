@@ -18,24 +18,24 @@ from klamm.admin.kafka_client import (
     check,
     error_of,
 )
-from klamm.errors import ApiError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages import share_group_describe
-from klamm.kafka.messages.alter_share_group_offsets import (
+from klamm.common.errors import ApiError
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages import share_group_describe
+from klamm.common.protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,
     AlterShareGroupOffsetsRequestPartition,
     AlterShareGroupOffsetsRequestTopic,
 )
-from klamm.kafka.messages.delete_share_group_offsets import (
+from klamm.common.protocol.messages.delete_share_group_offsets import (
     DeleteShareGroupOffsetsRequest,
     DeleteShareGroupOffsetsRequestTopic,
 )
-from klamm.kafka.messages.describe_share_group_offsets import (
+from klamm.common.protocol.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsRequestGroup,
 )
-from klamm.kafka.messages.list_groups import ListedGroup
-from klamm.kafka.messages.share_group_describe import ShareGroupDescribeRequest
+from klamm.common.protocol.messages.list_groups import ListedGroup
+from klamm.common.protocol.messages.share_group_describe import ShareGroupDescribeRequest
 
 TYPE = "share"
 """The type of these groups, and their protocol type."""

@@ -7,22 +7,22 @@ broker's message.
 from collections.abc import Iterable, Mapping, Sequence
 
 from klamm.admin.kafka_client import KafkaClient, check
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.create_partitions import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.create_partitions import (
     CreatePartitionsAssignment,
     CreatePartitionsRequest,
     CreatePartitionsTopic,
 )
-from klamm.kafka.messages.create_topics import (
+from klamm.common.protocol.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreatableTopicResult,
     CreateTopicsRequest,
 )
-from klamm.kafka.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from klamm.kafka.messages.describe_topic_partitions import (
+from klamm.common.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from klamm.common.protocol.messages.describe_topic_partitions import (
     DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,

@@ -17,17 +17,20 @@ from klamm.admin.kafka_client import (
     check,
     error_of,
 )
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.describe_producers import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_producers import (
     DescribeProducersRequest,
     ProducerState,
     TopicRequest,
 )
-from klamm.kafka.messages.describe_transactions import DescribeTransactionsRequest, TransactionState
-from klamm.kafka.messages.init_producer_id import InitProducerIdRequest
-from klamm.kafka.messages.list_transactions import ListTransactionsRequest
-from klamm.kafka.messages.write_txn_markers import (
+from klamm.common.protocol.messages.describe_transactions import (
+    DescribeTransactionsRequest,
+    TransactionState,
+)
+from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.common.protocol.messages.list_transactions import ListTransactionsRequest
+from klamm.common.protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,

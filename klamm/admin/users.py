@@ -9,19 +9,19 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from klamm.admin.kafka_client import KafkaClient, check
-from klamm.errors import ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.alter_user_scram_credentials import (
+from klamm.common.errors import ErrorCode
+from klamm.common.metadata.access import ScramMechanism
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     ScramCredentialDeletion,
     ScramCredentialUpsertion,
 )
-from klamm.kafka.messages.describe_user_scram_credentials import (
+from klamm.common.protocol.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsRequest,
     UserName,
 )
-from klamm.metadata.access import ScramMechanism
-from klamm.security.scram import salted_password
+from klamm.common.security.scram import salted_password
 
 SALT_BYTES = 16
 

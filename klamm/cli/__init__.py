@@ -25,7 +25,7 @@ when they run, so that `--help` is quick.
 
 import sys
 
-from klamm.collector import collect_rarely
+from klamm.common.collector import collect_rarely
 
 
 def main() -> None:

@@ -2,15 +2,15 @@
 
 from typing import Any
 
-from klamm.metadata.access import (
+from klamm.common.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
     PatternType,
     Permission,
 )
-from klamm.security.acls import ANYTHING, EVERYBODY, Decision, Reason, Requester
-from klamm.security.principals import USER
+from klamm.common.security.acls import ANYTHING, EVERYBODY, Decision, Reason, Requester
+from klamm.common.security.principals import USER
 
 
 def principal(user: str) -> str:

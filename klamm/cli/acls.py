@@ -8,9 +8,9 @@ import typer
 from klamm.cli import acl_words, output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
-from klamm.config.security import AuthorizerConfig, super_users
-from klamm.errors import ApiError, ErrorCode, StartError
-from klamm.metadata.access import (
+from klamm.common.config.security import AuthorizerConfig, super_users
+from klamm.common.errors import ApiError, ErrorCode, StartError
+from klamm.common.metadata.access import (
     CLUSTER,
     AccessControlEntry,
     AclFilter,
@@ -18,8 +18,8 @@ from klamm.metadata.access import (
     AclResourceType,
     PatternType,
 )
-from klamm.persistent_map import Map
-from klamm.security.acls import ANYTHING, Authorizer, Requester
+from klamm.common.persistent_map import Map
+from klamm.common.security.acls import ANYTHING, Authorizer, Requester
 
 if TYPE_CHECKING:
     from klamm.admin.kafka_client import KafkaClient

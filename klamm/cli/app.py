@@ -10,7 +10,7 @@ import typer
 from typer.core import TyperGroup
 
 from klamm.cli.network import Network
-from klamm.errors import ApiError, CommitUnknownError, KlammError, UnreachableError
+from klamm.common.errors import ApiError, CommitUnknownError, KlammError, UnreachableError
 
 OWNERS_ONLY = 0o077
 """The umask: backups and nodes' files have password hashes and settings, which must be private."""

@@ -8,7 +8,7 @@ from klamm.admin.controllers import Controllers
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
-from klamm.config.listeners import format_address
+from klamm.common.config.listeners import format_address
 
 if TYPE_CHECKING:
     from klamm.v1 import admin_pb2 as admin

@@ -14,7 +14,7 @@ from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import DirOption, Output, OutputOption
 from klamm.cluster import cluster_file, state
 from klamm.cluster.layout import BROKERS_MAX, CONTROLLERS_MAX
-from klamm.errors import KlammError, UnreachableError
+from klamm.common.errors import KlammError, UnreachableError
 
 if TYPE_CHECKING:
     from klamm.cluster.lifecycle import ServeHttp
@@ -157,7 +157,7 @@ def up(
 
 def _http(address: str | None) -> "ServeHttp":
     """Open the port, and return what serves it once the cluster is up."""
-    from klamm.config.listeners import parse_address
+    from klamm.common.config.listeners import parse_address
     from klamm.http.listening import listen
     from klamm.http.thread import serving
 

@@ -15,7 +15,7 @@ def reference(format_: OutputOption = Output.TABLE) -> None:
     \b
     klamm config reference > docs/reference/configuration.md
     """
-    from klamm.config.reference import reference_json, reference_markdown
+    from klamm.common.config.reference import reference_json, reference_markdown
 
     if format_ is Output.JSON:
         output.write_json(reference_json())

@@ -19,7 +19,7 @@ from klamm.cli.options import (
     DirOption,
     TimeoutOption,
 )
-from klamm.config.security import LinkSecurity
+from klamm.common.config.security import LinkSecurity
 
 if TYPE_CHECKING:
     from klamm.admin.kafka_client import KafkaClient

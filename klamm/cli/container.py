@@ -3,11 +3,11 @@
 from collections.abc import Mapping
 from pathlib import Path
 
-from klamm.config.listeners import parse_voters
-from klamm.config.load import Arguments, gather
-from klamm.config.node import bootstrap_servers
-from klamm.config.settings import Problems, resolve
-from klamm.errors import StartError
+from klamm.common.config.listeners import parse_voters
+from klamm.common.config.load import Arguments, gather
+from klamm.common.config.node import bootstrap_servers
+from klamm.common.config.settings import Problems, resolve
+from klamm.common.errors import StartError
 
 MOUNTED = Path("/mnt/shared/config/server.properties")
 SINGLE_NODE = Path("/opt/klamm/share/single-node.properties")

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from klamm.cli.network import Network
 from klamm.cluster import cluster_file
-from klamm.errors import KlammError, StartError, UnreachableError
+from klamm.common.errors import KlammError, StartError, UnreachableError
 
 if TYPE_CHECKING:
     from klamm.v1 import metadata_pb2 as pb

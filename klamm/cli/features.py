@@ -12,7 +12,7 @@ from klamm.admin.controllers import Controllers
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
-from klamm.metadata.features import METADATA_VERSION, RELEASES, TRANSACTION_VERSION
+from klamm.common.metadata.features import METADATA_VERSION, RELEASES, TRANSACTION_VERSION
 
 if TYPE_CHECKING:
     from klamm.v1 import admin_pb2 as admin

@@ -9,7 +9,7 @@ import typer
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 
 if TYPE_CHECKING:
     from klamm.admin.groups import Group, Position

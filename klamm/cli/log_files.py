@@ -10,17 +10,17 @@ from typing import Any
 from google.protobuf.message import DecodeError, Message
 
 from klamm.cli import output
-from klamm.errors import StartError
-from klamm.log.files import SystemFiles
-from klamm.log.record_batch import (
+from klamm.common.errors import StartError
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.record_batch import (
     iter_batches,
     read_records,
     verify_checksum,
 )
-from klamm.log.records import ControlType, CorruptBatchError, Record, control_type
-from klamm.log.snapshot import SUFFIX, CorruptSnapshotError, verify_file
-from klamm.metadata.codec import cause_of
-from klamm.metadata.records import Cause
+from klamm.common.log.records import ControlType, CorruptBatchError, Record, control_type
+from klamm.common.log.snapshot import SUFFIX, CorruptSnapshotError, verify_file
+from klamm.common.metadata.codec import cause_of
+from klamm.common.metadata.records import Cause
 from klamm.v1 import metadata_pb2, records_pb2
 
 METADATA_LOG = "__cluster_metadata-0"

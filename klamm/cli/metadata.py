@@ -12,7 +12,7 @@ from klamm.cli.brokers import broker_json
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
 from klamm.cli.quorum import backup, recover
-from klamm.ids import Offset
+from klamm.common.ids import Offset
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="The cluster's metadata.")
 

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 
 
 class Broker(NamedTuple):

@@ -14,7 +14,7 @@ import typer
 from klamm.admin.controllers import Controllers
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
-    from klamm.config.security import LinkSecurity
+    from klamm.common.config.security import LinkSecurity
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ def network_of(context: typer.Context) -> Network:
     """The interface for this invocation."""
     if isinstance(context.obj, Network):
         return context.obj
-    from klamm.config.security import PLAIN_TEXT
+    from klamm.common.config.security import PLAIN_TEXT
 
     return _real(PLAIN_TEXT)
 
@@ -60,8 +60,8 @@ def _real(security: "LinkSecurity") -> Network:
 
 
 def _connect(security: "LinkSecurity", addresses: Sequence[str]) -> Controllers:
-    from klamm.client.client import ControllerClient
-    from klamm.rpc.transport import Transport
+    from klamm.common.controller_client.client import ControllerClient
+    from klamm.common.rpc.transport import Transport
 
     return ControllerClient(addresses, transport=Transport(security.tls))
 

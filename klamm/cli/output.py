@@ -7,7 +7,7 @@ from uuid import UUID
 
 import typer
 
-from klamm.ids import format_uuid
+from klamm.common.ids import format_uuid
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from klamm import run_node
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 
 STOP_S = 15.0
 

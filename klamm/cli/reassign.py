@@ -11,8 +11,8 @@ from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.moves import Broker, Constraints, Move, Partition, plan
 from klamm.cli.options import Output, OutputOption
-from klamm.errors import ApiError, StartError
-from klamm.ids import TopicPartition
+from klamm.common.errors import ApiError, StartError
+from klamm.common.ids import TopicPartition
 
 if TYPE_CHECKING:
     from klamm.admin.kafka_client import KafkaClient

@@ -12,7 +12,7 @@ from klamm.cli.options import (
     Output,
     OutputOption,
 )
-from klamm.clock import SystemClock
+from klamm.common.clock import SystemClock
 
 if TYPE_CHECKING:
     from confluent_kafka import Message

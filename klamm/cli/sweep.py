@@ -11,8 +11,8 @@ import typer
 from klamm.cli import output
 from klamm.cli.cluster import TopicsOption
 from klamm.cli.options import Output, OutputOption
-from klamm.errors import StartError, UnreachableError
-from klamm.faults.fault import Fault, InvalidFaultError
+from klamm.common.errors import StartError, UnreachableError
+from klamm.common.faults.fault import Fault, InvalidFaultError
 
 SECONDS = 60.0
 BROKERS = 3

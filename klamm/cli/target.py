@@ -22,9 +22,9 @@ from klamm.admin.controllers import Controllers
 from klamm.cli import diagnosis
 from klamm.cli.network import Network
 from klamm.cluster import cluster_file, credentials, state
-from klamm.config.listeners import format_address, parse_addresses
-from klamm.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.errors import HandshakeError, StartError, UnreachableError
+from klamm.common.config.listeners import format_address, parse_addresses
+from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
+from klamm.common.errors import HandshakeError, StartError, UnreachableError
 
 Answer = TypeVar("Answer")
 

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 
 
 def add_to(app: typer.Typer) -> None:

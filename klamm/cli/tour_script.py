@@ -18,13 +18,13 @@ from rich.console import Console
 from klamm.admin import kafka
 from klamm.cli import output
 from klamm.cli.tour_traffic import GROUP, MEMBERS, Traffic
-from klamm.client.client import ControllerClient
-from klamm.clock import SystemClock
 from klamm.cluster import lifecycle, state
 from klamm.cluster.cluster import LocalCluster
 from klamm.cluster.layout import controller_name
 from klamm.cluster.supervisor import Supervisor
-from klamm.errors import StartError
+from klamm.common.clock import SystemClock
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.errors import StartError
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import records_pb2 as records

@@ -17,7 +17,7 @@ from confluent_kafka import (
 )
 
 from klamm.admin.kafka import client_config
-from klamm.clock import Clock
+from klamm.common.clock import Clock
 
 GROUP = "klamm-tour"
 MEMBERS = 2

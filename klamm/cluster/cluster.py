@@ -37,13 +37,13 @@ from klamm.cluster.layout import (
 from klamm.cluster.network import Network
 from klamm.cluster.node_process import NodeCommand, NodeProcess, Say, python_module
 from klamm.cluster.state import LOCK_NAME, is_node_running, socket_path
-from klamm.config import initial_topics
-from klamm.config.broker import BrokerConfig
-from klamm.config.controller import ControllerConfig
-from klamm.config.sources import from_file, from_overrides, variable_of_key
-from klamm.directory import DataDirectory
-from klamm.errors import StartError
-from klamm.ids import random_cluster_id
+from klamm.common.config import initial_topics
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.config.sources import from_file, from_overrides, variable_of_key
+from klamm.common.directory import DataDirectory
+from klamm.common.errors import StartError
+from klamm.common.ids import random_cluster_id
 
 START_TIMEOUT_S = 30.0
 LAYOUT_NAME = "layout.json"

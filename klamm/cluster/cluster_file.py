@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from klamm.cluster.layout import ClusterLayout, NodeLayout, controller_name
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 
 NAME = "cluster.json"
 

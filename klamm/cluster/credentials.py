@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from klamm.cluster.certificate_authority import Authority, Certificate
-from klamm.config.client import client_security
-from klamm.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.errors import StartError
+from klamm.common.config.client import client_security
+from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
+from klamm.common.errors import StartError
 
 CLIENT_NAME = "client.properties"
 LIBRDKAFKA_NAME = "librdkafka.properties"

@@ -32,10 +32,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from klamm.errors import StartError
-from klamm.faults.added_time import AddedTime
-from klamm.faults.fault import BROKER_KILLED, LINE_BYTES_MAX, Fault, InvalidFaultError
-from klamm.faults.recorded import (
+from klamm.common.errors import StartError
+from klamm.common.faults.added_time import AddedTime
+from klamm.common.faults.fault import BROKER_KILLED, LINE_BYTES_MAX, Fault, InvalidFaultError
+from klamm.common.faults.recorded import (
     AffectedPartition,
     ReadStart,
     RecordedRequest,

@@ -31,7 +31,12 @@ from pathlib import Path
 
 from klamm import run_node
 
-COMMON = ("klamm.node", "klamm.client.client", "klamm.metadata.loader", "klamm.telemetry.metrics")
+COMMON = (
+    "klamm.common.node",
+    "klamm.common.controller_client.client",
+    "klamm.common.metadata.loader",
+    "klamm.common.telemetry.metrics",
+)
 """Most of what controllers and brokers both import."""
 
 ANSWER_S = 60.0

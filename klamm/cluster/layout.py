@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from klamm.cluster import credentials
-from klamm.config.broker_keys import RACK_AWARE
-from klamm.config.listeners import format_address
+from klamm.common.config.broker_keys import RACK_AWARE
+from klamm.common.config.listeners import format_address
 
 CONTROLLERS_MAX = 9
 BROKERS_MAX = 100

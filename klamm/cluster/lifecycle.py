@@ -21,7 +21,7 @@ from klamm.cluster.fork_server import fork_server
 from klamm.cluster.layout import NodeKind
 from klamm.cluster.node_process import STOP_TIMEOUT_S, NodeProcess, Say
 from klamm.cluster.supervisor import SUPERVISOR_FILE, NoSupervisorError, Supervisor, send_command
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 
 POLL_S = 0.005
 STDIN, STDOUT, STDERR = 0, 1, 2

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from klamm.cluster.fault_service import FaultService
 from klamm.cluster.relay import Relay
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 
 CLIENTS = "clients"
 """Stands for all clients of a broker, but not for other nodes."""

@@ -20,7 +20,7 @@ from klamm.cluster import credentials, forked_process
 from klamm.cluster.forked_process import ForkedProcess
 from klamm.cluster.health import not_ready
 from klamm.cluster.layout import ClusterLayout, NodeLayout
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 
 STOP_TIMEOUT_S = 15.0
 """The time in which a node must end after SIGTERM. `close` then kills it."""

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from klamm.cluster.layout import HOST
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 
 BASE_PORT = 9_092
 """Kafka's default port."""

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from klamm.cluster.layout import controller_name
-from klamm.errors import StartError, UnreachableError
+from klamm.common.errors import StartError, UnreachableError
 
 HEALTHY_S = 60.0
 """The time after a restart in which the cluster must become healthy again."""

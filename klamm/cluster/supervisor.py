@@ -25,7 +25,7 @@ from klamm.cluster.cluster_file import replace_file
 from klamm.cluster.layout import CONTROLLER_IDS_ABOVE, NodeKind
 from klamm.cluster.node_process import Say
 from klamm.cluster.state import socket_path
-from klamm.errors import KlammError, StartError
+from klamm.common.errors import KlammError, StartError
 
 SUPERVISOR_FILE = "supervisor.json"
 REQUEST_BYTES_MAX = 4_096

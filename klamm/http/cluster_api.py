@@ -17,8 +17,8 @@ from typing import Annotated, Any, Generic, Self, TypeVar
 from fastapi import APIRouter, HTTPException, Path
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
-from klamm.errors import KlammError, StartError
-from klamm.faults.fault import Fault, check_known
+from klamm.common.errors import KlammError, StartError
+from klamm.common.faults.fault import Fault, check_known
 from klamm.testing.cluster import POLL_S, TIMEOUT_S, Cluster, timed_out
 from klamm.testing.faults import RequestFault
 

@@ -7,7 +7,7 @@ from fastapi import APIRouter, HTTPException
 
 from klamm.admin import history
 from klamm.admin.controllers import Controllers
-from klamm.errors import ApiError
+from klamm.common.errors import ApiError
 from klamm.http.cluster_api import Model
 
 TIMEOUT_MS = 10_000

@@ -5,7 +5,7 @@ import os
 import socket
 from dataclasses import dataclass
 
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 
 LOCAL = ("localhost", "127.0.0.1", "::1")
 """Host names for clients on this machine."""

@@ -12,7 +12,7 @@ from fastapi.exceptions import RequestValidationError
 from fastapi.responses import HTMLResponse, JSONResponse, Response, StreamingResponse
 from fastapi.staticfiles import StaticFiles
 
-from klamm.errors import IndefiniteError, KlammError
+from klamm.common.errors import IndefiniteError, KlammError
 from klamm.http import docs, rest
 from klamm.http.access import OnlyAllowed, remember_token
 from klamm.http.history_api import history_routes

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 from klamm.admin import history
 from klamm.admin.controllers import Controllers
 from klamm.cluster import cluster_file
-from klamm.config.security import LinkSecurity
-from klamm.errors import ApiError, KlammError
-from klamm.faults.fault import OBSERVER
+from klamm.common.config.security import LinkSecurity
+from klamm.common.errors import ApiError, KlammError
+from klamm.common.faults.fault import OBSERVER
 from klamm.http.rest.cluster import Brokers
 
 if TYPE_CHECKING:

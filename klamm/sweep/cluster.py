@@ -6,9 +6,9 @@ from contextlib import ExitStack
 from typing import Any, Self
 
 from klamm.cluster.fault_service import NOTICED_MAX, InjectedFault
-from klamm.errors import KlammError
-from klamm.faults.fault import Fault
-from klamm.faults.recorded import RecordedRequest
+from klamm.common.errors import KlammError
+from klamm.common.faults.fault import Fault
+from klamm.common.faults.recorded import RecordedRequest
 from klamm.http.listening import listen
 from klamm.http.thread import serving
 from klamm.sweep.evidence import read_logs

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import IO
 
-from klamm.faults.fault import Fault
+from klamm.common.faults.fault import Fault
 from klamm.sweep.cluster import SweptCluster
 from klamm.sweep.report import Report
 from klamm.sweep.search import Run, search

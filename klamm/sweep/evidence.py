@@ -4,9 +4,9 @@ import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from klamm.ids import TopicPartition
-from klamm.log.record_batch import iter_batches, read_records
-from klamm.log.records import CorruptBatchError
+from klamm.common.ids import TopicPartition
+from klamm.common.log.record_batch import iter_batches, read_records
+from klamm.common.log.records import CorruptBatchError
 from klamm.sweep.verdict import Batch
 from klamm.v1 import metadata_pb2
 

@@ -17,7 +17,7 @@ import pytest
 from _pytest.runner import runtestprotocol
 
 from klamm.cluster.fault_service import InjectedFault
-from klamm.faults.fault import Fault
+from klamm.common.faults.fault import Fault
 from klamm.sweep.cluster import SweptCluster
 from klamm.sweep.report import Report
 from klamm.sweep.search import Run, search

@@ -5,7 +5,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, fields, replace
 
-from klamm.faults.fault import Fault
+from klamm.common.faults.fault import Fault
 from klamm.sweep.trials import Trial
 
 LISTED_MAX = 5

@@ -4,7 +4,7 @@ arguments."""
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from klamm.faults.recorded import RecordedRequest
+from klamm.common.faults.recorded import RecordedRequest
 from klamm.sweep.report import Finding, Report
 from klamm.sweep.trials import Trial, is_tried, planned
 from klamm.sweep.verdict import NOT_LOOKED_AT

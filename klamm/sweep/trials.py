@@ -10,8 +10,8 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from klamm.faults.fault import BROKER_KILLED, RESPONSE_LOST, TEST_PRODUCER, Fault
-from klamm.faults.recorded import RecordedRequest
+from klamm.common.faults.fault import BROKER_KILLED, RESPONSE_LOST, TEST_PRODUCER, Fault
+from klamm.common.faults.recorded import RecordedRequest
 
 _TRY_AGAIN, _DENIED = "COORDINATOR_LOAD_IN_PROGRESS", "TOPIC_AUTHORIZATION_FAILED"
 _REBALANCE = "REBALANCE_IN_PROGRESS"

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple
 
-from klamm.faults.fault import (
+from klamm.common.faults.fault import (
     BROKER_KILLED,
     OUTCOMES,
     REQUEST_LOST,
@@ -24,10 +24,10 @@ from klamm.faults.fault import (
     RESPONSE_LATE,
     RESPONSE_LOST,
 )
-from klamm.faults.recorded import AffectedPartition, ReadStart
-from klamm.ids import TopicPartition
-from klamm.log.record_batch import NO_PRODUCER_ID, BatchHeader, read_records
-from klamm.log.records import ControlType, CorruptBatchError, Header, Record, control_type
+from klamm.common.faults.recorded import AffectedPartition, ReadStart
+from klamm.common.ids import TopicPartition
+from klamm.common.log.record_batch import NO_PRODUCER_ID, BatchHeader, read_records
+from klamm.common.log.records import ControlType, CorruptBatchError, Header, Record, control_type
 
 LINES_MAX = 20
 NAMED_MAX = 3

@@ -20,8 +20,8 @@ from contextlib import (
 from functools import update_wrapper
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
-from klamm.errors import KlammError
-from klamm.faults.fault import Fault
+from klamm.common.errors import KlammError
+from klamm.common.faults.fault import Fault
 from klamm.testing.cluster import POLL_S, TIMEOUT_S, Cluster, timed_out
 from klamm.testing.faults import RequestFault
 

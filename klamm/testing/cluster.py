@@ -26,25 +26,25 @@ from confluent_kafka import KafkaError, Producer
 from klamm.admin import configs, groups, history
 from klamm.admin.kafka_client import CoordinatorType, KafkaClient
 from klamm.admin.records import StoredRecord
-from klamm.client.client import ControllerClient
 from klamm.cluster import credentials
 from klamm.cluster.cluster import LocalCluster
 from klamm.cluster.fault_service import InjectedFault
 from klamm.cluster.layout import controller_name
 from klamm.cluster.network import CLIENTS
-from klamm.config.initial_topics import parse_topics
-from klamm.config.listeners import parse_address
-from klamm.config.security import LinkSecurity
-from klamm.errors import ApiError, CommitUnknownError, ErrorCode, KlammError, StartError
-from klamm.faults.added_time import ADDED_MS_MAX
-from klamm.faults.fault import (
+from klamm.common.config.initial_topics import parse_topics
+from klamm.common.config.listeners import parse_address
+from klamm.common.config.security import LinkSecurity
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.errors import ApiError, CommitUnknownError, ErrorCode, KlammError, StartError
+from klamm.common.faults.added_time import ADDED_MS_MAX
+from klamm.common.faults.fault import (
     OBSERVER,
     RESPONSE_LATE,
     TEST_PRODUCER,
     Fault,
     check_known,
 )
-from klamm.rpc.transport import Transport
+from klamm.common.rpc.transport import Transport
 from klamm.testing.faults import RequestFault
 from klamm.testing.records import FIELDS, read_topic, selected
 from klamm.testing.reset import remove_all

@@ -14,10 +14,10 @@ from klamm.admin import transactions
 from klamm.admin.kafka_client import RETRY_PAUSE_S, Address, KafkaClient, check
 from klamm.admin.offsets import CLIENT_REPLICA_ID, Timestamp
 from klamm.admin.records import PARTITION_BYTES_MAX, StoredRecord, decode_batches
-from klamm.errors import ApiError, ErrorCode, KlammError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from klamm.kafka.messages.list_offsets import (
+from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,

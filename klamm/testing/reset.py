@@ -13,18 +13,18 @@ from itertools import islice
 from typing import Any
 
 from klamm.admin.kafka_client import KafkaClient
-from klamm.client.client import ControllerClient
 from klamm.cluster.layout import ClusterLayout, NodeLayout
-from klamm.config.dynamic_keys import MIN_INSYNC
-from klamm.config.listeners import parse_address
-from klamm.config.security import LinkSecurity
-from klamm.errors import ApiError, CommitUnknownError, ErrorCode
-from klamm.ids import Offset
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.api_versions import ApiVersionsRequest
-from klamm.metadata.backup import read_data
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.records import ResourceType
+from klamm.common.config.dynamic_keys import MIN_INSYNC
+from klamm.common.config.listeners import parse_address
+from klamm.common.config.security import LinkSecurity
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.errors import ApiError, CommitUnknownError, ErrorCode
+from klamm.common.ids import Offset
+from klamm.common.metadata.backup import read_data
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import ResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 from klamm.v1 import admin_pb2, records_pb2
 
 CHANGES_MAX = 1_000

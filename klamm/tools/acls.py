@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING
 
-from klamm.errors import ApiError, KlammError
-from klamm.metadata.access import (
+from klamm.common.errors import ApiError, KlammError
+from klamm.common.metadata.access import (
     CLUSTER,
     OPERATIONS,
     AccessControlEntry,

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from klamm.errors import KlammError
+from klamm.common.errors import KlammError
 from klamm.tools import command
 from klamm.tools.options import ToolParser
 
@@ -29,8 +29,8 @@ def run(arguments: Sequence[str]) -> int:
 
 async def _print(client: "KafkaClient") -> None:
     from klamm.admin.kafka_client import check
-    from klamm.kafka.api import ApiKey
-    from klamm.kafka.messages.api_versions import ApiVersionsRequest
+    from klamm.common.protocol.api import ApiKey
+    from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 
     for broker in sorted((await client.metadata([])).brokers, key=lambda row: row.node_id):
         node = (

@@ -8,8 +8,8 @@ from argparse import Namespace
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from klamm.config.properties import read_properties
-from klamm.config.sources import Given, from_file
+from klamm.common.config.properties import read_properties
+from klamm.common.config.sources import Given, from_file
 from klamm.tools import command
 from klamm.tools.options import ToolParser, attribute, is_set
 

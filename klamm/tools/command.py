@@ -9,12 +9,12 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from klamm.collector import collect_rarely
-from klamm.errors import KlammError
+from klamm.common.collector import collect_rarely
+from klamm.common.errors import KlammError
 
 if TYPE_CHECKING:
     from klamm.admin.kafka_client import KafkaClient
-    from klamm.config.security import LinkSecurity
+    from klamm.common.config.security import LinkSecurity
 
 Answer = TypeVar("Answer")
 
@@ -82,7 +82,7 @@ def request(
 
     timeout_s, security = client_config(options.command_config)
     if security.tls is not None:
-        from klamm.security import tls
+        from klamm.common.security import tls
 
         tls.client_context(security.tls, tls.load(security.tls))  # Not to wait with wrong files.
     timeout_s = limit_s or timeout_s
@@ -102,13 +102,13 @@ def client_config(path: str | None) -> "tuple[float, LinkSecurity]":
         ToolError: The file cannot be read.
         StartError: A value is invalid.
     """
-    from klamm.config.security import PLAIN_TEXT
+    from klamm.common.config.security import PLAIN_TEXT
 
     if path is None:
         return TIMEOUT_S, PLAIN_TEXT
 
-    from klamm.config.client import client_security
-    from klamm.config.sources import from_file
+    from klamm.common.config.client import client_security
+    from klamm.common.config.sources import from_file
 
     text = read_text(path)
     timeouts = [given.text for given in from_file(path, text) if given.key == _TIMEOUT_KEY]

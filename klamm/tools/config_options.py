@@ -6,7 +6,7 @@ from argparse import Namespace
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from klamm.metadata import topic_names
+from klamm.common.metadata import topic_names
 from klamm.tools.command import ToolError
 from klamm.tools.options import ToolParser, is_set
 

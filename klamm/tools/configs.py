@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING
 
-from klamm.errors import ApiError, KlammError
+from klamm.common.errors import ApiError, KlammError
 from klamm.tools import command
 from klamm.tools.command import ToolError
 from klamm.tools.config_options import (
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from klamm.admin.configs import Config, ConfigSource, Resource
     from klamm.admin.kafka_client import KafkaClient
     from klamm.admin.users import NewPassword
-    from klamm.metadata.access import ScramMechanism
+    from klamm.common.metadata.access import ScramMechanism
 
 ITERATIONS, ITERATIONS_MIN = 4_096, 4_096
 """Of the hash of a password."""
@@ -68,7 +68,7 @@ def _added(options: Namespace) -> dict[str, str]:
     """The configs of --add-config and --add-config-file. Raises: ToolError: They are invalid."""
     configs = {}
     if options.add_config_file is not None:
-        from klamm.config.properties import read_properties
+        from klamm.common.config.properties import read_properties
 
         text = command.read_text(options.add_config_file)
         configs = {entry.key: entry.value for entry in read_properties(text)}
@@ -121,7 +121,7 @@ async def _alter_clients(
     client: "KafkaClient", entities: Entities, added: Mapping[str, str], deleted: Sequence[str]
 ) -> None:
     """Change quotas, or the passwords of a user."""
-    from klamm.metadata.quotas import CLIENT_QUOTAS, IP_QUOTAS
+    from klamm.common.metadata.quotas import CLIENT_QUOTAS, IP_QUOTAS
 
     is_user = entities.types == [USERS]
     quotas = IP_QUOTAS if entities.types == [IPS] else CLIENT_QUOTAS
@@ -176,7 +176,7 @@ async def _alter_quotas(
 
 def _mechanisms() -> "dict[str, ScramMechanism]":
     """The SCRAM mechanisms by their names in configs."""
-    from klamm.metadata.access import ScramMechanism
+    from klamm.common.metadata.access import ScramMechanism
 
     return {mechanism.name.replace("_", "-"): mechanism for mechanism in ScramMechanism}
 

@@ -16,7 +16,7 @@ from confluent_kafka import (
 )
 
 from klamm.admin.librdkafka import consumer_settings
-from klamm.config.sources import Given
+from klamm.common.config.sources import Given
 from klamm.tools import client_options, command, consuming
 from klamm.tools.command import ToolError
 from klamm.tools.consuming import Consuming

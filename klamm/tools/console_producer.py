@@ -10,7 +10,7 @@ from typing import Any, Self
 from confluent_kafka import KafkaError, KafkaException, Message, Producer
 
 from klamm.admin.librdkafka import producer_settings
-from klamm.config.sources import Given
+from klamm.common.config.sources import Given
 from klamm.tools import client_options, clients, command, lines
 from klamm.tools.client_options import Renamed
 from klamm.tools.command import ToolError

@@ -4,7 +4,7 @@ from argparse import Namespace
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from klamm.errors import ApiError, ErrorCode, KlammError
+from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.tools import command, group_options
 from klamm.tools.command import ToolError, UsageError
 from klamm.tools.options import ToolParser, is_set

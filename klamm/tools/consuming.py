@@ -8,8 +8,8 @@ from typing import Any, Generic, TypeVar
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, ShareConsumer
 
-from klamm.clock import SystemClock
-from klamm.config.sources import Given
+from klamm.common.clock import SystemClock
+from klamm.common.config.sources import Given
 from klamm.tools import client_options, clients, command
 from klamm.tools.client_options import Renamed
 from klamm.tools.command import ToolError

@@ -5,7 +5,7 @@ from argparse import Namespace
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from klamm.errors import ApiError
+from klamm.common.errors import ApiError
 from klamm.tools import command
 from klamm.tools.command import ToolError
 from klamm.tools.options import ToolParser

@@ -5,7 +5,7 @@ from argparse import Namespace
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from klamm.errors import ApiError, KlammError
+from klamm.common.errors import ApiError, KlammError
 from klamm.tools import command
 from klamm.tools.command import ToolError
 from klamm.tools.options import ToolParser, is_set, topic_pattern

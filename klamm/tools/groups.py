@@ -4,13 +4,13 @@ from argparse import Namespace
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from klamm.errors import KlammError
+from klamm.common.errors import KlammError
 from klamm.tools import command
 from klamm.tools.options import ToolParser
 
 if TYPE_CHECKING:
     from klamm.admin.kafka_client import KafkaClient
-    from klamm.kafka.messages.list_groups import ListedGroup
+    from klamm.common.protocol.messages.list_groups import ListedGroup
 
 TYPES = ("classic", "consumer", "share", "streams")
 

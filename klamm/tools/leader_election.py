@@ -5,8 +5,8 @@ from argparse import Namespace
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicPartition
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
 from klamm.tools import command
 from klamm.tools.command import ToolError
 from klamm.tools.options import ToolParser, is_set

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from klamm.clock import SystemClock
+from klamm.common.clock import SystemClock
 from klamm.tools import command
 from klamm.tools.command import ToolError
 from klamm.tools.options import SubcommandParser
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
     from klamm.admin.kafka_client import KafkaClient
     from klamm.admin.quorum import Quorum
-    from klamm.kafka.messages.add_raft_voter import Listener
-    from klamm.kafka.messages.describe_quorum import ReplicaState
+    from klamm.common.protocol.messages.add_raft_voter import Listener
+    from klamm.common.protocol.messages.describe_quorum import ReplicaState
 
 COLUMNS = (
     "NodeId",
@@ -126,7 +126,7 @@ def status(quorum: "Quorum") -> str:
 
 
 def _nodes(quorum: "Quorum", replicas: "Sequence[ReplicaState]") -> str:
-    from klamm.ids import format_uuid
+    from klamm.common.ids import format_uuid
 
     nodes: list[dict[str, object]] = []
     for replica in replicas:
@@ -139,14 +139,14 @@ def _nodes(quorum: "Quorum", replicas: "Sequence[ReplicaState]") -> str:
 
 
 def _address(listener: "Listener") -> str:
-    from klamm.config.listeners import format_address
+    from klamm.common.config.listeners import format_address
 
     return f"{listener.name}://{format_address(listener.host, listener.port)}"
 
 
 def replication(quorum: "Quorum", now_ms: int | None) -> str:
     """A table of all nodes. Times are those since the epoch, or before `now_ms`."""
-    from klamm.ids import format_uuid
+    from klamm.common.ids import format_uuid
 
     def time(timestamp_ms: int) -> str:
         if timestamp_ms < 0 or now_ms is None:
@@ -177,8 +177,8 @@ def replication(quorum: "Quorum", now_ms: int | None) -> str:
 
 def _add(options: Namespace) -> None:
     from klamm.admin.quorum import add_voter
-    from klamm.config.properties import read_properties
-    from klamm.ids import format_uuid
+    from klamm.common.config.properties import read_properties
+    from klamm.common.ids import format_uuid
 
     if options.command_config is None:
         raise ToolError(
@@ -217,8 +217,8 @@ def _node_id(config: Mapping[str, str]) -> int:
 
 def _directory_id(config: Mapping[str, str]) -> "UUID":
     """The id of the controller's directory, from its meta.properties."""
-    from klamm.config.properties import read_properties
-    from klamm.ids import parse_uuid
+    from klamm.common.config.properties import read_properties
+    from klamm.common.ids import parse_uuid
 
     path = config.get("metadata.log.dir") or config.get("log.dirs", "").split(",")[0]
     if not path:
@@ -235,8 +235,8 @@ def _directory_id(config: Mapping[str, str]) -> "UUID":
 
 def _listeners(config: Mapping[str, str]) -> "list[Listener]":
     """The addresses that the controller advertises."""
-    from klamm.config.listeners import parse_listeners
-    from klamm.kafka.messages.add_raft_voter import Listener
+    from klamm.common.config.listeners import parse_listeners
+    from klamm.common.protocol.messages.add_raft_voter import Listener
 
     if "controller.listener.names" not in config:
         raise ToolError(f"controller.listener.names was not found. {_IS_VALID}")
@@ -259,7 +259,7 @@ def _listeners(config: Mapping[str, str]) -> "list[Listener]":
 
 def _remove(options: Namespace) -> None:
     from klamm.admin.quorum import remove_voter
-    from klamm.ids import parse_uuid
+    from klamm.common.ids import parse_uuid
 
     node_id, text = options.controller_id, options.controller_directory_id
     if node_id < 0:

@@ -4,8 +4,8 @@ from argparse import Namespace
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from klamm.errors import ApiError, ErrorCode, KlammError
-from klamm.ids import TopicPartition
+from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.common.ids import TopicPartition
 from klamm.tools import command, reassignment_files
 from klamm.tools.command import ToolError
 from klamm.tools.options import ToolParser, is_set
@@ -269,7 +269,7 @@ async def _move_log_dirs(
     import asyncio
 
     from klamm.admin.reassignments import move_log_dirs
-    from klamm.clock import SystemClock
+    from klamm.common.clock import SystemClock
 
     clock = SystemClock()
     limit_ms = clock.monotonic_ms() + (LOG_DIR_TIMEOUT_MS if timeout_ms is None else timeout_ms)

@@ -6,7 +6,7 @@ from collections.abc import Hashable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from klamm.admin.reassignments import Replica
-from klamm.ids import TopicPartition
+from klamm.common.ids import TopicPartition
 from klamm.tools.command import ToolError
 
 ANY_LOG_DIR = "any"

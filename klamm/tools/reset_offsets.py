@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from klamm.config.durations import duration_ms
-from klamm.errors import ApiError, ErrorCode
+from klamm.common.config.durations import duration_ms
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.tools.command import ToolError, UsageError, log
 from klamm.tools.output import print_error, print_rows
 

@@ -8,12 +8,12 @@ import argparse
 from collections.abc import Sequence
 from pathlib import Path
 
-from klamm.config import node
-from klamm.config.load import META_PROPERTIES, read_file
-from klamm.config.settings import Problems, Settings, resolve
-from klamm.directory import DataDirectory, parse_meta
-from klamm.ids import random_cluster_id
-from klamm.metadata.features import KNOWN, METADATA_VERSION, METADATA_VERSION_LEVEL, RELEASES
+from klamm.common.config import node
+from klamm.common.config.load import META_PROPERTIES, read_file
+from klamm.common.config.settings import Problems, Settings, resolve
+from klamm.common.directory import DataDirectory, parse_meta
+from klamm.common.ids import random_cluster_id
+from klamm.common.metadata.features import KNOWN, METADATA_VERSION, METADATA_VERSION_LEVEL, RELEASES
 from klamm.tools import command
 from klamm.tools.command import ToolError
 from klamm.tools.options import SubcommandParser

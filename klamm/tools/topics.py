@@ -4,7 +4,7 @@ from argparse import Namespace
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from klamm.errors import ApiError, ErrorCode, KlammError
+from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.tools import command
 from klamm.tools.command import ToolError
 from klamm.tools.options import ToolParser, is_set, topic_pattern
@@ -13,8 +13,10 @@ if TYPE_CHECKING:
     from klamm.admin.configs import Config
     from klamm.admin.kafka_client import KafkaClient
     from klamm.admin.topics import Partition, Topic
-    from klamm.ids import TopicPartition
-    from klamm.kafka.messages.list_partition_reassignments import OngoingPartitionReassignment
+    from klamm.common.ids import TopicPartition
+    from klamm.common.protocol.messages.list_partition_reassignments import (
+        OngoingPartitionReassignment,
+    )
 
 ACTIONS = ("create", "list", "alter", "describe", "delete")
 STATES = (
@@ -264,7 +266,7 @@ async def _reassignments(
 
 
 async def _names_by_id(client: "KafkaClient", options: Namespace) -> list[str]:
-    from klamm.ids import format_uuid
+    from klamm.common.ids import format_uuid
 
     answer = await client.metadata()
     names = [
@@ -285,7 +287,7 @@ def _print_topic(
     options: Namespace,
 ) -> None:
     from klamm.admin.configs import ConfigSource
-    from klamm.ids import format_uuid
+    from klamm.common.ids import format_uuid
 
     partitions = sorted(topic.partitions, key=lambda partition: partition.partition_index)
     own = [config for config in of_topic if config.config_source != ConfigSource.DEFAULT_CONFIG]

@@ -5,7 +5,7 @@ from argparse import Namespace
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING
 
-from klamm.errors import ApiError, ErrorCode, KlammError
+from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.tools import command
 from klamm.tools.command import ToolError
 from klamm.tools.options import KAFKA_VERSION, SubcommandParser
@@ -190,7 +190,7 @@ async def _describe_producers(client: "KafkaClient", options: Namespace) -> None
 
 async def _abort(client: "KafkaClient", options: Namespace) -> None:
     from klamm.admin import transactions
-    from klamm.kafka.messages.describe_producers import ProducerState
+    from klamm.common.protocol.messages.describe_producers import ProducerState
 
     place = (options.topic, options.partition)
     if options.start_offset is None:

@@ -8,15 +8,15 @@ A decoded message must be the same after encoding and decoding it again.
 from random import Random
 from typing import Any
 
-from klamm.kafka.codec import (
+from klamm.common.protocol.codec import (
     REQUEST,
     decode_request,
     decode_response,
     encode_request,
     encode_response,
 )
-from klamm.kafka.errors import MalformedFrameError
-from klamm.kafka.header import read_request_header
+from klamm.common.protocol.errors import MalformedFrameError
+from klamm.common.protocol.header import read_request_header
 from tests.fuzz.mutation import mutate
 from tests.fuzz.target import Target
 from tests.unit.kafka.random_messages import EVERY_MESSAGE, random_message

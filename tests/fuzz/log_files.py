@@ -9,16 +9,16 @@ from random import Random
 from typing import Any
 
 from controller.quorum.disk.known_voters import latest_voters
-from klamm.errors import ApiError, StorageError
-from klamm.ids import NO_EPOCH, Epoch, Offset
-from klamm.log.checkpoint import CLEAN_SHUTDOWN, LEADER_EPOCH_CHECKPOINT
-from klamm.log.index import CorruptIndexError, OffsetIndex, TimeIndex
-from klamm.log.log import Log, LogConfig
-from klamm.log.log_config import OnCorruption
-from klamm.log.lost_sectors import SECTOR_BYTES
-from klamm.log.record_batch import build_batch, iter_batches
-from klamm.log.records import CorruptBatchError, NewRecord
-from klamm.log.timestamp_lookup import UnreadableRecordsError
+from klamm.common.errors import ApiError, StorageError
+from klamm.common.ids import NO_EPOCH, Epoch, Offset
+from klamm.common.log.checkpoint import CLEAN_SHUTDOWN, LEADER_EPOCH_CHECKPOINT
+from klamm.common.log.index import CorruptIndexError, OffsetIndex, TimeIndex
+from klamm.common.log.log import Log, LogConfig
+from klamm.common.log.log_config import OnCorruption
+from klamm.common.log.lost_sectors import SECTOR_BYTES
+from klamm.common.log.record_batch import build_batch, iter_batches
+from klamm.common.log.records import CorruptBatchError, NewRecord
+from klamm.common.log.timestamp_lookup import UnreadableRecordsError
 from tests.fuzz.growth import random_batch, with_checksums
 from tests.fuzz.target import Choice, Target
 from tests.sim.disk import SimFiles

@@ -7,15 +7,15 @@ input    0 │ a MetadataRecord
 from random import Random
 from uuid import UUID
 
-from klamm.errors import UnknownRecordError
-from klamm.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.log.record_batch import build_batch
-from klamm.log.records import CorruptBatchError, NewRecord, Record
-from klamm.metadata.codec import decode, encode, to_proto
-from klamm.metadata.delta import replay
-from klamm.metadata.image import EMPTY
-from klamm.metadata.loader import MetadataLoader
-from klamm.metadata.records import (
+from klamm.common.errors import UnknownRecordError
+from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import CorruptBatchError, NewRecord, Record
+from klamm.common.metadata.codec import decode, encode, to_proto
+from klamm.common.metadata.delta import replay
+from klamm.common.metadata.image import EMPTY
+from klamm.common.metadata.loader import MetadataLoader
+from klamm.common.metadata.records import (
     Cause,
     MetadataRecord,
     NewPartition,

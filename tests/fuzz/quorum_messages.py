@@ -35,7 +35,7 @@ from controller.raft.messages import (
 from controller.raft.state import Download, RaftState, Recovering, Role
 from controller.raft.step import step
 from controller.raft.voters import ReplicaKey
-from klamm.ids import DirectoryId, NodeId, Offset
+from klamm.common.ids import DirectoryId, NodeId, Offset
 from klamm.v1 import quorum_pb2 as pb
 from tests.fuzz.growth import random_batches, random_message, with_checksums
 from tests.fuzz.target import Choice, Target

@@ -20,10 +20,10 @@ from controller.quorum.disk.bounds import Bounds
 from controller.quorum.disk.quorum_state import format_state, parse_state
 from controller.raft.state import SavedState
 from controller.raft.voters import ReplicaKey
-from klamm.directory import META_PROPERTIES, MetaProperties, parse_meta
-from klamm.errors import StartError
-from klamm.ids import DirectoryId, Epoch, NodeId, Offset, TopicPartition
-from klamm.log.checkpoint import (
+from klamm.common.directory import META_PROPERTIES, MetaProperties, parse_meta
+from klamm.common.errors import StartError
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, TopicPartition
+from klamm.common.log.checkpoint import (
     LEADER_EPOCH_CHECKPOINT,
     REPLICATION_OFFSET_CHECKPOINT,
     CorruptCheckpointError,
@@ -32,7 +32,7 @@ from klamm.log.checkpoint import (
     write_epochs,
     write_offsets,
 )
-from klamm.log.epochs import EpochChain
+from klamm.common.log.epochs import EpochChain
 from tests.fuzz.target import Choice, Target
 from tests.sim.disk import SimFiles
 

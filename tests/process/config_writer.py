@@ -1,6 +1,6 @@
 """Makes the metadata log long, without making the state larger."""
 
-from klamm.errors import ErrorCode
+from klamm.common.errors import ErrorCode
 from klamm.v1 import admin_pb2, records_pb2
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running

@@ -32,8 +32,8 @@ def be_later() -> None:
     import controller.quorum.control_records
     import controller.quorum.disk.bounds
     import controller.quorum.disk.quorum_state
-    import klamm.directory
-    from klamm.metadata import features
+    import klamm.common.directory
+    from klamm.common.metadata import features
 
     features.KNOWN[FEATURE] = 1
     _send_more()
@@ -58,7 +58,9 @@ def be_later() -> None:
             module, "encode_json", lambda real: lambda fields: real({**fields, "later": {"a": [1]}})
         )
     _replace(
-        klamm.directory, "encode_lines", lambda real: lambda text: real(text + b"later.key=1\n")
+        klamm.common.directory,
+        "encode_lines",
+        lambda real: lambda text: real(text + b"later.key=1\n"),
     )
 
 

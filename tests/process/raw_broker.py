@@ -5,16 +5,16 @@ import struct
 from types import TracebackType
 from typing import Any, Self
 
-from klamm.ids import Epoch, Offset
-from klamm.kafka import codec, header
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.produce import (
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
+from klamm.common.protocol import codec, header
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
     TopicProduceData,
 )
-from klamm.log.record_batch import build_batch
-from klamm.log.records import NewRecord
 from tests.deadline import PROCESSES_S
 
 PRODUCE_VERSION = 9

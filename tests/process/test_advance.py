@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 from klamm.testing import Cluster
 from tests.deadline import PROCESSES_S
 

@@ -9,20 +9,20 @@ from collections.abc import Iterator
 
 import pytest
 
-from klamm.errors import ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.api_versions import ApiVersionsRequest
-from klamm.kafka.messages.create_topics import (
+from klamm.common.errors import ErrorCode
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.common.protocol.messages.create_topics import (
     CreatableTopic,
     CreatableTopicResult,
     CreateTopicsRequest,
 )
-from klamm.kafka.messages.incremental_alter_configs import (
+from klamm.common.protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from klamm.kafka.messages.metadata import MetadataRequest, MetadataRequestTopic
+from klamm.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from tests.process.raw_broker import (
     PRODUCE_VERSION,
     RawBroker,

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.errors import ErrorCode
+from klamm.common.errors import ErrorCode
 from klamm.v1 import admin_pb2
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running, running

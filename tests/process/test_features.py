@@ -13,11 +13,15 @@ from kafka.admin import KafkaAdminClient
 from kafka.errors import KafkaError
 
 from klamm.cli.app import run
-from klamm.client.client import ControllerClient
 from klamm.cluster.cluster import LocalCluster
 from klamm.cluster.layout import NodeKind
-from klamm.errors import StartError
-from klamm.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL, METADATA_VERSION_MIN
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.errors import StartError
+from klamm.common.metadata.features import (
+    METADATA_VERSION,
+    METADATA_VERSION_LEVEL,
+    METADATA_VERSION_MIN,
+)
 from klamm.v1 import metadata_pb2 as metadata
 from tests.deadline import PROCESSES_S
 from tests.process import other_version

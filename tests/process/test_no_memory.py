@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.errors import ErrorCode, KlammError
+from klamm.common.errors import ErrorCode, KlammError
 from klamm.v1 import admin_pb2
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running, running

@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Producer
 
-from klamm.client.client import ControllerClient
 from klamm.cluster.layout import NodeLayout
 from klamm.cluster.node_process import python_module
-from klamm.errors import ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.api_versions import ApiVersionsRequest
-from klamm.kafka.messages.find_coordinator import FindCoordinatorRequest
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.errors import ErrorCode
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
 from klamm.v1 import admin_pb2
 from tests.deadline import PROCESSES_S
 from tests.process.raw_broker import RawBroker

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.client.client import ControllerClient
+from klamm.common.controller_client.client import ControllerClient
 from klamm.v1 import records_pb2
 from tests.deadline import until
 from tests.process.test_members import CALL_MS, Quorum, _registration, registered

@@ -19,17 +19,17 @@ from klamm.admin import groups, transactions
 from klamm.admin.kafka_client import KafkaClient
 from klamm.cluster import cluster_file
 from klamm.cluster.credentials import client_security_in
-from klamm.config.security import PLAIN_TEXT
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.incremental_alter_configs import (
+from klamm.common.config.security import PLAIN_TEXT
+from klamm.common.log.files import SystemFiles
+from klamm.common.metadata import backup
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import ResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from klamm.log.files import SystemFiles
-from klamm.metadata import backup
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.records import ResourceType
 from klamm.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command, klamm

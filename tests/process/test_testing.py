@@ -10,7 +10,7 @@ import pytest
 from confluent_kafka import OFFSET_END, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from klamm.errors import ApiError, StartError
+from klamm.common.errors import ApiError, StartError
 from klamm.testing import AsyncCluster, Cluster
 from tests.deadline import PROCESSES_S
 

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from controller.quorum.disk.startup_recovery import METADATA_LOG
-from klamm.ids import Offset
-from klamm.log import recovery
-from klamm.log.damaged_batch import whole_batch_in
-from klamm.log.verify import find_damage
+from klamm.common.ids import Offset
+from klamm.common.log import recovery
+from klamm.common.log.damaged_batch import whole_batch_in
+from klamm.common.log.verify import find_damage
 from tests.sim.driver.clients import Clients
 from tests.sim.driver.scenario import settle
 from tests.sim.driver.world import DriverWorld, Node, run

@@ -9,7 +9,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from klamm.rpc.channel import open_channel
+from klamm.common.rpc.channel import open_channel
 from tests.sim import loop
 from tests.sim.driver.network import Network
 from tests.sim.driver.transport import Channel, Server

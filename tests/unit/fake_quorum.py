@@ -15,7 +15,7 @@ from controller.quorum.ports import (
 from controller.quorum.quorum import Quorum
 from controller.raft.state import HeldSnapshot
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from klamm.errors import (
+from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
     DefiniteError,
@@ -23,10 +23,10 @@ from klamm.errors import (
     NotControllerError,
     UnreachableError,
 )
-from klamm.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.record_batch import build_batch, iter_batches
-from klamm.log.records import NewRecord
-from klamm.rpc.status import CompactedError
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.record_batch import build_batch, iter_batches
+from klamm.common.log.records import NewRecord
+from klamm.common.rpc.status import CompactedError
 from klamm.v1 import quorum_pb2
 
 ME = NodeId(1)

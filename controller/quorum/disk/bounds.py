@@ -23,11 +23,11 @@ from pathlib import Path
 
 from aiofiles.os import wrap
 
-from klamm.errors import StorageError
-from klamm.ids import EPOCH_MAX, LOG_START, Epoch, Offset
-from klamm.log.checkpoint import read_whole, write_atomically
-from klamm.log.checksummed_text import check_version, decode_json, encode_json
-from klamm.log.files import FSYNC_THREADS, NO_ROOM, Files
+from klamm.common.errors import StorageError
+from klamm.common.ids import EPOCH_MAX, LOG_START, Epoch, Offset
+from klamm.common.log.checkpoint import read_whole, write_atomically
+from klamm.common.log.checksummed_text import check_version, decode_json, encode_json
+from klamm.common.log.files import FSYNC_THREADS, NO_ROOM, Files
 
 QUORUM_BOUNDS = "quorum-bounds"
 

@@ -6,8 +6,8 @@ from contextlib import contextmanager
 
 from controller.quorum.driver_ports import Store
 from controller.quorum.step_logging import StepLogger
-from klamm.errors import CorruptLogError, StorageError
-from klamm.ids import Offset
+from klamm.common.errors import CorruptLogError, StorageError
+from klamm.common.ids import Offset
 
 
 class DiskWatch:

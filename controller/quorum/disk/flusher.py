@@ -13,10 +13,10 @@ from functools import partial
 
 from controller.quorum.driver_ports import Store
 from controller.raft.events import LogFlushed
-from klamm.errors import NoSpaceError, StorageError
-from klamm.ids import Offset
-from klamm.telemetry import metrics
-from klamm.telemetry.logs import logger
+from klamm.common.errors import NoSpaceError, StorageError
+from klamm.common.ids import Offset
+from klamm.common.telemetry import metrics
+from klamm.common.telemetry.logs import logger
 
 _log = logger("controller.quorum")
 

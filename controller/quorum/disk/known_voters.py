@@ -11,17 +11,17 @@ from pathlib import Path
 from controller.quorum.control_records import describe_batches
 from controller.quorum.disk.installs import voters_of
 from controller.raft.voters import ReplicaKey, VoterSet
-from klamm.ids import LOG_START, NodeId, Offset
-from klamm.log.files import Files
-from klamm.log.record_batch import (
+from klamm.common.ids import LOG_START, NodeId, Offset
+from klamm.common.log.files import Files
+from klamm.common.log.record_batch import (
     HEADER_BYTES,
     MAGIC,
     is_epoch_intact,
     peek_header,
     verify_checksum,
 )
-from klamm.log.records import CorruptBatchError
-from klamm.log.snapshot import CorruptSnapshotError, SnapshotFiles
+from klamm.common.log.records import CorruptBatchError
+from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
 
 HasPeers = Callable[[VoterSet | None], bool]
 """Whether another voter may have the lost records. The argument is the latest set of voters on this

@@ -8,8 +8,8 @@ from uuid import UUID
 from controller.raft.effects import SaveQuorumState
 from controller.raft.state import SavedState
 from controller.raft.voters import ReplicaKey
-from klamm.ids import EPOCH_MAX, NO_NODE, DirectoryId, Epoch, NodeId, format_uuid, parse_uuid
-from klamm.log.checksummed_text import check_version, decode_json, encode_json
+from klamm.common.ids import EPOCH_MAX, NO_NODE, DirectoryId, Epoch, NodeId, format_uuid, parse_uuid
+from klamm.common.log.checksummed_text import check_version, decode_json, encode_json
 
 QUORUM_STATE = "quorum-state"
 

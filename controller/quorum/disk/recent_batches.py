@@ -7,8 +7,8 @@ from the disk have to be verified; those in this cache were built or verified by
 import struct
 from collections import OrderedDict
 
-from klamm.ids import Offset
-from klamm.log.files import Buffer
+from klamm.common.ids import Offset
+from klamm.common.log.files import Buffer
 
 TAIL_BYTES_MAX = 4 * 1024 * 1024
 """Limit for the cached bytes. The last batch is always cached."""

@@ -6,9 +6,9 @@ could be deleted. So for the log, the disk is full a little earlier.
 
 from pathlib import Path
 
-from klamm.errors import NO_DESCRIPTOR, NoSpaceError
-from klamm.log.files import Files
-from klamm.log.snapshot import SnapshotFiles
+from klamm.common.errors import NO_DESCRIPTOR, NoSpaceError
+from klamm.common.log.files import Files
+from klamm.common.log.snapshot import SnapshotFiles
 
 RESERVE_BYTES_MAX = 1024 * 1024
 RESERVE_SHARE = 16

@@ -29,15 +29,15 @@ from controller.quorum.disk.installs import Found, reconcile
 from controller.quorum.disk.known_voters import HasPeers, IsVoter, always_voter, latest_voters
 from controller.quorum.disk.quorum_state import QUORUM_STATE, format_state, parse_state
 from controller.raft.state import SavedState
-from klamm.errors import CorruptLogError, StartError, StorageError
-from klamm.ids import EPOCH_MAX, LOG_START, Epoch, Offset
-from klamm.log.checkpoint import CorruptCheckpointError, read_whole, write_atomically
-from klamm.log.checksummed_text import LaterVersionError
-from klamm.log.epochs import EpochChain
-from klamm.log.files import Files
-from klamm.log.log import Log, LogConfig
-from klamm.log.log_config import OnCorruption
-from klamm.log.snapshot import SnapshotFiles
+from klamm.common.errors import CorruptLogError, StartError, StorageError
+from klamm.common.ids import EPOCH_MAX, LOG_START, Epoch, Offset
+from klamm.common.log.checkpoint import CorruptCheckpointError, read_whole, write_atomically
+from klamm.common.log.checksummed_text import LaterVersionError
+from klamm.common.log.epochs import EpochChain
+from klamm.common.log.files import Files
+from klamm.common.log.log import Log, LogConfig
+from klamm.common.log.log_config import OnCorruption
+from klamm.common.log.snapshot import SnapshotFiles
 
 RESTORING = "restoring"
 """This file exists in the directory while a backup is being restored into it. Nodes do not start

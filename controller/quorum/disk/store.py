@@ -3,7 +3,7 @@
     <metadata.log.dir>/
         quorum-bounds                       see bounds.py
         __cluster_metadata-0/
-            00000000000000000000.log …      record batches, see klamm/log
+            00000000000000000000.log …      record batches, see klamm/common/log
             …-….checkpoint                  snapshots, see installs.py
             quorum-state                    see quorum_state.py; replaced as a whole
 
@@ -42,16 +42,16 @@ from controller.raft.effects import (
 )
 from controller.raft.state import HeldSnapshot, SavedState
 from controller.raft.voters import VoterHistory, VoterSet
-from klamm.clock import Clock
-from klamm.errors import NoSpaceError, StartError, StorageError
-from klamm.ids import Offset, OffsetAndEpoch
-from klamm.log.checkpoint import put_in_place, write_beside
-from klamm.log.epochs import EpochChain
-from klamm.log.files import FSYNC_THREADS, NO_ROOM, Buffer, Files
-from klamm.log.log import LogConfig
-from klamm.log.record_batch import build_batch, iter_batches
-from klamm.log.records import CorruptBatchError, NewRecord
-from klamm.log.snapshot import CorruptSnapshotError, format_name
+from klamm.common.clock import Clock
+from klamm.common.errors import NoSpaceError, StartError, StorageError
+from klamm.common.ids import Offset, OffsetAndEpoch
+from klamm.common.log.checkpoint import put_in_place, write_beside
+from klamm.common.log.epochs import EpochChain
+from klamm.common.log.files import FSYNC_THREADS, NO_ROOM, Buffer, Files
+from klamm.common.log.log import LogConfig
+from klamm.common.log.record_batch import build_batch, iter_batches
+from klamm.common.log.records import CorruptBatchError, NewRecord
+from klamm.common.log.snapshot import CorruptSnapshotError, format_name
 
 _SCAN_BYTES = 1024 * 1024
 

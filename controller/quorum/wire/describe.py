@@ -7,10 +7,10 @@ from controller.quorum.wire.observers import Observer
 from controller.raft import membership
 from controller.raft.events import Moment
 from controller.raft.state import Leader, Learner, Progress, RaftState
-from klamm.clock import Clock
-from klamm.ids import NodeId
-from klamm.metadata.codec import features_to_proto
-from klamm.metadata.features import supported
+from klamm.common.clock import Clock
+from klamm.common.ids import NodeId
+from klamm.common.metadata.codec import features_to_proto
+from klamm.common.metadata.features import supported
 from klamm.v1 import quorum_pb2 as pb
 
 

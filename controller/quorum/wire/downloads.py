@@ -20,10 +20,10 @@ from controller.quorum.wire.messages import end_to_wire, log_end
 from controller.raft.snapshots import CHUNK_BYTES_MAX
 from controller.raft.state import HeldSnapshot, RaftState
 from controller.raft.voters import ReplicaKey
-from klamm.clock import Clock
-from klamm.ids import NO_NODE, Offset, OffsetAndEpoch
-from klamm.log.snapshot import CorruptSnapshotError, SnapshotFiles
-from klamm.telemetry import logs
+from klamm.common.clock import Clock
+from klamm.common.ids import NO_NODE, Offset, OffsetAndEpoch
+from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
+from klamm.common.telemetry import logs
 from klamm.v1 import quorum_pb2 as pb
 
 _log = logs.logger("controller.quorum")

@@ -25,7 +25,7 @@ from controller.raft.messages import (
 )
 from controller.raft.state import END_UNKNOWN
 from controller.raft.voters import ReplicaKey
-from klamm.ids import (
+from klamm.common.ids import (
     EPOCH_MAX,
     NO_EPOCH,
     NO_NODE,
@@ -35,8 +35,8 @@ from klamm.ids import (
     Offset,
     OffsetAndEpoch,
 )
-from klamm.log.record_batch import is_epoch_intact, iter_batches, verify_checksum
-from klamm.log.records import CorruptBatchError
+from klamm.common.log.record_batch import is_epoch_intact, iter_batches, verify_checksum
+from klamm.common.log.records import CorruptBatchError
 from klamm.v1 import quorum_pb2 as pb
 
 SUCCESSORS_MAX = 64

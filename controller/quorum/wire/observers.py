@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 
 from controller.raft.voters import ReplicaKey
-from klamm.clock import Clock
-from klamm.ids import NO_NODE, Offset
+from klamm.common.clock import Clock
+from klamm.common.ids import NO_NODE, Offset
 
 OBSERVERS_MAX = 4_096
 FORGOTTEN_AFTER_MS = 300_000

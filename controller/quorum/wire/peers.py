@@ -37,11 +37,11 @@ from controller.raft.messages import (
     VoteRequest,
 )
 from controller.raft.voters import ReplicaKey, VoterSet
-from klamm.config.listeners import format_address, parse_address
-from klamm.ids import NO_NODE, Epoch, NodeId
-from klamm.metadata.records import Endpoint
-from klamm.rpc.transport import Transport
-from klamm.telemetry import logs, metrics
+from klamm.common.config.listeners import format_address, parse_address
+from klamm.common.ids import NO_NODE, Epoch, NodeId
+from klamm.common.metadata.records import Endpoint
+from klamm.common.rpc.transport import Transport
+from klamm.common.telemetry import logs, metrics
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
 

@@ -17,11 +17,11 @@ from klamm.admin.controllers import Controllers
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
-from klamm.errors import StartError
-from klamm.log.files import Files, SystemFiles
+from klamm.common.errors import StartError
+from klamm.common.log.files import Files, SystemFiles
 
 if TYPE_CHECKING:
-    from klamm.metadata.backup import Backup
+    from klamm.common.metadata.backup import Backup
 
 BACKUP_S_MAX = 3_600.0
 """For the whole backup. `--timeout` limits the pause between chunks."""
@@ -121,8 +121,8 @@ def _check(path: Path, *, force: bool) -> None:
 
 def _read(files: Files, part: Path) -> "Backup":
     """Read the backup from disk. Raises: StartError: It is damaged."""
-    from klamm.log.snapshot import CorruptSnapshotError
-    from klamm.metadata.backup import read
+    from klamm.common.log.snapshot import CorruptSnapshotError
+    from klamm.common.metadata.backup import read
 
     try:
         taken = read(files, part)

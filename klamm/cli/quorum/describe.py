@@ -13,8 +13,8 @@ from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
 from klamm.cluster import cluster_file
-from klamm.config.listeners import format_address
-from klamm.errors import UnreachableError
+from klamm.common.config.listeners import format_address
+from klamm.common.errors import UnreachableError
 
 if TYPE_CHECKING:
     from klamm.v1 import admin_pb2 as admin

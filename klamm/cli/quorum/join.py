@@ -17,13 +17,13 @@ from klamm.cli.network import Network, network_of
 from klamm.cli.options import CommandConfigOption, ControllerOption
 from klamm.cli.own_process import OwnProcess
 from klamm.cli.quorum import local_controllers, voters
-from klamm.config.controller import ControllerConfig
-from klamm.config.listeners import format_address, parse_addresses
-from klamm.config.properties import read_properties
-from klamm.config.sources import from_file
-from klamm.directory import DataDirectory
-from klamm.errors import ApiError, ErrorCode, KlammError, StartError
-from klamm.ids import NodeId
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.config.listeners import format_address, parse_addresses
+from klamm.common.config.properties import read_properties
+from klamm.common.config.sources import from_file
+from klamm.common.directory import DataDirectory
+from klamm.common.errors import ApiError, ErrorCode, KlammError, StartError
+from klamm.common.ids import NodeId
 
 if TYPE_CHECKING:
     from klamm.v1 import records_pb2 as records
@@ -82,7 +82,7 @@ def format_(
     klamm format --dir a --id 1 --listen h1:9093 --voters 1@h1:9093,2@h2:9093,3@h3:9093 \\
         --cluster-id orders
     """
-    from klamm.ids import random_cluster_id
+    from klamm.common.ids import random_cluster_id
 
     cluster_id = cluster_id or random_cluster_id()
     typer.echo(format_directory(directory.absolute(), id_, listen, cluster_id, override, voters_))

@@ -19,7 +19,7 @@ from klamm.cli import target
 from klamm.cli.network import Network
 from klamm.cluster import cluster_file
 from klamm.cluster.layout import CONTROLLER_IDS_ABOVE, controller_name
-from klamm.errors import ApiError
+from klamm.common.errors import ApiError
 
 if TYPE_CHECKING:
     from klamm.v1 import admin_pb2 as admin

@@ -9,9 +9,9 @@ import typer
 from klamm import run_node
 from klamm.cli.options import Output, OutputOption
 from klamm.cli.quorum import join
-from klamm.directory import META_PROPERTIES
-from klamm.errors import StartError
-from klamm.log.files import SystemFiles
+from klamm.common.directory import META_PROPERTIES
+from klamm.common.errors import StartError
+from klamm.common.log.files import SystemFiles
 
 
 def recover(
@@ -84,8 +84,8 @@ def restore(
 
 def _cluster_of(source: Path) -> str:
     """The cluster id of a backup. Raises: StartError: There is none."""
-    from klamm.log.snapshot import CorruptSnapshotError
-    from klamm.metadata.backup import read
+    from klamm.common.log.snapshot import CorruptSnapshotError
+    from klamm.common.metadata.backup import read
 
     try:
         origin = read(SystemFiles(), source.absolute()).origin

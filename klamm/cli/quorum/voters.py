@@ -13,7 +13,7 @@ from klamm.cli.options import Output, OutputOption, TimeoutOption
 from klamm.cli.quorum import local_controllers
 from klamm.cli.quorum.local_controllers import ask
 from klamm.cluster import cluster_file
-from klamm.config.listeners import parse_addresses
+from klamm.common.config.listeners import parse_addresses
 
 if TYPE_CHECKING:
     from klamm.v1 import admin_pb2 as admin

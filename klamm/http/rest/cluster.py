@@ -12,11 +12,14 @@ from fastapi.routing import APIRoute
 from pydantic import BaseModel, ConfigDict
 
 from klamm.admin.kafka_client import KafkaClient
-from klamm.config.security import LinkSecurity
-from klamm.errors import ApiError, ErrorCode, IndefiniteError, KlammError, UnreachableError
-from klamm.faults.fault import OBSERVER
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+from klamm.common.config.security import LinkSecurity
+from klamm.common.errors import ApiError, ErrorCode, IndefiniteError, KlammError, UnreachableError
+from klamm.common.faults.fault import OBSERVER
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_cluster import (
+    DescribeClusterRequest,
+    DescribeClusterResponse,
+)
 
 TIMEOUT_S = 10.0
 """The time-out of a request to the brokers."""

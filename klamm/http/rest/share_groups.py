@@ -8,7 +8,7 @@ from pydantic import Field
 from klamm.admin import groups, offsets, share_groups
 from klamm.admin.groups import Group
 from klamm.admin.offsets import Timestamp
-from klamm.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute
 
 GROUPS = "share-groups"

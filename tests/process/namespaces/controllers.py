@@ -11,7 +11,7 @@ import grpc.aio
 
 from klamm.cluster.layout import ClusterLayout, NodeKind, NodeLayout
 from klamm.cluster.node_process import NodeProcess
-from klamm.ids import random_cluster_id
+from klamm.common.ids import random_cluster_id
 from klamm.v1 import metadata_pb2 as metadata
 from tests.process import other_version
 from tests.process.namespaces.network import Network

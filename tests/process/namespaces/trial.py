@@ -7,9 +7,9 @@ from pathlib import Path
 
 import grpc.aio
 
-from klamm.client.client import ControllerClient
-from klamm.client.node_channel import Node
-from klamm.errors import KlammError
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.controller_client.node_channel import Node
+from klamm.common.errors import KlammError
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from tests.deadline import PROCESSES_S

@@ -15,26 +15,26 @@ from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.replica.producer_state import ProducerEpoch
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
-from klamm.errors import ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
-from klamm.kafka.messages.add_partitions_to_txn import (
+from klamm.common.errors import ErrorCode
+from klamm.common.log.records import NewRecord
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
+from klamm.common.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
 )
-from klamm.kafka.messages.end_txn import EndTxnRequest
-from klamm.kafka.messages.init_producer_id import InitProducerIdRequest
-from klamm.kafka.messages.offset_fetch import (
+from klamm.common.protocol.messages.end_txn import EndTxnRequest
+from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.common.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopics,
 )
-from klamm.kafka.messages.txn_offset_commit import (
+from klamm.common.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
-from klamm.log.records import NewRecord
 from tests.sim.brokers.client import AGAIN_S, Client, Codes, Read, RefusedError, top_code
 from tests.sim.brokers.world import PARTITIONS
 

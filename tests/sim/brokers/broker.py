@@ -21,12 +21,12 @@ from broker.shares.partition_manager import SharePartitions
 from broker.shares.sessions import Member
 from broker.transactions.wiring import Transactions
 from controller.plan.losses import LostReplica
-from klamm.config.broker import BrokerConfig
-from klamm.directory import identify
-from klamm.errors import StartError
-from klamm.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.metadata.delta import MetadataDelta
-from klamm.metadata.image import EMPTY, MetadataImage
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.directory import identify
+from klamm.common.errors import StartError
+from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.image import EMPTY, MetadataImage
 from tests.sim.brokers.network import SIZE_BYTES, Link, Reply
 from tests.sim.disk import SimFiles
 from tests.sim.loop import SimulatedLoop

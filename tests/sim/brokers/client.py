@@ -5,26 +5,30 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from broker.replica.producer_state import NO_PRODUCER_ID, ProducerEpoch
-from klamm.errors import ErrorCode, KlammError
-from klamm.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from klamm.kafka.messages.list_offsets import ListOffsetsPartition
-from klamm.kafka.messages.offset_for_leader_epoch import (
-    OffsetForLeaderEpochRequest,
-    OffsetForLeaderPartition,
-    OffsetForLeaderTopic,
-)
-from klamm.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from klamm.log.record_batch import (
+from klamm.common.errors import ErrorCode, KlammError
+from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
+from klamm.common.log.record_batch import (
     NO_PRODUCER_EPOCH,
     NO_SEQUENCE,
     build_batch,
     iter_batches,
     read_records,
 )
-from klamm.log.records import NewRecord
-from klamm.log.verify import find_damage
+from klamm.common.log.records import NewRecord
+from klamm.common.log.verify import find_damage
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.common.protocol.messages.list_offsets import ListOffsetsPartition
+from klamm.common.protocol.messages.offset_for_leader_epoch import (
+    OffsetForLeaderEpochRequest,
+    OffsetForLeaderPartition,
+    OffsetForLeaderTopic,
+)
+from klamm.common.protocol.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    TopicProduceData,
+)
 from tests.sim.brokers.network import CLIENTS
 
 if TYPE_CHECKING:

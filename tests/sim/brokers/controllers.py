@@ -10,11 +10,11 @@ from controller.plan.brokers import Registration
 from controller.plan.losses import LostReplica
 from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL, supported
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.records import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL, supported
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import (
     ConfigRecord,
     Endpoint,
     FeatureLevelRecord,

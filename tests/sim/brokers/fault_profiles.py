@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from itertools import pairwise
 
-from klamm.ids import NodeId
-from klamm.log.record_batch import iter_batches
-from klamm.log.records import CorruptBatchError
+from klamm.common.ids import NodeId
+from klamm.common.log.record_batch import iter_batches
+from klamm.common.log.records import CorruptBatchError
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.copies import Copies
 from tests.sim.brokers.groups import GroupScenario

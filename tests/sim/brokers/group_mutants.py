@@ -7,7 +7,7 @@ from broker.coordination.record_writer import Outcome
 from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
 from broker.groups.group_partition import GroupPartition
-from klamm.errors import ErrorCode
+from klamm.common.errors import ErrorCode
 from tests.sim.planting import Mutant, Patch
 
 _reconcile = ConsumerGroup.reconcile

@@ -11,27 +11,27 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from broker.groups.coordinator import OFFSETS_TOPIC
-from klamm.errors import ErrorCode
-from klamm.kafka import consumer_protocol
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.consumer_group_heartbeat import (
+from klamm.common.errors import ErrorCode
+from klamm.common.protocol import consumer_protocol
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
 )
-from klamm.kafka.messages.heartbeat import HeartbeatRequest
-from klamm.kafka.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from klamm.kafka.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from klamm.kafka.messages.offset_commit import (
+from klamm.common.protocol.messages.heartbeat import HeartbeatRequest
+from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from klamm.common.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from klamm.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from klamm.kafka.messages.offset_fetch import (
+from klamm.common.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopics,
 )
-from klamm.kafka.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from tests.sim.brokers.applications import IN, Transactional
 from tests.sim.brokers.client import AGAIN_S, RefusedError, top_code
 

@@ -20,10 +20,10 @@ from broker.transactions import state
 from broker.transactions.markers import MarkerSender
 from broker.transactions.state import Status, Transaction
 from broker.transactions.transaction_partition import Change, TransactionEntry, TransactionPartition
-from klamm.errors import ErrorCode
-from klamm.ids import Offset, TopicPartition
-from klamm.log.cleaner import Cleaner
-from klamm.log.record_batch import BatchHeader
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Offset, TopicPartition
+from klamm.common.log.cleaner import Cleaner
+from klamm.common.log.record_batch import BatchHeader
 from tests.sim.brokers import group_mutants, replication_mutants, share_mutants, storage_mutants
 from tests.sim.planting import Mutant, Patch
 

@@ -9,10 +9,10 @@ from hashlib import blake2b
 from math import ceil
 from typing import Any, Protocol
 
-from klamm.ids import NodeId
-from klamm.kafka import codec, header
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.fetch import FetchRequest, FetchResponse
+from klamm.common.ids import NodeId
+from klamm.common.protocol import codec, header
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
 from tests.sim.loop import SimulatedLoop
 
 SIZE_BYTES = 4

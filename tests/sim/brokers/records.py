@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
-from klamm.errors import ApiError, ErrorCode, StorageError
-from klamm.ids import NodeId, Offset
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.list_offsets import (
+from klamm.common.errors import ApiError, ErrorCode, StorageError
+from klamm.common.ids import NodeId, Offset
+from klamm.common.log.log import Log
+from klamm.common.log.record_batch import iter_batches, read_records
+from klamm.common.log.records import NewRecord
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm.log.log import Log
-from klamm.log.record_batch import iter_batches, read_records
-from klamm.log.records import NewRecord
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.client import PASSING, Client, Read
 from tests.sim.brokers.controllers import rack

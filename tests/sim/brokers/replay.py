@@ -14,7 +14,7 @@ import shlex
 import sys
 import time
 
-from klamm.errors import KlammError
+from klamm.common.errors import KlammError
 from tests.sim.brokers import copies, fault_profiles, groups, records, shares
 from tests.sim.brokers.world import BrokersWorld, FaultProfile, Scenario
 from tests.sim.loop import SimulatedLoop

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from broker.groups.share_records import DeliveriesValue
 from broker.shares.deliveries import FINISHED
-from klamm.ids import NodeId
+from klamm.common.ids import NodeId
 from tests.sim.brokers.applications import IN
 
 if TYPE_CHECKING:

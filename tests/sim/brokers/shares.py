@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.describe_share_group_offsets import (
+from klamm.common.metadata.records import ResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsRequestGroup,
 )
-from klamm.metadata.records import ResourceType
 from tests.sim.brokers.applications import IN, Transactional, Writer
 from tests.sim.brokers.copies import COMPACTED, IN_SYNC
 from tests.sim.brokers.groups import GroupScenario

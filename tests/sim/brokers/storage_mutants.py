@@ -11,20 +11,20 @@ from broker.replica.partition_log import PartitionLog
 from broker.replica.storage import PartitionStorage
 from controller.plan import election
 from controller.plan.view import View
-from klamm import directory
-from klamm.errors import NoSpaceError
-from klamm.ids import NodeId, Offset, TopicId
-from klamm.log import log, segment_reader
-from klamm.log.cleaner import Cleaner, LatestOffsets
-from klamm.log.epochs import EpochChain
-from klamm.log.files import Files
-from klamm.log.flushed import FlushedLog, FlushedSegment, reopen
-from klamm.log.log import Log, LogConfig
-from klamm.log.record_batch import BatchHeader
-from klamm.log.records import Record
-from klamm.log.recovery import Recovered
-from klamm.log.segment import Segment, log_path
-from klamm.log.segments import Segments
+from klamm.common import directory
+from klamm.common.errors import NoSpaceError
+from klamm.common.ids import NodeId, Offset, TopicId
+from klamm.common.log import log, segment_reader
+from klamm.common.log.cleaner import Cleaner, LatestOffsets
+from klamm.common.log.epochs import EpochChain
+from klamm.common.log.files import Files
+from klamm.common.log.flushed import FlushedLog, FlushedSegment, reopen
+from klamm.common.log.log import Log, LogConfig
+from klamm.common.log.record_batch import BatchHeader
+from klamm.common.log.records import Record
+from klamm.common.log.recovery import Recovered
+from klamm.common.log.segment import Segment, log_path
+from klamm.common.log.segments import Segments
 from tests.sim.planting import Mutant, Patch
 
 _append = PartitionLog.append

@@ -10,9 +10,9 @@ from uuid import UUID
 from broker.api import groups
 from broker.listener import dispatch
 from broker.replica import compaction
-from klamm.config.broker import BrokerConfig
-from klamm.config.broker_keys import RACK_AWARE
-from klamm.ids import NodeId
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.broker_keys import RACK_AWARE
+from klamm.common.ids import NodeId
 from tests.sim.brokers.broker import SESSION_S, SimBroker, SimClock
 from tests.sim.brokers.controllers import Controllers
 from tests.sim.brokers.network import CONTROLLERS, Network

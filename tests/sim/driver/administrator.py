@@ -15,8 +15,8 @@ from controller.active.voter_changes import ReplaceVoter, VoterChanges, VoterReq
 from controller.active.voter_updater import VoterUpdater
 from controller.quorum.quorum import Quorum
 from controller.raft.voters import Voter, VoterSet
-from klamm.errors import CommitUnknownError, DefiniteError
-from klamm.ids import NodeId, Offset
+from klamm.common.errors import CommitUnknownError, DefiniteError
+from klamm.common.ids import NodeId, Offset
 from tests.sim.chance import exponential
 from tests.sim.driver import voting
 from tests.sim.driver.world import DriverWorld, Node, SimClock, endpoint

@@ -4,9 +4,9 @@ import asyncio
 import random
 
 from controller.quorum.quorum import Quorum
-from klamm.errors import CommitUnknownError, DefiniteError, UnreachableError
-from klamm.ids import Offset
-from klamm.log.records import NewRecord
+from klamm.common.errors import CommitUnknownError, DefiniteError, UnreachableError
+from klamm.common.ids import Offset
+from klamm.common.log.records import NewRecord
 from tests.sim.chance import exponential
 from tests.sim.driver.world import DriverWorld, Node
 from tests.sim.linearizability import Operation

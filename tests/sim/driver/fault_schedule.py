@@ -10,8 +10,8 @@ import random
 from collections.abc import Callable, Sequence
 
 from controller.quorum.quorum import Quorum
-from klamm.errors import KlammError
-from klamm.ids import NodeId
+from klamm.common.errors import KlammError
+from klamm.common.ids import NodeId
 from tests.sim.chance import exponential
 from tests.sim.driver import voting
 from tests.sim.driver.world import DriverWorld, Node

@@ -20,13 +20,13 @@ from controller.quorum.quorum import Quorum
 from controller.quorum.wire.peers import _FetchStream
 from controller.raft.effects import Renounce, SaveQuorumState
 from controller.raft.state import SavedState
-from klamm.errors import StorageError
-from klamm.ids import Epoch, Offset
-from klamm.log.epochs import EpochChain
-from klamm.log.log import Log
-from klamm.log.record_batch import iter_batches
-from klamm.metadata.delta import MetadataDelta
-from klamm.metadata.records import ConfigRecord
+from klamm.common.errors import StorageError
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.epochs import EpochChain
+from klamm.common.log.log import Log
+from klamm.common.log.record_batch import iter_batches
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.records import ConfigRecord
 from klamm.v1 import quorum_pb2 as pb
 from tests.sim.driver import identity_mutants, lost_sector_mutants, snapshot_mutants
 from tests.sim.driver.states import STATES

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 Work = Callable[..., Coroutine[Any, Any, None]]
 
 KEEPALIVE_S = 8.0
-"""A conversation ends if its messages do not arrive for this long (klamm/rpc/channel)."""
+"""A conversation ends if its messages do not arrive for this long (klamm/common/rpc/channel)."""
 
 RETRANSMIT_S = 0.2
 

@@ -15,8 +15,8 @@ from hashlib import blake2b
 from zlib import crc32
 
 from controller.quorum.ports import StateMachine
-from klamm.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.log.record_batch import iter_batches, read_records
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.log.record_batch import iter_batches, read_records
 
 EVENTS_KEPT = 30
 """Number of events that are shown when a check fails."""

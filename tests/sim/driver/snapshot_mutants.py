@@ -2,8 +2,8 @@
 
 from controller.quorum.applier import Applier
 from controller.quorum.ports import StateMachine
-from klamm.ids import OffsetAndEpoch
-from klamm.log.snapshot import PartFile
+from klamm.common.ids import OffsetAndEpoch
+from klamm.common.log.snapshot import PartFile
 from tests.sim.planting import Mutant, Patch
 
 

@@ -16,10 +16,10 @@ from controller.quorum.ports import SnapshotPoint
 from controller.quorum.quorum import Quorum
 from controller.quorum.wire import downloads
 from controller.raft import download
-from klamm.errors import KlammError, StorageError
-from klamm.ids import Offset
-from klamm.log.record_batch import build_batch
-from klamm.log.records import NewRecord
+from klamm.common.errors import KlammError, StorageError
+from klamm.common.ids import Offset
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
 from tests.sim.chance import exponential
 from tests.sim.driver.world import DriverWorld, Node
 

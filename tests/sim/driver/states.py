@@ -17,14 +17,14 @@ from controller.active.snapshots import Snapshots
 from controller.plan.decision import Decision
 from controller.plan.view import View
 from controller.quorum.quorum import Quorum
-from klamm.clock import Clock
-from klamm.config.controller import ControllerConfig
-from klamm.errors import CommitUnknownError, DefiniteError, KlammError
-from klamm.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.metadata.codec import encode
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.loader import MetadataLoader
-from klamm.metadata.records import Cause, ConfigRecord, MetadataRecord, ResourceType
+from klamm.common.clock import Clock
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.errors import CommitUnknownError, DefiniteError, KlammError
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.metadata.codec import encode
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.loader import MetadataLoader
+from klamm.common.metadata.records import Cause, ConfigRecord, MetadataRecord, ResourceType
 from tests.sim.chance import exponential
 from tests.sim.driver.administrator import Administrator
 from tests.sim.driver.fault_schedule import FaultSchedule

@@ -15,12 +15,12 @@ from controller.quorum.quorum import Quorum
 from controller.quorum.quorum_config import QuorumConfig
 from controller.raft.state import RaftConfig
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from klamm.errors import CorruptLogError, StartError, StorageError
-from klamm.ids import DirectoryId, NodeId
-from klamm.log.record_batch import BatchHeader, iter_batches
-from klamm.log.records import CorruptBatchError
-from klamm.metadata.records import Endpoint
-from klamm.rpc.transport import Transport
+from klamm.common.errors import CorruptLogError, StartError, StorageError
+from klamm.common.ids import DirectoryId, NodeId
+from klamm.common.log.record_batch import BatchHeader, iter_batches
+from klamm.common.log.records import CorruptBatchError
+from klamm.common.metadata.records import Endpoint
+from klamm.common.rpc.transport import Transport
 from tests.sim.disk import SimFiles
 from tests.sim.driver import voting
 from tests.sim.driver.disks import CLUSTER, DIRECTORY, Disk

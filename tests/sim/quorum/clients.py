@@ -22,7 +22,7 @@ from controller.raft.effects import (
     RefuseTransfer,
 )
 from controller.raft.events import ProposalMade, ReadRequested, TransferRequested
-from klamm.ids import NO_NODE, NodeId, Offset
+from klamm.common.ids import NO_NODE, NodeId, Offset
 from tests.sim.linearizability import Operation, agree_with_positions, linearizable_by_key
 from tests.sim.quorum.machine import KEYS, Versions, payload
 

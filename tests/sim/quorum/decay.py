@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from controller.quorum.disk.bounds import BOUNDS_EVERY_MS, Bounds
 from controller.raft.state import RaftConfig, SavedState
-from klamm.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 
 if TYPE_CHECKING:
     from tests.sim.quorum.disk import Batch, Disk

@@ -10,7 +10,7 @@ from typing import Any
 from controller.raft import log_recovery, state, step, vote
 from controller.raft.messages import FetchResponse
 from controller.raft.state import RaftConfig, RaftState, SavedState
-from klamm.ids import Epoch, Offset
+from klamm.common.ids import Epoch, Offset
 from tests.sim.planting import Mutant, Patch
 from tests.sim.quorum import decay, node
 from tests.sim.quorum.disk import Disk, Snapshot

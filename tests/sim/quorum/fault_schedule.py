@@ -22,7 +22,7 @@ from controller.raft.effects import (
 )
 from controller.raft.messages import Request, VoteRequest, VoteResponse
 from controller.raft.voters import ReplicaKey, VoterSet
-from klamm.ids import NodeId
+from klamm.common.ids import NodeId
 from tests.sim.chance import exponential
 from tests.sim.quorum import decay
 from tests.sim.quorum.faults import CALM

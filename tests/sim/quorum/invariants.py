@@ -27,7 +27,7 @@ from controller.raft.membership import current_voters
 from controller.raft.messages import FetchRequest, Request, VoteRequest
 from controller.raft.state import Leader, RaftState, SavedState
 from controller.raft.voters import VoterSet, share_majority, voters_at
-from klamm.ids import NodeId, OffsetAndEpoch
+from klamm.common.ids import NodeId, OffsetAndEpoch
 from tests.sim.quorum.disk import Batch, Disk, Entry
 
 if TYPE_CHECKING:

@@ -51,7 +51,7 @@ from controller.raft.messages import (
 from controller.raft.state import Leader, RaftConfig, RaftState, SavedState, restore
 from controller.raft.step import step
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from klamm.ids import DirectoryId, NodeId
+from klamm.common.ids import DirectoryId, NodeId
 from tests.sim.model.monitor import Monitor
 from tests.sim.quorum import decay
 from tests.sim.quorum.contact import Contact

@@ -27,7 +27,7 @@ from controller.raft.events import (
 from controller.raft.messages import FetchSnapshotResponse
 from controller.raft.snapshots import Creation, may_create
 from controller.raft.voters import voters_at
-from klamm.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from tests.sim.quorum.disk import TOKEN_BYTES, Entry, Snapshot, Token
 from tests.sim.quorum.machine import Machine
 

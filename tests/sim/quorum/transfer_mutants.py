@@ -5,7 +5,7 @@ from dataclasses import replace
 from controller.raft import replication, transfer
 from controller.raft.events import Moment, ProposalMade
 from controller.raft.state import Leader, RaftState, Step
-from klamm.ids import Offset
+from klamm.common.ids import Offset
 from tests.sim.planting import Mutant, Patch
 
 

@@ -18,7 +18,7 @@ from controller.raft.effects import Effect
 from controller.raft.events import Event
 from controller.raft.messages import Response
 from controller.raft.state import SavedState
-from klamm.ids import Offset, OffsetAndEpoch
+from klamm.common.ids import Offset, OffsetAndEpoch
 from tests.sim.chance import exponential
 from tests.sim.quorum.clients import Clients
 from tests.sim.quorum.fault_schedule import FaultSchedule

@@ -15,18 +15,18 @@ from controller.plan.brokers import Registration
 from controller.plan.isr import IsrChange, IsrMember
 from controller.plan.topics import CreateResult, NewTopic
 from controller.quorum.ports import LogMovedError
-from klamm.config.controller import ControllerConfig
-from klamm.errors import (
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
     ErrorCode,
     NotControllerError,
     OverloadedError,
 )
-from klamm.ids import NodeId, Offset
-from klamm.metadata.features import METADATA_VERSION_LEVEL
-from klamm.metadata.image import TopicImage
-from klamm.metadata.records import Cause, ResourceType
+from klamm.common.ids import NodeId, Offset
+from klamm.common.metadata.features import METADATA_VERSION_LEVEL
+from klamm.common.metadata.image import TopicImage
+from klamm.common.metadata.records import Cause, ResourceType
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS
 from tests.unit.fake_quorum import FakeQuorum, incarnation

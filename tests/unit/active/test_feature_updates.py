@@ -8,16 +8,16 @@ from controller.active.feature_updates import FeatureUpdates
 from controller.plan.features import FeatureChange, FeatureUpdate
 from controller.quorum.ports import Peer
 from controller.raft.voters import Voter, VoterSet
-from klamm.errors import ApiError, ErrorCode, NotControllerError
-from klamm.ids import NodeId
-from klamm.metadata.features import (
+from klamm.common.errors import ApiError, ErrorCode, NotControllerError
+from klamm.common.ids import NodeId
+from klamm.common.metadata.features import (
     METADATA_VERSION,
     METADATA_VERSION_LEVEL,
     Supported,
     SupportedFeature,
     supported,
 )
-from klamm.metadata.records import Cause
+from klamm.common.metadata.records import Cause
 from tests.unit.active.test_active import ActiveWorld
 from tests.unit.fake_quorum import ME
 

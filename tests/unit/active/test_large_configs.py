@@ -4,8 +4,8 @@ import pytest
 
 from controller.plan.configs import Alteration, AlterResource, Operation
 from controller.plan.topics import NewTopic
-from klamm.errors import ErrorCode
-from klamm.metadata.records import ResourceType
+from klamm.common.errors import ErrorCode
+from klamm.common.metadata.records import ResourceType
 from tests.unit.active.test_active import CAUSE, ActiveWorld, refused
 
 KEY = "leader.replication.throttled.replicas"

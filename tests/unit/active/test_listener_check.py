@@ -6,7 +6,7 @@ import pytest
 
 from controller.active import listener_check
 from controller.active.listener_check import is_gone
-from klamm.metadata.records import Endpoint
+from klamm.common.metadata.records import Endpoint
 
 
 def endpoint(host: str, port: int) -> Endpoint:

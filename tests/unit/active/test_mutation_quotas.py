@@ -6,8 +6,8 @@ from controller.plan.decision import Charge
 from controller.plan.more_partitions import GrowResult, MorePartitions
 from controller.plan.topics import CreateResult, Defaults, DeleteResult, NewTopic
 from controller.plan.view import View
-from klamm.errors import ApiError, ErrorCode
-from klamm.metadata.quotas import Client, entity
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.metadata.quotas import Client, entity
 from tests.clock import FakeClock
 from tests.unit.plan.views import TOPIC, cluster, with_topic
 

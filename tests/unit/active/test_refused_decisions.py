@@ -13,11 +13,11 @@ from controller.plan.brokers import Registration
 from controller.plan.decision import Decision
 from controller.plan.topics import CreateResult, NewTopic
 from controller.quorum.ports import LogMovedError
-from klamm.config.controller import ControllerConfig
-from klamm.errors import ErrorCode
-from klamm.ids import Epoch, NodeId, Offset
-from klamm.log.records import NewRecord
-from klamm.metadata.records import Cause, NoOpRecord
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Epoch, NodeId, Offset
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.records import Cause, NoOpRecord
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.fake_quorum import ME, FakeQuorum, incarnation

@@ -3,7 +3,7 @@
 import pytest
 
 from controller.plan.retention import Kept, Trigger, log_begins_at, log_begins_at_for_room
-from klamm.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 
 MB = 1024 * 1024
 

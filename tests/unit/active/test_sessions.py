@@ -1,7 +1,7 @@
 """The brokers' sessions, with times that the test gives (KAFKA-15019)."""
 
 from controller.active.sessions import EXTRA_MS, NEVER_MS, Sessions
-from klamm.ids import NodeId, Offset
+from klamm.common.ids import NodeId, Offset
 
 ONE, TWO = NodeId(1), NodeId(2)
 EPOCH = {ONE: Offset(3), TWO: Offset(4)}

@@ -6,8 +6,8 @@ from itertools import count
 import pytest
 
 from klamm.admin.history import LINES_MAX, Decision, History
-from klamm.errors import ApiError
-from klamm.ids import Offset
+from klamm.common.errors import ApiError
+from klamm.common.ids import Offset
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2 as records
 

@@ -9,23 +9,29 @@ import pytest
 
 from klamm.admin import groups, kafka_client, offsets
 from klamm.admin.kafka_client import KafkaClient
-from klamm.errors import ApiError, ErrorCode, StartError, UnreachableError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.describe_cluster import DescribeClusterBroker, DescribeClusterResponse
-from klamm.kafka.messages.find_coordinator import Coordinator, FindCoordinatorResponse
-from klamm.kafka.messages.list_groups import ListedGroup, ListGroupsResponse
-from klamm.kafka.messages.list_offsets import (
+from klamm.common.errors import ApiError, ErrorCode, StartError, UnreachableError
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_cluster import (
+    DescribeClusterBroker,
+    DescribeClusterResponse,
+)
+from klamm.common.protocol.messages.find_coordinator import Coordinator, FindCoordinatorResponse
+from klamm.common.protocol.messages.list_groups import ListedGroup, ListGroupsResponse
+from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsPartitionResponse,
     ListOffsetsResponse,
     ListOffsetsTopicResponse,
 )
-from klamm.kafka.messages.metadata import (
+from klamm.common.protocol.messages.metadata import (
     MetadataResponse,
     MetadataResponseBroker,
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
-from klamm.kafka.messages.offset_fetch import OffsetFetchResponse, OffsetFetchResponseGroup
+from klamm.common.protocol.messages.offset_fetch import (
+    OffsetFetchResponse,
+    OffsetFetchResponseGroup,
+)
 
 
 class Brokers(KafkaClient):

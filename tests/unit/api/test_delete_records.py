@@ -8,10 +8,10 @@ import pytest
 from broker.api import delete_records
 from broker.replica.context import FetchRow
 from broker.replica.storage import HIGH_WATERMARKS, LOG_STARTS
-from klamm.errors import ErrorCode
-from klamm.ids import NodeId, Offset
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.delete_records import (
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NodeId, Offset
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsPartitionResult,
     DeleteRecordsRequest,

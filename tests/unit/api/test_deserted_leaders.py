@@ -7,8 +7,8 @@ import pytest
 
 from broker.api.context import LastAnswerError
 from broker.replica.partition import FOLLOWED_MS
-from klamm.errors import ErrorCode
-from klamm.kafka.messages.produce import ProduceResponse
+from klamm.common.errors import ErrorCode
+from klamm.common.protocol.messages.produce import ProduceResponse
 from tests.unit.api import test_fetch
 from tests.unit.api.test_produce import follow, request, row, send
 from tests.unit.api.worlds import ME, THREE, TOPIC, TWO, Replicas, batch, partition_image

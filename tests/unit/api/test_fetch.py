@@ -10,10 +10,11 @@ import pytest
 
 from broker.api import fetch
 from broker.replica.partition import Partition
-from klamm.errors import ErrorCode
-from klamm.ids import Offset
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.fetch import (
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Offset
+from klamm.common.log.record_batch import iter_batches
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import (
     FetchPartition,
     FetchRequest,
     FetchResponse,
@@ -21,7 +22,6 @@ from klamm.kafka.messages.fetch import (
     PartitionData,
     ReplicaState,
 )
-from klamm.log.record_batch import iter_batches
 from tests.unit.api.worlds import (
     EPOCHS,
     ME,

@@ -13,10 +13,11 @@ from broker.replica import fetch_sessions
 from broker.replica.context import FetchRow
 from broker.replica.fetch_sessions import EVICTION_MS, FetchSessions
 from broker.replica.partition import Partition
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import Epoch, NodeId, Offset
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.fetch import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Epoch, NodeId, Offset
+from klamm.common.log.record_batch import iter_batches
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import (
     FetchPartition,
     FetchRequest,
     FetchResponse,
@@ -25,7 +26,6 @@ from klamm.kafka.messages.fetch import (
     PartitionData,
     ReplicaState,
 )
-from klamm.log.record_batch import iter_batches
 from tests.unit.api.worlds import (
     EPOCHS,
     ME,

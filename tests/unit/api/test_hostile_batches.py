@@ -18,26 +18,26 @@ from crc32c import crc32c
 from broker.api import list_offsets, produce
 from broker.api.context import ConnectionState
 from broker.replica.partition import Partition
-from klamm.errors import ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.list_offsets import (
+from klamm.common.errors import ErrorCode
+from klamm.common.log import timestamp_lookup
+from klamm.common.log.compression import Compression, compress
+from klamm.common.log.record_batch import HEADER_BYTES
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.list_offsets import (
     LATEST,
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm.kafka.messages.produce import (
+from klamm.common.protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,
     ProduceResponse,
     TopicProduceData,
 )
-from klamm.kafka.schema import Buffer
-from klamm.log import timestamp_lookup
-from klamm.log.compression import Compression, compress
-from klamm.log.record_batch import HEADER_BYTES
+from klamm.common.protocol.schema import Buffer
 from tests.deadline import DEADLINE_S
 from tests.unit.api.worlds import ME, TOPIC, Replicas, batch, context, partition_image
 

@@ -7,15 +7,15 @@ from typing import Any
 import pytest
 
 from broker.api import list_offsets, offset_for_leader_epoch
-from klamm.errors import ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.list_offsets import (
+from klamm.common.errors import ErrorCode
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm.kafka.messages.offset_for_leader_epoch import (
+from klamm.common.protocol.messages.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderPartition,

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from broker.peers import Peer
-from klamm.kafka.api import ApiKey
+from klamm.common.protocol.api import ApiKey
 from tests.deadline import DEADLINE_S
 
 

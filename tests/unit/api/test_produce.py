@@ -14,25 +14,25 @@ from broker.api import fetch, produce
 from broker.api.context import ConnectionState
 from broker.api.produce import UnacknowledgedProduceError
 from broker.replica import admission
-from klamm.errors import ErrorCode
-from klamm.ids import Epoch, NodeId, Offset
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.fetch import (
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Epoch, NodeId, Offset
+from klamm.common.log.compression import Compression
+from klamm.common.log.record_batch import build_batch, read_header, read_records
+from klamm.common.log.records import NewRecord
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import (
     FetchPartition,
     FetchRequest,
     FetchTopic,
     ReplicaState,
 )
-from klamm.kafka.messages.produce import (
+from klamm.common.protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,
     ProduceResponse,
     TopicProduceData,
 )
-from klamm.log.compression import Compression
-from klamm.log.record_batch import build_batch, read_header, read_records
-from klamm.log.records import NewRecord
 from tests.deadline import DEADLINE_S
 from tests.unit.api.worlds import (
     EPOCHS,
@@ -269,7 +269,7 @@ def test_an_unknown_partition_is_refused(
 ) -> None:
     from uuid import UUID
 
-    from klamm.ids import TopicId
+    from klamm.common.ids import TopicId
 
     moved = partition_image(replicas=(TWO, THREE), leader=TWO)
     replicas.publish(moved, topic="elsewhere", topic_id=TopicId(UUID(int=9)))

@@ -15,20 +15,24 @@ import pytest
 from broker.api import list_offsets, produce
 from broker.api.context import ConnectionState
 from broker.replica.partition import Partition
-from klamm.errors import ErrorCode
-from klamm.ids import Epoch, Offset
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.list_offsets import (
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.compression import Compression
+from klamm.common.log.index import NO_TIMESTAMP
+from klamm.common.log.record_batch import build_batch, peek_header, read_records
+from klamm.common.log.records import NewRecord
+from klamm.common.log.timestamps import state_timestamp
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from klamm.log.compression import Compression
-from klamm.log.index import NO_TIMESTAMP
-from klamm.log.record_batch import build_batch, peek_header, read_records
-from klamm.log.records import NewRecord
-from klamm.log.timestamps import state_timestamp
+from klamm.common.protocol.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    TopicProduceData,
+)
 from tests.clock import FakeClock
 from tests.unit.api.worlds import ME, TOPIC, Replicas, context, partition_image
 

@@ -12,21 +12,21 @@ from broker.long_work import LongWork
 from broker.quotas.clients import ClientQuotas
 from broker.replica.isr import IsrAnswer, IsrChange
 from broker.replica.manager import ReplicaManager
-from klamm.config.broker import BrokerConfig
-from klamm.ids import Epoch, NodeId, Offset, TopicId
-from klamm.kafka.api import ApiKey
-from klamm.log.files import SystemFiles
-from klamm.log.record_batch import build_batch
-from klamm.log.records import NewRecord
-from klamm.metadata.image import (
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.ids import Epoch, NodeId, Offset, TopicId
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.image import (
     BrokerImage,
     MetadataImage,
     PartitionImage,
     TopicImage,
     TopicsImage,
 )
-from klamm.metadata.records import Endpoint, ResourceType
-from klamm.persistent_map import Map
+from klamm.common.metadata.records import Endpoint, ResourceType
+from klamm.common.persistent_map import Map
+from klamm.common.protocol.api import ApiKey
 from tests.clock import FakeClock
 
 ME, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)

@@ -8,9 +8,9 @@ from typing import Any, get_args
 from broker.api.context import Encoded, RequestContext
 from broker.api.error_responses import error_response
 from broker.api.served import APIS
-from klamm.errors import ApiError
-from klamm.kafka import codec
-from klamm.kafka.api import ApiKey
+from klamm.common.errors import ApiError
+from klamm.common.protocol import codec
+from klamm.common.protocol.api import ApiKey
 from tests.unit.api_admin.one_broker import OneBroker
 
 
@@ -31,7 +31,7 @@ def context_of(key: ApiKey, version: int, listener: str = "PLAINTEXT") -> Reques
 
 def message(key: ApiKey, values: dict[str, Any]) -> Any:
     """Convert dicts and lists to a request."""
-    module = import_module(f"klamm.kafka.messages.{key.name.lower()}")
+    module = import_module(f"klamm.common.protocol.messages.{key.name.lower()}")
 
     def made(kind: type, given: dict[str, Any]) -> Any:
         return kind(**{name: _made(kind, name, value) for name, value in given.items()})

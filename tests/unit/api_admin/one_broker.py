@@ -30,24 +30,22 @@ from controller.active.controller import ActiveController
 from controller.plan.decision import Decision
 from controller.plan.view import View
 from controller.server.admin_service import AdminService
-from klamm.clock import SystemClock
-from klamm.config.broker import BrokerConfig
-from klamm.config.controller import ControllerConfig
-from klamm.errors import (
+from klamm.common.clock import SystemClock
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
     ErrorCode,
     KlammError,
     UnreachableError,
 )
-from klamm.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.kafka import codec, header
-from klamm.kafka.api import ApiKey
-from klamm.log.files import SystemFiles
-from klamm.metadata.delta import MetadataDelta
-from klamm.metadata.features import METADATA_VERSION
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.records import (
+from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.log.files import SystemFiles
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.features import METADATA_VERSION
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import (
     BrokerRegistrationChangeRecord,
     Cause,
     Endpoint,
@@ -55,7 +53,9 @@ from klamm.metadata.records import (
     MetadataRecord,
     RegisterBrokerRecord,
 )
-from klamm.security.acls import Authorizer
+from klamm.common.protocol import codec, header
+from klamm.common.protocol.api import ApiKey
+from klamm.common.security.acls import Authorizer
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import metadata_pb2, quorum_pb2
 from tests.deadline import DEADLINE_S

@@ -6,34 +6,37 @@ from uuid import UUID
 
 import pytest
 
-from klamm.errors import ErrorCode, UnreachableError
-from klamm.ids import NodeId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.add_raft_voter import AddRaftVoterRequest, Listener
-from klamm.kafka.messages.alter_configs import (
+from klamm.common.errors import ErrorCode, UnreachableError
+from klamm.common.ids import NodeId
+from klamm.common.metadata.records import ResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, Listener
+from klamm.common.protocol.messages.alter_configs import (
     AlterableConfig,
     AlterConfigsRequest,
     AlterConfigsResource,
 )
-from klamm.kafka.messages.alter_replica_log_dirs import (
+from klamm.common.protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDir,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirTopic,
 )
-from klamm.kafka.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
-from klamm.kafka.messages.describe_log_dirs import (
+from klamm.common.protocol.messages.create_partitions import (
+    CreatePartitionsRequest,
+    CreatePartitionsTopic,
+)
+from klamm.common.protocol.messages.describe_log_dirs import (
     DescribableLogDirTopic,
     DescribeLogDirsRequest,
 )
-from klamm.kafka.messages.describe_producers import DescribeProducersRequest, TopicRequest
-from klamm.kafka.messages.describe_quorum import (
+from klamm.common.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
+from klamm.common.protocol.messages.describe_quorum import (
     DescribeQuorumRequest,
     RequestPartitionData,
     RequestTopicData,
 )
-from klamm.kafka.messages.remove_raft_voter import RemoveRaftVoterRequest
-from klamm.kafka.messages.unregister_broker import UnregisterBrokerRequest
-from klamm.metadata.records import ResourceType
+from klamm.common.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
+from klamm.common.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from klamm.v1 import admin_pb2 as pb
 from tests.unit.api.worlds import batch
 from tests.unit.api_admin.asking import ask, versions

@@ -14,38 +14,38 @@ from broker.api import error_responses
 from broker.api.authorization import authorized
 from broker.api.context import RequestContext
 from broker.api.served import APIS
-from klamm.config.security import AuthorizerConfig
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.consumer_group_describe import (
-    Assignment,
-    ConsumerGroupDescribeResponse,
-    DescribedGroup,
-    Member,
-    TopicPartitions,
-)
-from klamm.kafka.messages.create_topics import (
-    CreatableTopicConfigs,
-    CreatableTopicResult,
-    CreateTopicsResponse,
-)
-from klamm.kafka.messages.fetch import ReplicaState
-from klamm.kafka.messages.offset_fetch import (
-    OffsetFetchResponse,
-    OffsetFetchResponseGroup,
-    OffsetFetchResponsePartitions,
-    OffsetFetchResponseTopics,
-)
-from klamm.metadata.access import (
+from klamm.common.config.security import AuthorizerConfig
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
     PatternType,
     Permission,
 )
-from klamm.metadata.records import FeatureLevelRecord
-from klamm.persistent_map import Map
-from klamm.security.acls import Authorizer
+from klamm.common.metadata.records import FeatureLevelRecord
+from klamm.common.persistent_map import Map
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.consumer_group_describe import (
+    Assignment,
+    ConsumerGroupDescribeResponse,
+    DescribedGroup,
+    Member,
+    TopicPartitions,
+)
+from klamm.common.protocol.messages.create_topics import (
+    CreatableTopicConfigs,
+    CreatableTopicResult,
+    CreateTopicsResponse,
+)
+from klamm.common.protocol.messages.fetch import ReplicaState
+from klamm.common.protocol.messages.offset_fetch import (
+    OffsetFetchResponse,
+    OffsetFetchResponseGroup,
+    OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopics,
+)
+from klamm.common.security.acls import Authorizer
 from tests.unit.api_admin.asking import ask, message
 from tests.unit.api_admin.one_broker import OneBroker
 

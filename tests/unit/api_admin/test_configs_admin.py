@@ -5,22 +5,22 @@ from typing import Any
 
 import pytest
 
-from klamm.config.dynamic_keys import DYNAMIC_KEYS
-from klamm.config.topic_keys import TOPIC_KEYS
-from klamm.errors import ApiError, ErrorCode, UnreachableError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from klamm.kafka.messages.describe_configs import (
+from klamm.common.config.dynamic_keys import DYNAMIC_KEYS
+from klamm.common.config.topic_keys import TOPIC_KEYS
+from klamm.common.errors import ApiError, ErrorCode, UnreachableError
+from klamm.common.metadata.records import ConfigRecord, ResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from klamm.common.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
 )
-from klamm.kafka.messages.incremental_alter_configs import (
+from klamm.common.protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from klamm.kafka.messages.list_config_resources import ListConfigResourcesRequest
-from klamm.metadata.records import ConfigRecord, ResourceType
+from klamm.common.protocol.messages.list_config_resources import ListConfigResourcesRequest
 from tests.unit.api_admin.asking import ask, versions
 from tests.unit.api_admin.one_broker import ME, OneBroker
 

@@ -8,19 +8,19 @@ from typing import Any
 import pytest
 
 from broker.control.dynamic_config import DynamicConfigPublisher
-from klamm.config.broker import BrokerConfig
-from klamm.errors import ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.api_versions import ApiVersionsRequest
-from klamm.kafka.messages.incremental_alter_configs import (
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.errors import ErrorCode
+from klamm.common.metadata.image import EMPTY
+from klamm.common.metadata.records import ConfigRecord, ResourceType
+from klamm.common.metadata.snapshot import difference
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.common.protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from klamm.kafka.messages.list_config_resources import ListConfigResourcesRequest
-from klamm.metadata.image import EMPTY
-from klamm.metadata.records import ConfigRecord, ResourceType
-from klamm.metadata.snapshot import difference
+from klamm.common.protocol.messages.list_config_resources import ListConfigResourcesRequest
 from tests.unit.api_admin.asking import ask
 from tests.unit.api_admin.one_broker import ME, FakeMetadata, OneBroker, RawClient
 from tests.unit.api_admin.test_configs_admin import describe

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from broker.api.error_responses import error_response
-from klamm.errors import ErrorCode
-from klamm.kafka import codec
-from klamm.kafka.api import ApiKey
+from klamm.common.errors import ErrorCode
+from klamm.common.protocol import codec
+from klamm.common.protocol.api import ApiKey
 from tests.unit.api_admin.asking import message
 from tests.unit.kafka.random_messages import random_message
 

@@ -6,13 +6,13 @@ import pytest
 
 from broker.api import api_versions
 from broker.api.context import RequestContext
-from klamm.errors import ApiError, ErrorCode, UnreachableError
-from klamm.kafka import codec
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.api_versions import ApiVersionsRequest
-from klamm.kafka.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
-from klamm.metadata.features import METADATA_VERSION, supported
-from klamm.metadata.records import FeatureLevelRecord
+from klamm.common.errors import ApiError, ErrorCode, UnreachableError
+from klamm.common.metadata.features import METADATA_VERSION, supported
+from klamm.common.metadata.records import FeatureLevelRecord
+from klamm.common.protocol import codec
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.common.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 from tests.unit.api_admin.asking import ask, versions
 from tests.unit.api_admin.one_broker import OneBroker
 

@@ -2,12 +2,12 @@
 
 import pytest
 
-from klamm.errors import ErrorCode, UnreachableError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.describe_cluster import DescribeClusterRequest
-from klamm.kafka.messages.find_coordinator import FindCoordinatorRequest
-from klamm.kafka.messages.init_producer_id import InitProducerIdRequest
-from klamm.metadata.records import BrokerRegistrationChangeRecord
+from klamm.common.errors import ErrorCode, UnreachableError
+from klamm.common.metadata.records import BrokerRegistrationChangeRecord
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_cluster import DescribeClusterRequest
+from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
 from tests.unit.api_admin.asking import ask, versions
 from tests.unit.api_admin.one_broker import ME, OneBroker
 

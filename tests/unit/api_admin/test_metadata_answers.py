@@ -10,18 +10,9 @@ import pytest
 
 from broker.api import auto_create, metadata
 from broker.api.context import Encoded, RequestContext
-from klamm.errors import ApiError, ErrorCode, UnreachableError
-from klamm.ids import NO_NODE, NodeId, Offset, TopicId
-from klamm.kafka import codec
-from klamm.kafka.api import ApiKey
-from klamm.kafka.errors import MalformedFrameError
-from klamm.kafka.messages.metadata import (
-    MetadataRequest,
-    MetadataRequestTopic,
-    MetadataResponse,
-    MetadataResponseTopic,
-)
-from klamm.metadata.records import (
+from klamm.common.errors import ApiError, ErrorCode, UnreachableError
+from klamm.common.ids import NO_NODE, NodeId, Offset, TopicId
+from klamm.common.metadata.records import (
     BrokerRegistrationChangeRecord,
     NewPartition,
     PartitionChange,
@@ -29,6 +20,15 @@ from klamm.metadata.records import (
     PartitionRecord,
     RemoveTopicRecord,
     TopicRecord,
+)
+from klamm.common.protocol import codec
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.errors import MalformedFrameError
+from klamm.common.protocol.messages.metadata import (
+    MetadataRequest,
+    MetadataRequestTopic,
+    MetadataResponse,
+    MetadataResponseTopic,
 )
 from tests.unit.api_admin.one_broker import ME, OneBroker
 

@@ -6,15 +6,8 @@ from uuid import UUID
 
 import pytest
 
-from klamm.ids import TopicId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.describe_cluster import DescribeClusterRequest
-from klamm.kafka.messages.describe_topic_partitions import (
-    DescribeTopicPartitionsRequest,
-    TopicRequest,
-)
-from klamm.kafka.messages.metadata import MetadataRequest, MetadataRequestTopic
-from klamm.metadata.access import (
+from klamm.common.ids import TopicId
+from klamm.common.metadata.access import (
     CLUSTER,
     AccessControlEntry,
     AclOperation,
@@ -22,7 +15,14 @@ from klamm.metadata.access import (
     PatternType,
     Permission,
 )
-from klamm.metadata.records import AccessControlEntryRecord, TopicRecord
+from klamm.common.metadata.records import AccessControlEntryRecord, TopicRecord
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_cluster import DescribeClusterRequest
+from klamm.common.protocol.messages.describe_topic_partitions import (
+    DescribeTopicPartitionsRequest,
+    TopicRequest,
+)
+from klamm.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from tests.unit.api_admin.asking import ask, versions
 from tests.unit.api_admin.one_broker import ME, OneBroker
 

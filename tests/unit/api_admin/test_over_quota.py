@@ -7,25 +7,11 @@ from uuid import UUID
 
 import pytest
 
-from klamm.ids import Epoch, NodeId, Offset, TopicId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.fetch import (
-    FetchPartition,
-    FetchRequest,
-    FetchResponse,
-    FetchTopic,
-)
-from klamm.kafka.messages.metadata import MetadataRequest, MetadataResponse
-from klamm.kafka.messages.produce import (
-    PartitionProduceData,
-    ProduceRequest,
-    ProduceResponse,
-    TopicProduceData,
-)
-from klamm.log.record_batch import build_batch
-from klamm.log.records import NewRecord
-from klamm.metadata.quotas import entity
-from klamm.metadata.records import (
+from klamm.common.ids import Epoch, NodeId, Offset, TopicId
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.quotas import entity
+from klamm.common.metadata.records import (
     ClientQuotaRecord,
     NewPartition,
     PartitionChange,
@@ -33,7 +19,21 @@ from klamm.metadata.records import (
     PartitionRecord,
     TopicRecord,
 )
-from klamm.telemetry.metrics import BROKER
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import (
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    FetchTopic,
+)
+from klamm.common.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from klamm.common.protocol.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    ProduceResponse,
+    TopicProduceData,
+)
+from klamm.common.telemetry.metrics import BROKER
 from tests.unit.api_admin.one_broker import ME, OneBroker, RawClient
 
 TOPIC = TopicId(UUID(int=9))

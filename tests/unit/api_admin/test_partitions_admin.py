@@ -5,22 +5,22 @@ from uuid import uuid4
 
 import pytest
 
-from klamm.errors import ErrorCode, UnreachableError
-from klamm.ids import NO_NODE, NodeId, TopicId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.describe_topic_partitions import (
-    Cursor,
-    DescribeTopicPartitionsRequest,
-    TopicRequest,
-)
-from klamm.kafka.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
-from klamm.metadata.records import (
+from klamm.common.errors import ErrorCode, UnreachableError
+from klamm.common.ids import NO_NODE, NodeId, TopicId
+from klamm.common.metadata.records import (
     NewPartition,
     PartitionChange,
     PartitionChangeRecord,
     PartitionRecord,
     TopicRecord,
 )
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_topic_partitions import (
+    Cursor,
+    DescribeTopicPartitionsRequest,
+    TopicRequest,
+)
+from klamm.common.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
 from klamm.v1 import admin_pb2 as pb
 from tests.unit.api_admin.asking import ask, versions
 from tests.unit.api_admin.one_broker import OneBroker

@@ -4,20 +4,20 @@ from typing import Any
 
 import pytest
 
-from klamm.errors import ErrorCode, UnreachableError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.alter_client_quotas import (
+from klamm.common.errors import ErrorCode, UnreachableError
+from klamm.common.metadata.quotas import entity
+from klamm.common.metadata.records import ClientQuotaRecord
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.alter_client_quotas import (
     AlterClientQuotasRequest,
     OpData,
     RequestEntryData,
 )
-from klamm.kafka.messages.describe_client_quotas import (
+from klamm.common.protocol.messages.describe_client_quotas import (
     ComponentData,
     DescribeClientQuotasRequest,
     EntityData,
 )
-from klamm.metadata.quotas import entity
-from klamm.metadata.records import ClientQuotaRecord
 from tests.unit.api_admin.asking import ask, versions
 from tests.unit.api_admin.one_broker import OneBroker
 

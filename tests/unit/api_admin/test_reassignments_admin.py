@@ -4,19 +4,19 @@ from uuid import uuid4
 
 import pytest
 
-from klamm.errors import ErrorCode, UnreachableError
-from klamm.ids import NodeId, TopicId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.alter_partition_reassignments import (
+from klamm.common.errors import ErrorCode, UnreachableError
+from klamm.common.ids import NodeId, TopicId
+from klamm.common.metadata.records import NewPartition, PartitionRecord, TopicRecord
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     ReassignablePartition,
     ReassignableTopic,
 )
-from klamm.kafka.messages.list_partition_reassignments import (
+from klamm.common.protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsTopics,
 )
-from klamm.metadata.records import NewPartition, PartitionRecord, TopicRecord
 from tests.unit.api_admin.asking import ask, versions
 from tests.unit.api_admin.one_broker import OneBroker
 

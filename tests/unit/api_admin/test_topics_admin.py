@@ -6,7 +6,7 @@ from uuid import UUID
 
 import pytest
 
-from klamm.errors import (
+from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
     ErrorCode,
@@ -15,19 +15,19 @@ from klamm.errors import (
     OverloadedError,
     UnreachableError,
 )
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.create_partitions import (
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.create_partitions import (
     CreatePartitionsRequest,
     CreatePartitionsTopic,
 )
-from klamm.kafka.messages.create_topics import (
+from klamm.common.protocol.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from klamm.kafka.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from klamm.rpc.status import BadRequestError
+from klamm.common.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from klamm.common.rpc.status import BadRequestError
 from tests.unit.api_admin.asking import ask, versions
 from tests.unit.api_admin.one_broker import OneBroker
 

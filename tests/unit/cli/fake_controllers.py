@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from klamm.cli.network import Network
-from klamm.errors import KlammError, UnreachableError
-from klamm.ids import Offset
-from klamm.rpc.status import CompactedError
+from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.ids import Offset
+from klamm.common.rpc.status import CompactedError
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse

@@ -5,14 +5,14 @@ from typing import Any
 import pytest
 
 from klamm.cli import acl_words
-from klamm.metadata.access import (
+from klamm.common.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
     PatternType,
     Permission,
 )
-from klamm.security.acls import Decision, Reason, Requester
+from klamm.common.security.acls import Decision, Reason, Requester
 
 TOPIC, GROUP, CLUSTER = AclResourceType.TOPIC, AclResourceType.GROUP, AclResourceType.CLUSTER
 READ, ALL = AclOperation.READ, AclOperation.ALL

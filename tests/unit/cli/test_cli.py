@@ -12,8 +12,8 @@ import pytest
 
 from klamm.cli import output
 from klamm.cli.app import COMMANDS, SECTIONS, run
-from klamm.errors import ApiError, CommitUnknownError, ErrorCode
-from klamm.ids import format_uuid
+from klamm.common.errors import ApiError, CommitUnknownError, ErrorCode
+from klamm.common.ids import format_uuid
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import quorum_pb2 as quorum
 from klamm.v1 import records_pb2 as records

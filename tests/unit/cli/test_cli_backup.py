@@ -13,9 +13,9 @@ from typer.testing import CliRunner
 
 from klamm.cli.app import app, run
 from klamm.cli.quorum.backup import keep
-from klamm.log.checkpoint import write_atomically
-from klamm.log.files import SystemFile, SystemFiles
-from klamm.metadata.backup import read
+from klamm.common.log.checkpoint import write_atomically
+from klamm.common.log.files import SystemFile, SystemFiles
+from klamm.common.metadata.backup import read
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.cli.fake_controllers import FakeControllers
 from tests.unit.metadata.histories import history

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from klamm.cli.app import run
-from klamm.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from tests.unit.cli.fake_controllers import FakeControllers

@@ -9,7 +9,7 @@ import typer
 
 from klamm.cli.app import run
 from klamm.cli.history import begin_of
-from klamm.ids import Offset
+from klamm.common.ids import Offset
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2 as records
 from tests.unit.cli.fake_controllers import HEADER, FakeControllers

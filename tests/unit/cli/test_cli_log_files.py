@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from klamm.cli.log_files import METADATA_LOG, read_metadata_log
-from klamm.errors import StartError
-from klamm.ids import Epoch, Offset
-from klamm.log.record_batch import build_batch
-from klamm.log.records import ControlType, NewRecord, control_key
+from klamm.common.errors import StartError
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import ControlType, NewRecord, control_key
 from klamm.v1 import records_pb2 as records
 
 

@@ -7,7 +7,7 @@ from confluent_kafka import KafkaError
 from klamm.admin import kafka
 from klamm.cli.records import LINE_BYTES_MAX, _records
 from klamm.cli.tour_traffic import DeliveryRecord
-from klamm.errors import StartError, UnreachableError
+from klamm.common.errors import StartError, UnreachableError
 
 
 @pytest.mark.parametrize(

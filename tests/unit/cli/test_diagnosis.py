@@ -14,10 +14,10 @@ from klamm.cli.app import run
 from klamm.cli.network import Network
 from klamm.cluster import cluster_file
 from klamm.cluster.layout import new_layout
-from klamm.config.security import PLAIN_TEXT, LinkSecurity, Login
-from klamm.errors import UnreachableError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.metadata import MetadataResponse
+from klamm.common.config.security import PLAIN_TEXT, LinkSecurity, Login
+from klamm.common.errors import UnreachableError
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.metadata import MetadataResponse
 from klamm.v1 import records_pb2 as records
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 from tests.unit.cli.fake_controllers import FakeControllers

@@ -7,8 +7,8 @@ from pathlib import Path
 from typer.testing import CliRunner
 
 from klamm.cli.app import app
-from klamm.log.snapshot import format_name
-from klamm.metadata.snapshot import records
+from klamm.common.log.snapshot import format_name
+from klamm.common.metadata.snapshot import records
 from tests.unit.metadata.histories import history
 from tests.unit.metadata.test_metadata_snapshot import snapshot_of
 

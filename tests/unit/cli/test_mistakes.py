@@ -14,7 +14,7 @@ from klamm.admin import kafka
 from klamm.cli import tour_script
 from klamm.cli.app import run
 from klamm.cluster import state
-from klamm.errors import CommitUnknownError, StartError
+from klamm.common.errors import CommitUnknownError, StartError
 from klamm.v1 import records_pb2 as records
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse, ReplicaState
 from tests.unit.cli.fake_controllers import FakeControllers

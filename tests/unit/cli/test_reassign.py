@@ -12,9 +12,9 @@ import pytest
 
 from klamm.cli import reassign
 from klamm.cli.app import run
-from klamm.ids import NodeId
-from klamm.metadata.image import PartitionImage
-from klamm.metadata.records import NewPartition, PartitionChange, PartitionChangeRecord
+from klamm.common.ids import NodeId
+from klamm.common.metadata.image import PartitionImage
+from klamm.common.metadata.records import NewPartition, PartitionChange, PartitionChangeRecord
 from tests.deadline import DEADLINE_S
 from tests.unit.api_admin.one_broker import ME, OneBroker
 from tests.unit.api_admin.test_reassignments_admin import create, nodes

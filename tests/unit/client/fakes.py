@@ -14,9 +14,9 @@ from typing import Any
 import grpc.aio
 
 from controller.server.grpc_server import GrpcServer
-from klamm.errors import ApiError, ErrorCode, KlammError, NotControllerError
-from klamm.ids import NO_NODE, Epoch, NodeId
-from klamm.rpc import status
+from klamm.common.errors import ApiError, ErrorCode, KlammError, NotControllerError
+from klamm.common.ids import NO_NODE, Epoch, NodeId
+from klamm.common.rpc import status
 from klamm.v1 import admin_pb2, controller_pb2, metadata_pb2
 from klamm.v1.admin_pb2_grpc import AdminServiceServicer, add_AdminServiceServicer_to_server
 from klamm.v1.controller_pb2_grpc import (

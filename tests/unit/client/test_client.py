@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator
 import pytest
 
 from controller.server.grpc_server import GrpcServer
-from klamm.client.client import ControllerClient
-from klamm.client.controllers import NODES_MAX
-from klamm.errors import (
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.controller_client.controllers import NODES_MAX
+from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
     ErrorCode,
@@ -20,8 +20,8 @@ from klamm.errors import (
     OverloadedError,
     UnreachableError,
 )
-from klamm.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.rpc.status import BadRequestError
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
+from klamm.common.rpc.status import BadRequestError
 from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.controller_pb2 import AllocateProducerIdsRequest, SessionRequest
 from klamm.v1.metadata_pb2 import DescribeClusterRequest
@@ -176,7 +176,7 @@ async def test_there_is_no_pause_before_a_call_to_the_named_leader(
     def pause_s(_: object) -> float:
         raise AssertionError("paused, and knew where to go")
 
-    monkeypatch.setattr("klamm.client.client._usual_pause_s", pause_s)
+    monkeypatch.setattr("klamm.common.controller_client.client._usual_pause_s", pause_s)
     quorum, controllers, client = world
     quorum.elect(1)
     await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)

@@ -4,11 +4,11 @@ import grpc.aio
 import pytest
 
 from controller.server.grpc_server import GrpcServer
-from klamm.client.client import ControllerClient
 from klamm.cluster.certificate_authority import Authority
-from klamm.config.controller import ControllerConfig
-from klamm.errors import HandshakeError
-from klamm.rpc.transport import Transport
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.errors import HandshakeError
+from klamm.common.rpc.transport import Transport
 from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.metadata_pb2 import DescribeClusterRequest
 from tests.deadline import DEADLINE_MS

@@ -11,10 +11,10 @@ import signal
 import sys
 from pathlib import Path
 
-from klamm.config.properties import read_properties
-from klamm.directory import DataDirectory
-from klamm.ids import NodeId
-from klamm.telemetry.http import HealthServer, Pages
+from klamm.common.config.properties import read_properties
+from klamm.common.directory import DataDirectory
+from klamm.common.ids import NodeId
+from klamm.common.telemetry.http import HealthServer, Pages
 
 
 async def main(keys: dict[str, str]) -> None:

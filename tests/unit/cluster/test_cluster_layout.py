@@ -18,10 +18,10 @@ from klamm.cluster.layout import (
     layout_from_json,
     new_layout,
 )
-from klamm.config.broker import BrokerConfig
-from klamm.config.controller import ControllerConfig
-from klamm.config.sources import from_file
-from klamm.errors import StartError
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.config.sources import from_file
+from klamm.common.errors import StartError
 
 
 def layout(directory: Path, controllers: int = 3, brokers: int = 3) -> ClusterLayout:

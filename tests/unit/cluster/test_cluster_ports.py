@@ -15,7 +15,7 @@ from klamm.cluster.ports import (
     check_ports,
     choose_ports,
 )
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 
 
 @pytest.fixture

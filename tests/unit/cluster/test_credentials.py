@@ -7,8 +7,8 @@ import pytest
 
 from klamm.cluster import credentials
 from klamm.cluster.cluster import LocalCluster
-from klamm.errors import StartError
-from klamm.security import tls
+from klamm.common.errors import StartError
+from klamm.common.security import tls
 
 SERVERS = "127.0.0.1:9092"
 

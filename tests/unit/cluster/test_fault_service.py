@@ -9,11 +9,11 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from klamm.cluster.state import socket_path
 from klamm.cluster import fault_service
 from klamm.cluster.fault_service import FAULTS_MAX, FaultService
-from klamm.errors import StartError
-from klamm.faults.fault import Fault, InvalidFaultError
+from klamm.cluster.state import socket_path
+from klamm.common.errors import StartError
+from klamm.common.faults.fault import Fault, InvalidFaultError
 from tests.deadline import DEADLINE_S
 
 LOST = Fault(api="Produce", then="request lost")

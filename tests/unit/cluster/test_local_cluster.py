@@ -15,7 +15,7 @@ from klamm.cluster.health import not_ready
 from klamm.cluster.layout import NodeLayout, controller_name
 from klamm.cluster.node_process import NodeCommand, NodeProcess
 from klamm.cluster.ports import PortLocks
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 
 pytestmark = pytest.mark.slow  # Each test starts processes.
 

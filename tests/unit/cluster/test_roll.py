@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import pytest
 
 from klamm.cluster.roll import roll
-from klamm.errors import StartError, UnreachableError
+from klamm.common.errors import StartError, UnreachableError
 
 
 class FakeCluster:

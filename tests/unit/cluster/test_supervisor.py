@@ -12,7 +12,7 @@ from klamm.cluster import cluster_file, lifecycle
 from klamm.cluster.cluster import LocalCluster
 from klamm.cluster.node_process import NodeCommand
 from klamm.cluster.supervisor import SUPERVISOR_FILE, NoSupervisorError, Supervisor, send_command
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 
 pytestmark = pytest.mark.slow  # Each test starts processes.
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from klamm.config.client import client_security
-from klamm.errors import StartError
+from klamm.common.config.client import client_security
+from klamm.common.errors import StartError
 
 FILE = """\
 bootstrap.servers=kafka:9092

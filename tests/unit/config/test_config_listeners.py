@@ -2,7 +2,7 @@
 
 import pytest
 
-from klamm.config.listeners import (
+from klamm.common.config.listeners import (
     Listener,
     format_address,
     parse_address,

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from klamm.config.broker import BrokerConfig
-from klamm.config.controller import ControllerConfig
-from klamm.config.listeners import Listener
-from klamm.config.load import Arguments, load_broker, load_controller, parse_arguments
-from klamm.config.sources import key_of_variable
-from klamm.errors import StartError
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.config.listeners import Listener
+from klamm.common.config.load import Arguments, load_broker, load_controller, parse_arguments
+from klamm.common.config.sources import key_of_variable
+from klamm.common.errors import StartError
 
 BROKER = ("node.id=1", "cluster.id=c", "controller.quorum.voters=1@h:9093")
 

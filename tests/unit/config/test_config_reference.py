@@ -2,11 +2,11 @@
 
 from pathlib import Path
 
-from klamm.config.group_keys import GROUP_KEYS
-from klamm.config.reference import reference_json, reference_markdown
-from klamm.config.security_keys import SECURITY_KEYS
-from klamm.config.settings import ALL_KEYS
-from klamm.config.topic_keys import BROKER_SYNONYMS, COARSER_UNITS, TOPIC_KEYS
+from klamm.common.config.group_keys import GROUP_KEYS
+from klamm.common.config.reference import reference_json, reference_markdown
+from klamm.common.config.security_keys import SECURITY_KEYS
+from klamm.common.config.settings import ALL_KEYS
+from klamm.common.config.topic_keys import BROKER_SYNONYMS, COARSER_UNITS, TOPIC_KEYS
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = ROOT / "docs" / "reference" / "configuration.md"
@@ -23,10 +23,10 @@ READ_BY_CONFIG = {
     "ssl.keystore.type",
     "ssl.truststore.type",
 }
-"""Keys that only `klamm/config` reads, because they determine the meaning of others."""
+"""Keys that only `klamm/common/config` reads, because they determine the meaning of others."""
 
 
-SECURITY = ROOT / "klamm" / "config" / "security.py"
+SECURITY = ROOT / "klamm" / "common" / "config" / "security.py"
 
 
 def test_the_page_is_up_to_date() -> None:

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from klamm.config.broker import BrokerConfig
-from klamm.config.controller import ControllerConfig
-from klamm.config.load import Arguments, load_broker
-from klamm.config.security import LinkSecurity, OauthConfig
-from klamm.errors import StartError
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.config.load import Arguments, load_broker
+from klamm.common.config.security import LinkSecurity, OauthConfig
+from klamm.common.errors import StartError
 
 FILE = """\
 node.id=1

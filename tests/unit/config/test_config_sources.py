@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from klamm.config.settings import ALL_KEYS
-from klamm.config.sources import (
+from klamm.common.config.settings import ALL_KEYS
+from klamm.common.config.sources import (
     Given,
     from_environment,
     from_overrides,

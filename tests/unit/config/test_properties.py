@@ -2,7 +2,7 @@
 
 import pytest
 
-from klamm.config.properties import Property, read_properties
+from klamm.common.config.properties import Property, read_properties
 
 
 @pytest.mark.parametrize(

@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from klamm.config.broker import BrokerConfig
-from klamm.config.keys import ConfigKey, Kind
-from klamm.config.topic import KAFKA_DEFAULTS, TopicConfig, violations
-from klamm.config.topic_keys import BROKER_SYNONYMS, TOPIC_KEYS
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.keys import ConfigKey, Kind
+from klamm.common.config.topic import KAFKA_DEFAULTS, TopicConfig, violations
+from klamm.common.config.topic_keys import BROKER_SYNONYMS, TOPIC_KEYS
 
 EXCEPTIONS = {("compression.gzip.level", 0)}
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from klamm.config.initial_topics import InitialTopic, parse_topics
+from klamm.common.config.initial_topics import InitialTopic, parse_topics
 
 ORDERS = InitialTopic(name="orders", partitions=6, replicas=3)
 EVENTS = InitialTopic(name="events", partitions=1, replicas=1, cleanup_policy="compact")

@@ -8,8 +8,8 @@ import pytest
 
 from broker.control.isr import AlterPartitionManager
 from broker.replica.isr import IsrAnswer, IsrChange, IsrMember
-from klamm.errors import ApiError, ErrorCode, UnreachableError
-from klamm.ids import Epoch, NodeId, Offset, TopicId
+from klamm.common.errors import ApiError, ErrorCode, UnreachableError
+from klamm.common.ids import Epoch, NodeId, Offset, TopicId
 from klamm.v1 import controller_pb2 as pb
 from tests.deadline import DEADLINE_S
 

@@ -7,8 +7,8 @@ from uuid import UUID
 import pytest
 
 from broker.control.losses import LossReports
-from klamm.errors import UnreachableError
-from klamm.ids import Epoch, NodeId, Offset, TopicId
+from klamm.common.errors import UnreachableError
+from klamm.common.ids import Epoch, NodeId, Offset, TopicId
 from klamm.v1 import controller_pb2 as pb
 from tests.deadline import DEADLINE_S
 

@@ -13,14 +13,14 @@ import pytest
 from broker.control import follower as subject
 from broker.control.follower import MetadataFollower
 from controller.server.grpc_server import GrpcServer
-from klamm.client.client import ControllerClient
-from klamm.client.controllers import Leader
-from klamm.errors import StartError
-from klamm.ids import Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.record_batch import build_batch, iter_batches
-from klamm.log.records import NewRecord
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.snapshot_batches import SnapshotReader
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.controller_client.controllers import Leader
+from klamm.common.errors import StartError
+from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.record_batch import build_batch, iter_batches
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.snapshot_batches import SnapshotReader
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1.quorum_pb2_grpc import QuorumServiceServicer, add_QuorumServiceServicer_to_server
 from tests.deadline import DEADLINE_S

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from broker.control.producer_ids import PREFETCH_LEFT, ProducerIds
-from klamm.errors import UnreachableError
-from klamm.ids import NodeId, Offset
+from klamm.common.errors import UnreachableError
+from klamm.common.ids import NodeId, Offset
 from klamm.v1 import controller_pb2 as pb
 from tests.deadline import DEADLINE_MS
 

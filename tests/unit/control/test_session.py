@@ -9,12 +9,12 @@ from uuid import UUID
 import pytest
 
 from broker.control.session import NOT_REGISTERED, BrokerSession, Registration, SessionTimes
-from klamm.client.client import ControllerClient
-from klamm.clock import SystemClock
-from klamm.errors import ApiError, ErrorCode, KlammError, StartError
-from klamm.ids import DirectoryId, NodeId, Offset
-from klamm.metadata.codec import features_from_proto
-from klamm.metadata.features import supported
+from klamm.common.clock import SystemClock
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.errors import ApiError, ErrorCode, KlammError, StartError
+from klamm.common.ids import DirectoryId, NodeId, Offset
+from klamm.common.metadata.codec import features_from_proto
+from klamm.common.metadata.features import supported
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.client.fakes import FakeController, Leadership, three_controllers
 

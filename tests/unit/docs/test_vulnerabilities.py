@@ -20,7 +20,10 @@ SECRETS = re.compile(r"password|proof|signature|stored|secret|nonce")
 
 def test_secrets_are_compared_in_constant_time() -> None:
     """With hmac.compare_digest instead of ==."""
-    places = [*(ROOT / "klamm/security").glob("*.py"), ROOT / "broker/listener/authentication.py"]
+    places = [
+        *(ROOT / "klamm/common/security").glob("*.py"),
+        ROOT / "broker/listener/authentication.py",
+    ]
     found = [
         f"{path.name}:{node.lineno}"
         for path in places

@@ -2,7 +2,7 @@
 
 import pytest
 
-from klamm.faults.added_time import CALLS_MAX, AddedTime
+from klamm.common.faults.added_time import CALLS_MAX, AddedTime
 
 
 @pytest.mark.parametrize(("moment_ms", "added_ms"), [(0, 11), (10, 11), (11, 1), (21, 0)])

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from klamm.faults.fault import Fault, InvalidFaultError
+from klamm.common.faults.fault import Fault, InvalidFaultError
 
 FAULTS: list[tuple[dict[str, Any], str]] = [
     ({"api": "Produce", "then": "response lost"}, "Produce: response lost"),

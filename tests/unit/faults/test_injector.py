@@ -14,12 +14,12 @@ from broker.api.served import APIS
 from broker.faults.injector import Faults
 from klamm.cluster.fault_service import FaultService, InjectedFault
 from klamm.cluster.state import socket_path
-from klamm.errors import ErrorCode
-from klamm.faults.fault import Fault
-from klamm.faults.recorded import AffectedPartition, ReadStart
-from klamm.ids import NodeId
-from klamm.kafka.api import ApiKey
-from klamm.log.record_batch import read_records
+from klamm.common.errors import ErrorCode
+from klamm.common.faults.fault import Fault
+from klamm.common.faults.recorded import AffectedPartition, ReadStart
+from klamm.common.ids import NodeId
+from klamm.common.log.record_batch import read_records
+from klamm.common.protocol.api import ApiKey
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_S
 from tests.unit.api_admin.asking import message

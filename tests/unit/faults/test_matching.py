@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from klamm.faults.matching import Place, divided, selectors
-from klamm.kafka.api import ApiKey
-from klamm.kafka.results import results_of
+from klamm.common.faults.matching import Place, divided, selectors
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.results import results_of
 from tests.unit.api_admin.asking import message
 
 PAIR = [{"index": 0}, {"index": 1}]

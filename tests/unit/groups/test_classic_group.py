@@ -12,13 +12,13 @@ from broker.coordination.decision import Answers, Decision
 from broker.groups import classic
 from broker.groups.classic import ClassicGroup
 from broker.groups.group import NEVER_MS, Client, GroupLimits, GroupState, Now
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.messages.join_group import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.protocol.messages.join_group import (
     JoinGroupRequest,
     JoinGroupRequestProtocol,
     JoinGroupResponse,
 )
-from klamm.kafka.messages.sync_group import (
+from klamm.common.protocol.messages.sync_group import (
     SyncGroupRequest,
     SyncGroupRequestAssignment,
     SyncGroupResponse,

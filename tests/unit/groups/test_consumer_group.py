@@ -17,18 +17,18 @@ from broker.groups import group_records, topic_patterns
 from broker.groups.consumer import ConsumerGroup, by_name
 from broker.groups.consumer_records import CURRENT
 from broker.groups.group import Client, GroupKey, GroupLimits, Now
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicId
-from klamm.kafka import consumer_protocol
-from klamm.kafka.messages.consumer_group_heartbeat import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicId
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.image import TopicImage, TopicsImage
+from klamm.common.persistent_map import Map
+from klamm.common.protocol import consumer_protocol
+from klamm.common.protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
 )
-from klamm.kafka.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from klamm.kafka.messages.sync_group import SyncGroupRequest
-from klamm.log.records import NewRecord
-from klamm.metadata.image import TopicImage, TopicsImage
-from klamm.persistent_map import Map
+from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from klamm.common.protocol.messages.sync_group import SyncGroupRequest
 from tests.unit.api.worlds import partition_image
 
 SESSION_MS, REBALANCE_MS = 10_000, 30_000

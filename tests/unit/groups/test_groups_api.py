@@ -13,29 +13,29 @@ from broker.advanced_clock import AdvancedClock
 from broker.coordination import coordinated_partition, memory
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC, GroupCoordinator
-from klamm.clock import SystemClock
-from klamm.errors import ErrorCode
-from klamm.ids import NodeId
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.delete_groups import DeleteGroupsRequest
-from klamm.kafka.messages.describe_groups import DescribeGroupsRequest
-from klamm.kafka.messages.find_coordinator import FindCoordinatorRequest
-from klamm.kafka.messages.heartbeat import HeartbeatRequest
-from klamm.kafka.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from klamm.kafka.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from klamm.kafka.messages.list_groups import ListGroupsRequest
-from klamm.kafka.messages.offset_commit import (
+from klamm.common.clock import SystemClock
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NodeId
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
+from klamm.common.protocol.messages.describe_groups import DescribeGroupsRequest
+from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.common.protocol.messages.heartbeat import HeartbeatRequest
+from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from klamm.common.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from klamm.common.protocol.messages.list_groups import ListGroupsRequest
+from klamm.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from klamm.kafka.messages.offset_fetch import (
+from klamm.common.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
     OffsetFetchRequestTopics,
 )
-from klamm.kafka.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_S
 from tests.unit.api_admin.asking import ask, versions

@@ -6,33 +6,33 @@ from typing import Any
 
 import pytest
 
-from klamm.config.security import AuthorizerConfig
-from klamm.errors import ErrorCode
-from klamm.kafka import consumer_protocol
-from klamm.kafka.api import ApiKey
-from klamm.kafka.consumer_protocol import Subscription, TopicPartitions
-from klamm.kafka.messages.consumer_group_describe import ConsumerGroupDescribeRequest
-from klamm.kafka.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from klamm.kafka.messages.delete_groups import DeleteGroupsRequest
-from klamm.kafka.messages.describe_groups import DescribeGroupsRequest
-from klamm.kafka.messages.join_group import JoinGroupRequestProtocol
-from klamm.kafka.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from klamm.kafka.messages.list_groups import ListGroupsRequest
-from klamm.kafka.messages.offset_delete import (
-    OffsetDeleteRequest,
-    OffsetDeleteRequestPartition,
-    OffsetDeleteRequestTopic,
-)
-from klamm.kafka.messages.sync_group import SyncGroupRequest
-from klamm.metadata.access import (
+from klamm.common.config.security import AuthorizerConfig
+from klamm.common.errors import ErrorCode
+from klamm.common.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
     PatternType,
     Permission,
 )
-from klamm.metadata.records import AccessControlEntryRecord, ConfigRecord, ResourceType
-from klamm.security.acls import Authorizer
+from klamm.common.metadata.records import AccessControlEntryRecord, ConfigRecord, ResourceType
+from klamm.common.protocol import consumer_protocol
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.consumer_protocol import Subscription, TopicPartitions
+from klamm.common.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from klamm.common.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
+from klamm.common.protocol.messages.describe_groups import DescribeGroupsRequest
+from klamm.common.protocol.messages.join_group import JoinGroupRequestProtocol
+from klamm.common.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from klamm.common.protocol.messages.list_groups import ListGroupsRequest
+from klamm.common.protocol.messages.offset_delete import (
+    OffsetDeleteRequest,
+    OffsetDeleteRequestPartition,
+    OffsetDeleteRequestTopic,
+)
+from klamm.common.protocol.messages.sync_group import SyncGroupRequest
+from klamm.common.security.acls import Authorizer
 from klamm.v1 import admin_pb2 as pb
 from tests.unit.api_admin.asking import ask, versions
 from tests.unit.api_admin.one_broker import OneBroker

@@ -12,12 +12,12 @@ from broker.groups.assignors import shared
 from broker.groups.group import Client, GroupLimits, GroupState, Now
 from broker.groups.share import ShareGroup, validate
 from broker.groups.share_records import NOT_BEGUN, DeliveriesValue
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.messages.share_group_heartbeat import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.protocol.messages.share_group_heartbeat import (
     ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,
 )
-from klamm.kafka.messages.write_share_group_state import StateBatch
+from klamm.common.protocol.messages.write_share_group_state import StateBatch
 from tests.unit.groups.test_consumer_group import topics
 
 A, B = (UUID(int=int.from_bytes(name)) for name in (b"a", b"b"))

@@ -3,7 +3,7 @@
 import pytest
 from starlette.requests import Request
 
-from klamm.errors import StartError
+from klamm.common.errors import StartError
 from klamm.http.access import refusal
 from klamm.http.listening import TOKEN_VARIABLE, listen
 

@@ -13,10 +13,10 @@ from uuid import UUID
 
 import pytest
 
-from klamm.kafka.api import ApiKey
-from klamm.kafka.codec import REQUEST, RESPONSE, message_layout
-from klamm.kafka.layout import DefaultFactory, FieldLayout, StructLayout
-from klamm.kafka.schema import ZERO_UUID, Kind
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.codec import REQUEST, RESPONSE, message_layout
+from klamm.common.protocol.layout import DefaultFactory, FieldLayout, StructLayout
+from klamm.common.protocol.schema import ZERO_UUID, Kind
 
 NOT_IN_KAFKA_PYTHON = frozenset(
     {

@@ -15,8 +15,8 @@ import kio.index
 import pytest
 from kio.serial import entity_reader, entity_writer
 
-from klamm.kafka.api import ApiKey
-from klamm.kafka.codec import (
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.codec import (
     REQUEST,
     RESPONSE,
     decode_request,
@@ -24,9 +24,9 @@ from klamm.kafka.codec import (
     encode_request,
     encode_response,
 )
-from klamm.kafka.messages.api_versions import ApiVersionsRequest
-from klamm.kafka.messages.delete_groups import DeletableGroupResult, DeleteGroupsResponse
-from klamm.kafka.messages.txn_offset_commit import (
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.common.protocol.messages.delete_groups import DeletableGroupResult, DeleteGroupsResponse
+from klamm.common.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,

@@ -6,16 +6,16 @@ import pytest
 from kafka.protocol.api_header import RequestHeader as TheirRequestHeader
 from kafka.protocol.api_header import ResponseHeader as TheirResponseHeader
 
-from klamm.kafka.api import ApiKey
-from klamm.kafka.errors import MalformedFrameError
-from klamm.kafka.header import (
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.errors import MalformedFrameError
+from klamm.common.protocol.header import (
     has_response_tags,
     read_request_header,
     read_response_header,
     request_frame,
     response_frame,
 )
-from klamm.kafka.schema import Outgoing
+from klamm.common.protocol.schema import Outgoing
 
 BODY = b"body"
 

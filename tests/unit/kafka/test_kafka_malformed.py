@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from klamm.kafka.api import ApiKey
-from klamm.kafka.codec import (
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.codec import (
     CONTROL_BYTES_MAX,
     REQUEST,
     RESPONSE,
@@ -18,25 +18,25 @@ from klamm.kafka.codec import (
     message_class,
     message_layout,
 )
-from klamm.kafka.errors import (
+from klamm.common.protocol.errors import (
     MalformedFrameError,
     UnsupportedVersionError,
     UnwritableMessageError,
 )
-from klamm.kafka.messages.create_partitions import (
+from klamm.common.protocol.messages.create_partitions import (
     CreatePartitionsAssignment,
     CreatePartitionsRequest,
     CreatePartitionsTopic,
 )
-from klamm.kafka.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from klamm.kafka.messages.metadata import (
+from klamm.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from klamm.common.protocol.messages.metadata import (
     MetadataRequest,
     MetadataRequestTopic,
     MetadataResponse,
     MetadataResponseTopic,
 )
-from klamm.kafka.reader import ELEMENTS_MAX
-from klamm.kafka.varint import write_uvarint
+from klamm.common.protocol.reader import ELEMENTS_MAX
+from klamm.common.protocol.varint import write_uvarint
 from tests.fuzz.kafka_codec import check, decode, encode, fuzz
 from tests.unit.kafka.random_messages import EVERY_MESSAGE, in_all_versions, random_message
 

@@ -5,10 +5,15 @@ from uuid import UUID
 
 import pytest
 
-from klamm.kafka.api import ApiKey
-from klamm.kafka.codec import decode_request, decode_response, encode_request, encode_response
-from klamm.kafka.errors import MalformedFrameError
-from klamm.kafka.messages.fetch import (
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.codec import (
+    decode_request,
+    decode_response,
+    encode_request,
+    encode_response,
+)
+from klamm.common.protocol.errors import MalformedFrameError
+from klamm.common.protocol.messages.fetch import (
     FetchableTopicResponse,
     FetchRequest,
     FetchResponse,
@@ -17,13 +22,13 @@ from klamm.kafka.messages.fetch import (
     PartitionData,
     ReplicaState,
 )
-from klamm.kafka.messages.produce import (
+from klamm.common.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
     TopicProduceData,
 )
-from klamm.kafka.schema import RecordsOut
-from klamm.kafka.writer import RECORDS_COPIED_MAX
+from klamm.common.protocol.schema import RecordsOut
+from klamm.common.protocol.writer import RECORDS_COPIED_MAX
 from tests.unit.kafka.test_kafka_header import joined
 
 LARGE = bytes(range(256)) * 64

@@ -13,10 +13,10 @@ import kio.index
 import pytest
 from kafka.protocol.schemas.load_json import load_json
 
-from klamm.kafka.api import NEVER, ApiKey
-from klamm.kafka.codec import REQUEST, RESPONSE, message_layout
-from klamm.kafka.layout import DefaultFactory, FieldLayout, StructLayout
-from klamm.kafka.schema import Kind, Versions
+from klamm.common.protocol.api import NEVER, ApiKey
+from klamm.common.protocol.codec import REQUEST, RESPONSE, message_layout
+from klamm.common.protocol.layout import DefaultFactory, FieldLayout, StructLayout
+from klamm.common.protocol.schema import Kind, Versions
 from tests.unit.kafka.random_messages import (
     EVERY_MESSAGE,
     LATER,

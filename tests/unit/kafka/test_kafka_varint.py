@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kio._kio_native import read_unsigned_varint
 
-from klamm.kafka.errors import MalformedFrameError
-from klamm.kafka.varint import UVARINT_MAX, read_uvarint, write_uvarint
+from klamm.common.protocol.errors import MalformedFrameError
+from klamm.common.protocol.varint import UVARINT_MAX, read_uvarint, write_uvarint
 
 
 @pytest.mark.parametrize(

@@ -14,15 +14,15 @@ from broker.listener.listeners import Listeners
 from broker.long_work import LongWork
 from broker.quotas.clients import ClientQuotas
 from broker.quotas.connections import ConnectionQuotas
-from klamm.clock import SystemClock
-from klamm.config.broker import BrokerConfig
-from klamm.kafka import codec, header
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.find_coordinator import (
+from klamm.common.clock import SystemClock
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.metadata.image import EMPTY
+from klamm.common.protocol import codec, header
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.find_coordinator import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
-from klamm.metadata.image import EMPTY
 from tests.unit.api_admin.one_broker import RawClient
 
 COORDINATOR = ApiKey.FIND_COORDINATOR

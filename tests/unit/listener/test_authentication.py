@@ -8,12 +8,12 @@ import pytest
 
 from broker.listener.authentication import Authentication, AuthenticationError, Authenticator
 from klamm.admin.users import SALT_BYTES
-from klamm.config.security import ListenerSecurity, SaslConfig
-from klamm.errors import ApiError, ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.metadata.access import ScramCredential, ScramMechanism, ScramUser
-from klamm.security import scram
-from klamm.security.scram import ClientSession
+from klamm.common.config.security import ListenerSecurity, SaslConfig
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.metadata.access import ScramCredential, ScramMechanism, ScramUser
+from klamm.common.protocol.api import ApiKey
+from klamm.common.security import scram
+from klamm.common.security.scram import ClientSession
 from tests.clock import FakeClock
 
 SCRAM = "SCRAM-SHA-256"

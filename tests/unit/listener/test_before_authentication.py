@@ -15,14 +15,14 @@ import pytest
 from broker.listener import listeners, tls
 from broker.listener.authentication import OPEN_APIS, REQUESTS_MAX
 from klamm.cluster.certificate_authority import Authority
-from klamm.kafka.api import ApiKey
-from klamm.kafka.codec import REQUEST
-from klamm.kafka.messages.api_versions import ApiVersionsRequest
-from klamm.kafka.messages.metadata import MetadataRequest
-from klamm.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
-from klamm.kafka.messages.sasl_handshake import SaslHandshakeRequest
-from klamm.metadata.quotas import REQUEST_PERCENTAGE, entity
-from klamm.metadata.records import ClientQuotaRecord
+from klamm.common.metadata.quotas import REQUEST_PERCENTAGE, entity
+from klamm.common.metadata.records import ClientQuotaRecord
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.codec import REQUEST
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.common.protocol.messages.metadata import MetadataRequest
+from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from tests.deadline import DEADLINE_S
 from tests.unit.api_admin.one_broker import OneBroker, RawClient
 from tests.unit.kafka.random_messages import random_message

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.api_versions import ApiVersionsRequest
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 from tests.unit.listener.live import COORDINATOR, VERSION, answer, ask, connect, listening
 
 

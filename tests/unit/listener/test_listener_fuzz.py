@@ -13,10 +13,10 @@ from random import Random
 
 import pytest
 
-from klamm.kafka.api import ApiKey
-from klamm.kafka.codec import REQUEST, encode_request
-from klamm.kafka.header import request_frame
-from klamm.kafka.messages.metadata import MetadataRequest
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.codec import REQUEST, encode_request
+from klamm.common.protocol.header import request_frame
+from klamm.common.protocol.messages.metadata import MetadataRequest
 from tests.unit.api_admin.one_broker import OneBroker, RawClient
 from tests.unit.kafka.random_messages import random_message
 

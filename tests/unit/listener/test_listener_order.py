@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from broker.listener.intake import REQUESTS_IN_FLIGHT_MAX
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.api_versions import ApiVersionsRequest
-from klamm.kafka.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
 from tests.unit.listener.live import (
     COORDINATOR,
     VERSION,

@@ -9,12 +9,12 @@ import pytest
 
 from broker.api.produce import MIN_VERSION, UnacknowledgedProduceError
 from broker.listener import listeners
-from klamm.errors import ApiError, ErrorCode, UnreachableError
-from klamm.kafka.api import ApiKey
-from klamm.kafka.errors import MalformedFrameError
-from klamm.kafka.header import read_response_header
-from klamm.kafka.messages.api_versions import ApiVersionsRequest
-from klamm.kafka.messages.produce import (
+from klamm.common.errors import ApiError, ErrorCode, UnreachableError
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.errors import MalformedFrameError
+from klamm.common.protocol.header import read_response_header
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.common.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
     TopicProduceData,

@@ -12,11 +12,11 @@ from broker.listener.pieces import (
     pieces,
 )
 from broker.long_work import LongWork
-from klamm.errors import ErrorCode
-from klamm.kafka.api import ApiKey
-from klamm.kafka.codec import decode_response
-from klamm.kafka.header import read_response_header
-from klamm.kafka.messages.alter_partition_reassignments import (
+from klamm.common.errors import ErrorCode
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.codec import decode_response
+from klamm.common.protocol.header import read_response_header
+from klamm.common.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,
     ReassignablePartition,
@@ -24,13 +24,13 @@ from klamm.kafka.messages.alter_partition_reassignments import (
     ReassignableTopic,
     ReassignableTopicResponse,
 )
-from klamm.kafka.messages.api_versions import ApiVersionsRequest
-from klamm.kafka.messages.find_coordinator import (
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.common.protocol.messages.find_coordinator import (
     Coordinator,
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
-from klamm.kafka.messages.list_offsets import (
+from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
@@ -38,7 +38,7 @@ from klamm.kafka.messages.list_offsets import (
     ListOffsetsTopic,
     ListOffsetsTopicResponse,
 )
-from klamm.kafka.results import results_of
+from klamm.common.protocol.results import results_of
 from tests.deadline import DEADLINE_S
 from tests.unit.api_admin.one_broker import RawClient
 from tests.unit.listener.live import COORDINATOR, connect, listening

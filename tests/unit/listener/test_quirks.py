@@ -2,10 +2,10 @@
 
 import pytest
 
-from klamm.kafka.api import ApiKey
-from klamm.kafka.codec import decode_request, encode_request
-from klamm.kafka.messages.metadata import MetadataRequest, MetadataRequestTopic
-from klamm.kafka.quirks import corrected
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.codec import decode_request, encode_request
+from klamm.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from klamm.common.protocol.quirks import corrected
 
 KEY = ApiKey.METADATA
 

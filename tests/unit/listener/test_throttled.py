@@ -9,11 +9,11 @@ import pytest
 from broker.quotas.clients import ClientQuotas
 from broker.quotas.connections import ConnectionQuotas
 from broker.quotas.rate import Windows
-from klamm.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.metadata.delta import MetadataDelta
-from klamm.metadata.image import EMPTY
-from klamm.metadata.quotas import entity
-from klamm.metadata.records import ClientQuotaRecord
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.image import EMPTY
+from klamm.common.metadata.quotas import entity
+from klamm.common.metadata.records import ClientQuotaRecord
 from tests.unit.api_admin.one_broker import RawClient
 from tests.unit.listener.live import COORDINATOR, VERSION, answer, ask, connect, listening
 

@@ -15,9 +15,9 @@ from broker.api import sasl
 from broker.listener import turns
 from broker.listener.turns import SHARE, TURN_S_MAX, Turns
 from klamm.cluster.certificate_authority import Authority
-from klamm.kafka import codec, header
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.delete_groups import DeleteGroupsRequest
+from klamm.common.protocol import codec, header
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
 from tests.deadline import DEADLINE_S
 from tests.unit.listener.live import COORDINATOR, VERSION, answer, ask, connect, listening
 from tests.unit.listener.test_before_authentication import KEYS, log_in

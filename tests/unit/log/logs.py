@@ -4,12 +4,12 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from klamm.ids import Epoch, Offset
-from klamm.log.log import Log, LogConfig
-from klamm.log.log_config import OnCorruption
-from klamm.log.record_batch import build_batch, iter_batches
-from klamm.log.records import NewRecord
-from klamm.log.timestamp_lookup import (
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.log import Log, LogConfig
+from klamm.common.log.log_config import OnCorruption
+from klamm.common.log.record_batch import build_batch, iter_batches
+from klamm.common.log.records import NewRecord
+from klamm.common.log.timestamp_lookup import (
     FoundRecord,
     first_not_older,
     next_batch,

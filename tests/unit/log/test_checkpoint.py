@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from klamm.ids import Epoch, Offset, TopicPartition
-from klamm.log import checkpoint
-from klamm.log.checkpoint import CorruptCheckpointError
+from klamm.common.ids import Epoch, Offset, TopicPartition
+from klamm.common.log import checkpoint
+from klamm.common.log.checkpoint import CorruptCheckpointError
 from tests.sim.disk import PowerCutError, SimFiles
 
 DIRECTORY = Path("/data")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from klamm.log.checksummed_text import decode_json, decode_lines, encode_json, encode_lines
+from klamm.common.log.checksummed_text import decode_json, decode_lines, encode_json, encode_lines
 
 FIELDS: dict[str, object] = {"leaderId": 2, "leaderEpoch": 7}
 KEYS = frozenset(FIELDS)

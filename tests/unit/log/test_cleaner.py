@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from klamm.ids import Epoch, Offset
-from klamm.log.cleaner import Cleaner, LatestOffsets, _never_aborted
-from klamm.log.compression import Compression
-from klamm.log.record_batch import build_batch, iter_batches, read_records, verify_checksum
-from klamm.log.records import ControlType, NewRecord, Record, control_key
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.cleaner import Cleaner, LatestOffsets, _never_aborted
+from klamm.common.log.compression import Compression
+from klamm.common.log.record_batch import build_batch, iter_batches, read_records, verify_checksum
+from klamm.common.log.records import ControlType, NewRecord, Record, control_key
 
 DAY_MS = 86_400_000
 NOW_MS = 1_700_000_000_000

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from klamm.log.compression import Compression, CompressionError, compress, decompress
+from klamm.common.log.compression import Compression, CompressionError, compress, decompress
 
 ENCODE = {
     Compression.GZIP: theirs.gzip_encode,

@@ -2,12 +2,12 @@
 
 import pytest
 
-from klamm.errors import CorruptLogError, LostRecordsError
-from klamm.ids import LOG_START, Epoch, Offset
-from klamm.log.damaged_batch import is_lost, lost_batch, missing_batch
-from klamm.log.log import Log
-from klamm.log.record_batch import HEADER_BYTES, peek_header
-from klamm.log.segment import log_path
+from klamm.common.errors import CorruptLogError, LostRecordsError
+from klamm.common.ids import LOG_START, Epoch, Offset
+from klamm.common.log.damaged_batch import is_lost, lost_batch, missing_batch
+from klamm.common.log.log import Log
+from klamm.common.log.record_batch import HEADER_BYTES, peek_header
+from klamm.common.log.segment import log_path
 from tests.sim.disk import SimFiles
 from tests.unit.log.logs import DIRECTORY, batch, everything, fill, open_log
 

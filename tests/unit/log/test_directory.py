@@ -7,10 +7,10 @@ from uuid import UUID
 
 import pytest
 
-from klamm.directory import LOCK, META_PROPERTIES, DataDirectory, held
-from klamm.errors import StartError
-from klamm.ids import NodeId, format_uuid
-from klamm.log.checksummed_text import encode_lines
+from klamm.common.directory import LOCK, META_PROPERTIES, DataDirectory, held
+from klamm.common.errors import StartError
+from klamm.common.ids import NodeId, format_uuid
+from klamm.common.log.checksummed_text import encode_lines
 
 CLUSTER = "5L6g3nShT-eMCtK--X86sw"
 NODE = NodeId(3)

@@ -9,11 +9,11 @@ from random import Random
 
 import pytest
 
-from klamm.errors import NoSpaceError, StorageError
-from klamm.ids import LOG_START, Offset
-from klamm.log.files import SystemFiles
-from klamm.log.log import Log, LogConfig
-from klamm.log.record_batch import iter_batches
+from klamm.common.errors import NoSpaceError, StorageError
+from klamm.common.ids import LOG_START, Offset
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.log import Log, LogConfig
+from klamm.common.log.record_batch import iter_batches
 from tests.sim.disk import PowerCutError, SimFile, SimFiles
 from tests.unit.log.logs import DIRECTORY, REFUSE, SMALL, batch, everything, fill, open_log
 

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from klamm.ids import NO_EPOCH, Epoch, Offset, OffsetAndEpoch
-from klamm.log.epochs import EpochChain
+from klamm.common.ids import NO_EPOCH, Epoch, Offset, OffsetAndEpoch
+from klamm.common.log.epochs import EpochChain
 
 LEADER = EpochChain().append(Epoch(1), 3).append(Epoch(3), 2)
 

@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from klamm.errors import NoSpaceError, StorageError
-from klamm.log.log import Log, LogConfig
+from klamm.common.errors import NoSpaceError, StorageError
+from klamm.common.log.log import Log, LogConfig
 from tests.sim.disk import OPERATIONS, SimFiles
 from tests.unit.log.logs import DIRECTORY, REFUSE, SMALL, batch, everything, fill, open_log
 

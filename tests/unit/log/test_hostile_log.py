@@ -6,11 +6,11 @@ import pytest
 from crc32c import crc32c
 
 from broker.replica.producer_state_manager import ProducerStateManager
-from klamm.errors import CorruptLogError
-from klamm.ids import LOG_START, Offset
-from klamm.log import damaged_batch, scan
-from klamm.log.log import LogConfig
-from klamm.log.record_batch import (
+from klamm.common.errors import CorruptLogError
+from klamm.common.ids import LOG_START, Offset
+from klamm.common.log import damaged_batch, scan
+from klamm.common.log.log import LogConfig
+from klamm.common.log.record_batch import (
     HEADER_BYTES,
     LENGTH_END,
     MAGIC_AT,
@@ -19,8 +19,8 @@ from klamm.log.record_batch import (
     read_records,
     verify_checksum,
 )
-from klamm.log.records import CorruptBatchError
-from klamm.log.segment import log_path
+from klamm.common.log.records import CorruptBatchError
+from klamm.common.log.segment import log_path
 from tests.sim.disk import SimFiles
 from tests.unit.log.logs import DIRECTORY, batch, everything, fill, open_log
 

@@ -11,13 +11,13 @@ from random import Random
 
 import pytest
 
-from klamm.errors import CorruptLogError
-from klamm.ids import LOG_START, Epoch, Offset
-from klamm.log.log import Log
-from klamm.log.lost_sectors import SECTOR_BYTES, was_not_written
-from klamm.log.record_batch import HEADER_BYTES, MAGIC_AT, build_batch
-from klamm.log.records import NewRecord
-from klamm.log.segment import log_path
+from klamm.common.errors import CorruptLogError
+from klamm.common.ids import LOG_START, Epoch, Offset
+from klamm.common.log.log import Log
+from klamm.common.log.lost_sectors import SECTOR_BYTES, was_not_written
+from klamm.common.log.record_batch import HEADER_BYTES, MAGIC_AT, build_batch
+from klamm.common.log.records import NewRecord
+from klamm.common.log.segment import log_path
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.log.logs import DIRECTORY, NOW_MS, REFUSE, SMALL, everything, open_log
 

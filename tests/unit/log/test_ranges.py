@@ -3,7 +3,7 @@
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from klamm.log.ranges import RANGES_MAX, Ranges
+from klamm.common.log.ranges import RANGES_MAX, Ranges
 
 places = st.integers(0, 30)
 

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from klamm.log.files import SystemFile, SystemFiles
-from klamm.log.log import Log, LogConfig
-from klamm.log.log_config import OnCorruption
+from klamm.common.log.files import SystemFile, SystemFiles
+from klamm.common.log.log import Log, LogConfig
+from klamm.common.log.log_config import OnCorruption
 from tests.unit.log.logs import everything, fill
 
 EXT4_IOC_SHUTDOWN = 0x8004587D

@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from kafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
 
-from klamm.ids import Epoch, Offset
-from klamm.log.compression import Compression
-from klamm.log.record_batch import (
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.compression import Compression
+from klamm.common.log.record_batch import (
     HEADER_BYTES,
     assign_offsets,
     build_batch,
@@ -18,7 +18,7 @@ from klamm.log.record_batch import (
     read_records,
     verify_checksum,
 )
-from klamm.log.records import (
+from klamm.common.log.records import (
     ControlType,
     CorruptBatchError,
     NewRecord,

@@ -4,9 +4,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from klamm.ids import Offset
-from klamm.log import records
-from klamm.log.records import CorruptBatchError, NewRecord, Record, encode_records, iter_records
+from klamm.common.ids import Offset
+from klamm.common.log import records
+from klamm.common.log.records import (
+    CorruptBatchError,
+    NewRecord,
+    Record,
+    encode_records,
+    iter_records,
+)
 
 TIME_MS = 1_700_000_000_000
 

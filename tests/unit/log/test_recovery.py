@@ -7,14 +7,14 @@ from random import Random
 
 import pytest
 
-from klamm.errors import CorruptLogError
-from klamm.ids import LOG_START, Epoch, Offset
-from klamm.log.checkpoint import LEADER_EPOCH_CHECKPOINT
-from klamm.log.log import Log, LogConfig
-from klamm.log.record_batch import MAGIC, MAGIC_AT, build_batch, iter_batches
-from klamm.log.records import NewRecord
-from klamm.log.recovery import Cut
-from klamm.log.segment import log_path
+from klamm.common.errors import CorruptLogError
+from klamm.common.ids import LOG_START, Epoch, Offset
+from klamm.common.log.checkpoint import LEADER_EPOCH_CHECKPOINT
+from klamm.common.log.log import Log, LogConfig
+from klamm.common.log.record_batch import MAGIC, MAGIC_AT, build_batch, iter_batches
+from klamm.common.log.records import NewRecord
+from klamm.common.log.recovery import Cut
+from klamm.common.log.segment import log_path
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.log.logs import (
     DIRECTORY,

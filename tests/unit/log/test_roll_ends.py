@@ -10,11 +10,11 @@ from random import Random
 
 import pytest
 
-from klamm.errors import CorruptLogError, NoSpaceError
-from klamm.ids import LOG_START, Offset
-from klamm.log.files import SystemFiles
-from klamm.log.log import Log
-from klamm.log.segment import log_path
+from klamm.common.errors import CorruptLogError, NoSpaceError
+from klamm.common.ids import LOG_START, Offset
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.log import Log
+from klamm.common.log.segment import log_path
 from tests.sim.disk import SimFiles
 from tests.unit.log.logs import DIRECTORY, REFUSE, SMALL, batch, everything, fill, open_log
 

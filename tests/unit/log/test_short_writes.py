@@ -8,13 +8,13 @@ from random import Random
 
 import pytest
 
-from klamm.errors import NoSpaceError
-from klamm.ids import Offset
-from klamm.log import files as files_module
-from klamm.log.checkpoint import read_whole, write_atomically
-from klamm.log.checksummed_text import decode_json, encode_json
-from klamm.log.files import Buffer, SystemFile, SystemFiles
-from klamm.log.log import Log
+from klamm.common.errors import NoSpaceError
+from klamm.common.ids import Offset
+from klamm.common.log import files as files_module
+from klamm.common.log.checkpoint import read_whole, write_atomically
+from klamm.common.log.checksummed_text import decode_json, encode_json
+from klamm.common.log.files import Buffer, SystemFile, SystemFiles
+from klamm.common.log.log import Log
 from tests.unit.log.logs import SMALL, batch
 
 

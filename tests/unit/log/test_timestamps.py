@@ -4,12 +4,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from klamm.ids import Epoch, Offset
-from klamm.log.compression import Compression
-from klamm.log.index import NO_TIMESTAMP
-from klamm.log.record_batch import HEADER_BYTES, build_batch, read_records, verify_checksum
-from klamm.log.records import CorruptBatchError, NewRecord
-from klamm.log.timestamps import state_timestamp, timestamps_of
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.compression import Compression
+from klamm.common.log.index import NO_TIMESTAMP
+from klamm.common.log.record_batch import HEADER_BYTES, build_batch, read_records, verify_checksum
+from klamm.common.log.records import CorruptBatchError, NewRecord
+from klamm.common.log.timestamps import state_timestamp, timestamps_of
 
 TIME_MS = 1_700_000_000_000
 LIMIT_BYTES = 1 << 20

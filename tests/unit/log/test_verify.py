@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from klamm.errors import CorruptLogError, StorageError
-from klamm.ids import Epoch, Offset
-from klamm.log.log import Log
-from klamm.log.record_batch import build_batch
-from klamm.log.records import NewRecord
-from klamm.log.segment import log_path
+from klamm.common.errors import CorruptLogError, StorageError
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.log import Log
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
+from klamm.common.log.segment import log_path
 from tests.sim.disk import SimFiles
 from tests.unit.log.logs import DIRECTORY, NOW_MS, REFUSE, open_log
 

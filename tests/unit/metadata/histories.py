@@ -3,8 +3,8 @@
 import random
 from uuid import UUID
 
-from klamm.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.metadata.access import (
+from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
@@ -13,10 +13,10 @@ from klamm.metadata.access import (
     ScramCredential,
     ScramMechanism,
 )
-from klamm.metadata.delta import replay
-from klamm.metadata.features import TRANSACTION_VERSION, SupportedFeature
-from klamm.metadata.image import EMPTY, MetadataImage
-from klamm.metadata.records import (
+from klamm.common.metadata.delta import replay
+from klamm.common.metadata.features import TRANSACTION_VERSION, SupportedFeature
+from klamm.common.metadata.image import EMPTY, MetadataImage
+from klamm.common.metadata.records import (
     AccessControlEntryRecord,
     BrokerRegistrationChangeRecord,
     ClientQuotaRecord,

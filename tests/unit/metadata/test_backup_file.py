@@ -7,10 +7,10 @@ import pytest
 
 from controller.quorum.control_records import snapshot_pieces
 from controller.raft.voters import Voter, VoterSet
-from klamm.ids import Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.snapshot import CorruptSnapshotError, format_name
-from klamm.metadata.backup import Backup, Origin, read
-from klamm.metadata.image import EMPTY, MetadataImage
+from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.snapshot import CorruptSnapshotError, format_name
+from klamm.common.metadata.backup import Backup, Origin, read
+from klamm.common.metadata.image import EMPTY, MetadataImage
 from klamm.v1 import records_pb2 as pb
 from tests.sim.disk import SimFiles
 from tests.unit.metadata.histories import history

@@ -2,27 +2,27 @@
 
 import pytest
 
-from klamm.errors import UnknownRecordError
-from klamm.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.log.record_batch import build_batch
-from klamm.log.records import ControlType, NewRecord, control_key
-from klamm.metadata.codec import encode, to_proto
-from klamm.metadata.features import (
+from klamm.common.errors import UnknownRecordError
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import ControlType, NewRecord, control_key
+from klamm.common.metadata.codec import encode, to_proto
+from klamm.common.metadata.features import (
     KNOWN,
     METADATA_VERSION,
     METADATA_VERSION_LEVEL,
     METADATA_VERSION_MIN,
 )
-from klamm.metadata.image import EMPTY, MetadataImage
-from klamm.metadata.loader import MetadataLoader
-from klamm.metadata.records import (
+from klamm.common.metadata.image import EMPTY, MetadataImage
+from klamm.common.metadata.loader import MetadataLoader
+from klamm.common.metadata.records import (
     Cause,
     ConfigRecord,
     FeatureLevelRecord,
     MetadataRecord,
     ResourceType,
 )
-from klamm.metadata.snapshot_batches import SnapshotReader
+from klamm.common.metadata.snapshot_batches import SnapshotReader
 from klamm.v1 import records_pb2 as pb
 
 UNKNOWN_FIELD = b"\x98\x7d\x01"

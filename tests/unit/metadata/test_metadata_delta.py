@@ -7,15 +7,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from klamm.errors import StorageError, UnknownRecordError
-from klamm.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.log.record_batch import build_batch
-from klamm.log.records import CorruptBatchError, NewRecord, Record
-from klamm.metadata.codec import cause_of, decode, encode
-from klamm.metadata.delta import MetadataDelta, replay
-from klamm.metadata.image import EMPTY, MetadataImage
-from klamm.metadata.loader import MetadataLoader
-from klamm.metadata.records import (
+from klamm.common.errors import StorageError, UnknownRecordError
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import CorruptBatchError, NewRecord, Record
+from klamm.common.metadata.codec import cause_of, decode, encode
+from klamm.common.metadata.delta import MetadataDelta, replay
+from klamm.common.metadata.image import EMPTY, MetadataImage
+from klamm.common.metadata.loader import MetadataLoader
+from klamm.common.metadata.records import (
     BrokerRegistrationChangeRecord,
     Cause,
     ConfigRecord,

@@ -7,17 +7,17 @@ import pytest
 
 from controller.quorum.control_records import build_snapshot_footer, build_snapshot_header
 from controller.raft.voters import Voter, VoterSet
-from klamm.ids import Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.record_batch import build_batch, iter_batches
-from klamm.log.records import CorruptBatchError
-from klamm.log.snapshot import CorruptSnapshotError
-from klamm.metadata.codec import encode
-from klamm.metadata.delta import MetadataDelta
-from klamm.metadata.image import EMPTY, MetadataImage
-from klamm.metadata.loader import MetadataLoader
-from klamm.metadata.records import Cause, MetadataRecord
-from klamm.metadata.snapshot import difference, records
-from klamm.metadata.snapshot_batches import SnapshotReader, image_batches, last_timestamp_ms
+from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.record_batch import build_batch, iter_batches
+from klamm.common.log.records import CorruptBatchError
+from klamm.common.log.snapshot import CorruptSnapshotError
+from klamm.common.metadata.codec import encode
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.image import EMPTY, MetadataImage
+from klamm.common.metadata.loader import MetadataLoader
+from klamm.common.metadata.records import Cause, MetadataRecord
+from klamm.common.metadata.snapshot import difference, records
+from klamm.common.metadata.snapshot_batches import SnapshotReader, image_batches, last_timestamp_ms
 from tests.unit.metadata.histories import history
 
 SEEDS = range(10)

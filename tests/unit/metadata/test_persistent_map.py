@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from klamm.persistent_map import Map
+from klamm.common.persistent_map import Map
 
 KEYS = st.integers(0, 200) | st.text(max_size=2)
 CHANGES = st.tuples(st.dictionaries(KEYS, st.integers()), st.sets(KEYS))

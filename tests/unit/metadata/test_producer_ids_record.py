@@ -6,10 +6,10 @@ from dataclasses import replace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from klamm.ids import Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.metadata.codec import to_proto
-from klamm.metadata.delta import replay
-from klamm.metadata.records import ProducerIdsRecord
+from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.metadata.codec import to_proto
+from klamm.common.metadata.delta import replay
+from klamm.common.metadata.records import ProducerIdsRecord
 from klamm.v1 import records_pb2 as pb
 from tests.unit.metadata.histories import history
 

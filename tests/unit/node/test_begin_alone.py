@@ -8,10 +8,10 @@ import pytest
 from controller.first_start import check_unformatted_directory
 from controller.quorum.disk.bounds import read_bounds
 from controller.quorum.disk.startup_recovery import NEW_DISK
-from klamm.config.controller import ControllerConfig
-from klamm.directory import DataDirectory
-from klamm.errors import StartError
-from klamm.log.files import SystemFiles
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.directory import DataDirectory
+from klamm.common.errors import StartError
+from klamm.common.log.files import SystemFiles
 
 ALONE = {"controller.quorum.voters": "1@127.0.0.1:9093"}
 JOINS = {

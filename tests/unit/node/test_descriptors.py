@@ -11,8 +11,8 @@ from typing import cast
 
 import pytest
 
-from klamm import node
-from klamm.net import descriptors
+from klamm.common import node
+from klamm.common.net import descriptors
 from tests.deadline import DEADLINE_S
 
 

@@ -4,7 +4,7 @@ from uuid import UUID
 
 import pytest
 
-from klamm.ids import format_uuid, parse_uuid, uuid_from
+from klamm.common.ids import format_uuid, parse_uuid, uuid_from
 
 
 @pytest.mark.parametrize("first_bits", range(64))

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from klamm.config.listeners import Listener
-from klamm.errors import StartError
-from klamm.net.listening import listening, warn_of_plain_text
+from klamm.common.config.listeners import Listener
+from klamm.common.errors import StartError
+from klamm.common.net.listening import listening, warn_of_plain_text
 
 HERE = (socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", 0))
 ELSEWHERE = (socket.AF_INET, socket.SOCK_STREAM, 0, "", ("203.0.113.1", 0))

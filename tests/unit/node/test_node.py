@@ -9,10 +9,10 @@ from collections.abc import Mapping
 
 import pytest
 
-from klamm import node
-from klamm.config.controller import ControllerConfig
-from klamm.config.load import Arguments
-from klamm.errors import StartError
+from klamm.common import node
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.config.load import Arguments
+from klamm.common.errors import StartError
 
 
 def load(arguments: Arguments, environment: Mapping[str, str]) -> ControllerConfig:
@@ -81,7 +81,9 @@ async def test_a_requested_stop_is_no_error() -> None:
 
 
 def test_a_node_refuses_to_run_without_assertions() -> None:
-    program = "import sys; from klamm import node; sys.exit(node.main('broker', [], None, None))"
+    program = (
+        "import sys; from klamm.common import node; sys.exit(node.main('broker', [], None, None))"
+    )
     done = subprocess.run(
         [sys.executable, "-O", "-c", program], capture_output=True, text=True, check=False
     )
@@ -91,8 +93,8 @@ def test_a_node_refuses_to_run_without_assertions() -> None:
 
 WITHOUT_MEMORY = """
 import asyncio, sys
-from klamm import node
-from klamm.config.controller import ControllerConfig
+from klamm.common import node
+from klamm.common.config.controller import ControllerConfig
 
 async def fails():
     raise MemoryError

@@ -8,9 +8,9 @@ from controller.plan.access import (
     alter_scram,
 )
 from controller.plan.view import View
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.metadata.access import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.metadata.access import (
     AccessControlEntry,
     AclFilter,
     AclOperation,
@@ -20,9 +20,9 @@ from klamm.metadata.access import (
     ScramCredential,
     ScramMechanism,
 )
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.records import MetadataRecord, UserScramCredentialRecord
-from klamm.persistent_map import Map
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import MetadataRecord, UserScramCredentialRecord
+from klamm.common.persistent_map import Map
 
 EMPTY = View(MetadataImage(features=Map({"metadata.version": 24})))
 READ = AccessControlEntry(

@@ -9,10 +9,10 @@ from controller.plan import brokers
 from controller.plan.brokers import NO_BROKER_EPOCH, Registration
 from controller.plan.decision import Decision
 from controller.plan.view import View
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NO_NODE, DirectoryId, NodeId, Offset
-from klamm.metadata.features import supported
-from klamm.metadata.records import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NO_NODE, DirectoryId, NodeId, Offset
+from klamm.common.metadata.features import supported
+from klamm.common.metadata.records import (
     BrokerRegistrationChangeRecord,
     ConfigRecord,
     RegisterBrokerRecord,

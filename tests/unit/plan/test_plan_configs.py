@@ -5,9 +5,9 @@ import pytest
 from controller.plan import configs, producer_ids
 from controller.plan.configs import Alteration, AlterResource, Operation
 from controller.plan.view import View
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NodeId, Offset
-from klamm.metadata.records import ConfigRecord, ResourceType
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NodeId, Offset
+from klamm.common.metadata.records import ConfigRecord, ResourceType
 from tests.unit.plan.views import cluster, replayed, with_topic
 
 VIEW = with_topic(cluster(), ((1,), (1,), 1))

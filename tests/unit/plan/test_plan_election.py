@@ -9,9 +9,9 @@ from controller.plan.isr import IsrChange, IsrMember
 from controller.plan.leaders import ElectionType
 from controller.plan.losses import LostReplica
 from controller.plan.view import View
-from klamm.errors import ErrorCode
-from klamm.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
-from klamm.metadata.records import ConfigRecord, MetadataRecord, ResourceType
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
+from klamm.common.metadata.records import ConfigRecord, MetadataRecord, ResourceType
 from tests.unit.plan.views import TOPIC, cluster, nodes, partition, replayed, with_topic
 
 ORDERS = (ResourceType.TOPIC, "orders")

@@ -9,9 +9,9 @@ from controller.plan import brokers, features
 from controller.plan.brokers import Registration
 from controller.plan.features import FeatureChange, FeatureUpdate, Support, UpgradeType
 from controller.plan.view import View
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NodeId, Offset
-from klamm.metadata.features import (
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NodeId, Offset
+from klamm.common.metadata.features import (
     METADATA_VERSION,
     RELEASES,
     Supported,
@@ -19,7 +19,7 @@ from klamm.metadata.features import (
     lacking,
     supported,
 )
-from klamm.metadata.records import FeatureLevelRecord, RegisterBrokerRecord
+from klamm.common.metadata.records import FeatureLevelRecord, RegisterBrokerRecord
 from tests.unit.plan.views import registered, replayed
 
 OTHER = "other.version"

@@ -11,9 +11,9 @@ from controller.plan.isr import IsrChange, IsrMember
 from controller.plan.reassignment import Reassignment
 from controller.plan.topics import Defaults, NewTopic
 from controller.plan.view import View
-from klamm.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.metadata.delta import MetadataDelta
-from klamm.metadata.records import MetadataRecord
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.records import MetadataRecord
 from tests.unit.plan.views import cluster, replayed
 
 VERBS = (

@@ -8,8 +8,8 @@ import pytest
 from controller.plan import brokers, isr
 from controller.plan.decision import Decision
 from controller.plan.isr import IsrChange, IsrMember
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import Epoch, NodeId, Offset, TopicId
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Epoch, NodeId, Offset, TopicId
 from tests.unit.plan.views import TOPIC, cluster, nodes, partition, replayed, with_topic
 
 VIEW = with_topic(cluster(fenced=(4,), brokers=(1, 2, 3, 4)), ((1, 2, 3, 4), (1, 2), 1))

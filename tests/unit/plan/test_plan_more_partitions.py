@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from controller.plan.more_partitions import OFFSETS_TOPIC, GrowResult, MorePartitions, grow
-from klamm.errors import ErrorCode
-from klamm.ids import NodeId
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NodeId
 from tests.unit.plan.views import TOPIC, cluster, nodes, replayed, with_topic
 
 DRAW = Random(0).randrange

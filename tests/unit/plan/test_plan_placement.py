@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from controller.plan.placement import UsableBroker, place
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NodeId
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NodeId
 
 
 def brokers(count: int, racks: int = 1, fenced: frozenset[int] = frozenset()) -> list[UsableBroker]:

@@ -13,10 +13,10 @@ from controller.plan.isr import IsrChange, IsrMember
 from controller.plan.more_partitions import MorePartitions
 from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
-from klamm.errors import ErrorCode
-from klamm.ids import NO_NODE, NodeId, TopicId
-from klamm.metadata.image import PartitionImage
-from klamm.metadata.records import ConfigRecord, ResourceType
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_NODE, NodeId, TopicId
+from klamm.common.metadata.image import PartitionImage
+from klamm.common.metadata.records import ConfigRecord, ResourceType
 from tests.unit.plan.views import TOPIC, cluster, nodes, partition, replayed, with_topic
 
 BROKERS = (1, 2, 3, 4, 5, 6)

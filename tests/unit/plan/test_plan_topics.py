@@ -11,9 +11,9 @@ from controller.plan import topics
 from controller.plan.decision import Decision
 from controller.plan.topics import CreateResult, Defaults, NewTopic
 from controller.plan.view import View
-from klamm.errors import ErrorCode
-from klamm.ids import TopicId
-from klamm.metadata.records import ResourceType
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import TopicId
+from klamm.common.metadata.records import ResourceType
 from tests.unit.plan.views import TOPIC, cluster, nodes, replayed, with_topic
 
 

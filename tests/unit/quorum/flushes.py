@@ -4,7 +4,7 @@ import asyncio
 
 from controller.quorum.driver_ports import Store
 from controller.quorum.errors import fail, resolve
-from klamm.ids import Offset
+from klamm.common.ids import Offset
 
 
 def flushed(store: Store) -> asyncio.Future[Offset]:

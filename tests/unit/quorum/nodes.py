@@ -15,13 +15,13 @@ from controller.quorum.quorum_config import QuorumConfig
 from controller.raft.state import RaftConfig
 from controller.raft.voters import Voter, VoterSet
 from controller.server.grpc_server import GrpcServer
-from klamm.clock import SystemClock
-from klamm.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.files import SystemFiles
-from klamm.log.record_batch import build_batch, iter_batches, read_records
-from klamm.log.records import NewRecord
-from klamm.log.snapshot import format_name
-from klamm.metadata.records import Endpoint
+from klamm.common.clock import SystemClock
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.record_batch import build_batch, iter_batches, read_records
+from klamm.common.log.records import NewRecord
+from klamm.common.log.snapshot import format_name
+from klamm.common.metadata.records import Endpoint
 from tests.deadline import DEADLINE_S
 
 CLUSTER = "quorum-test"

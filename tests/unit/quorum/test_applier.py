@@ -8,10 +8,10 @@ import pytest
 
 from controller.quorum.applier import Applier
 from controller.raft.effects import Claim, Commit, Renounce
-from klamm.errors import CommitUnknownError
-from klamm.ids import Epoch, Offset
-from klamm.log.record_batch import build_batch
-from klamm.log.records import NewRecord
+from klamm.common.errors import CommitUnknownError
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
 from tests.deadline import DEADLINE_S
 from tests.unit.quorum.nodes import Machine
 

@@ -12,9 +12,9 @@ from controller.quorum.wire import downloads
 from controller.quorum.wire.downloads import HELD_AFTER_CHUNK_MS, Downloads
 from controller.raft.state import HeldSnapshot
 from controller.raft.voters import ReplicaKey
-from klamm.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.files import SystemFiles
-from klamm.log.snapshot import SnapshotFiles, format_name
+from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.snapshot import SnapshotFiles, format_name
 from tests.clock import FakeClock
 from tests.unit.quorum.test_installs import DIRECTORY, disk, put
 

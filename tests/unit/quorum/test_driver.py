@@ -27,20 +27,20 @@ from controller.raft.messages import FetchRequest, VoteRequest, VoteResponse
 from controller.raft.state import Leader, RaftConfig, RaftState, SavedState, restore
 from controller.raft.step import step
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from klamm.errors import (
+from klamm.common.errors import (
     CommitUnknownError,
     NoSpaceError,
     NotControllerError,
     OverloadedError,
     StorageError,
 )
-from klamm.frozen import replace
-from klamm.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.epochs import EpochChain
-from klamm.log.files import Buffer
-from klamm.log.record_batch import build_batch
-from klamm.log.records import NewRecord
-from klamm.log.snapshot import CorruptSnapshotError
+from klamm.common.frozen import replace
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.epochs import EpochChain
+from klamm.common.log.files import Buffer
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
+from klamm.common.log.snapshot import CorruptSnapshotError
 from tests.clock import FakeClock
 from tests.unit.quorum.nodes import Machine
 

@@ -8,8 +8,8 @@ import pytest
 from controller.quorum.wire.service import _FetchStream
 from controller.raft.events import StreamLost
 from controller.raft.messages import FetchResponse, Refusal, Response
-from klamm.errors import OverloadedError
-from klamm.ids import NO_NODE, Epoch, NodeId
+from klamm.common.errors import OverloadedError
+from klamm.common.ids import NO_NODE, Epoch, NodeId
 from klamm.v1 import quorum_pb2 as pb
 
 TWO = NodeId(2)

@@ -12,14 +12,14 @@ from controller.quorum.disk.startup_recovery import open_disk
 from controller.quorum.disk.store import LogStore
 from controller.raft.effects import AppendRecords, SaveQuorumState
 from controller.raft.voters import ReplicaKey
-from klamm.clock import SystemClock
-from klamm.errors import NoSpaceError
-from klamm.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.log import files as files_module
-from klamm.log.files import SystemFiles
-from klamm.log.log import LogConfig
-from klamm.log.log_config import OnCorruption
-from klamm.log.records import NewRecord
+from klamm.common.clock import SystemClock
+from klamm.common.errors import NoSpaceError
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
+from klamm.common.log import files as files_module
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.log import LogConfig
+from klamm.common.log.log_config import OnCorruption
+from klamm.common.log.records import NewRecord
 from tests.unit.quorum.flushes import flushed
 
 OTHERS = peers_of(NodeId(1), configured=True)

@@ -9,8 +9,8 @@ import pytest
 from controller.quorum.disk.flusher import Flusher
 from controller.quorum.driver_ports import Flushed, Store
 from controller.raft.events import LogFlushed
-from klamm.errors import NoSpaceError, StorageError
-from klamm.ids import Offset
+from klamm.common.errors import NoSpaceError, StorageError
+from klamm.common.ids import Offset
 
 
 class FakeStore:

@@ -22,15 +22,15 @@ from controller.quorum.disk.store import LogStore
 from controller.raft.effects import AppendControl
 from controller.raft.state import SavedState
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from klamm.clock import SystemClock
-from klamm.directory import META_PROPERTIES, DataDirectory, MetaProperties
-from klamm.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.log.files import SystemFiles
-from klamm.log.log import LogConfig
-from klamm.log.log_config import OnCorruption
-from klamm.log.record_batch import build_batch, iter_batches
-from klamm.log.snapshot import format_name
-from klamm.metadata.access import (
+from klamm.common.clock import SystemClock
+from klamm.common.directory import META_PROPERTIES, DataDirectory, MetaProperties
+from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.log import LogConfig
+from klamm.common.log.log_config import OnCorruption
+from klamm.common.log.record_batch import build_batch, iter_batches
+from klamm.common.log.snapshot import format_name
+from klamm.common.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
@@ -39,12 +39,12 @@ from klamm.metadata.access import (
     ScramCredential,
     ScramMechanism,
 )
-from klamm.metadata.codec import encode
-from klamm.metadata.delta import MetadataDelta
-from klamm.metadata.features import Supported, SupportedFeature
-from klamm.metadata.image import EMPTY, MetadataImage
-from klamm.metadata.loader import MetadataLoader
-from klamm.metadata.records import (
+from klamm.common.metadata.codec import encode
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.features import Supported, SupportedFeature
+from klamm.common.metadata.image import EMPTY, MetadataImage
+from klamm.common.metadata.loader import MetadataLoader
+from klamm.common.metadata.records import (
     AccessControlEntryRecord,
     BrokerRegistrationChangeRecord,
     Cause,

@@ -21,12 +21,12 @@ from controller.quorum.ports import SnapshotPoint
 from controller.raft.effects import AppendChunk, AppendControl
 from controller.raft.state import SavedState
 from controller.raft.voters import Voter, VoterSet
-from klamm.clock import SystemClock
-from klamm.errors import StartError
-from klamm.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.epochs import EpochChain
-from klamm.log.log import LogConfig
-from klamm.log.snapshot import CorruptSnapshotError, SnapshotFiles, format_name, parse_name
+from klamm.common.clock import SystemClock
+from klamm.common.errors import StartError
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.epochs import EpochChain
+from klamm.common.log.log import LogConfig
+from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles, format_name, parse_name
 from tests.deadline import DEADLINE_S
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.quorum.flushes import flushed

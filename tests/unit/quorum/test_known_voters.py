@@ -11,10 +11,10 @@ from controller.quorum.disk.quorum_state import format_state
 from controller.quorum.disk.startup_recovery import RecoveredDisk, open_disk
 from controller.raft.effects import AppendVoters
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from klamm.errors import StartError
-from klamm.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.log import Log
-from klamm.log.snapshot import format_name
+from klamm.common.errors import StartError
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.log import Log
+from klamm.common.log.snapshot import format_name
 from tests.sim.disk import SimFiles
 from tests.unit.quorum.test_installs import DIRECTORY, VOTERS, put
 from tests.unit.quorum.test_startup_recovery import (

@@ -36,10 +36,10 @@ from controller.raft.messages import (
     VoteResponse,
 )
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from klamm.ids import EPOCH_MAX, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.record_batch import build_batch
-from klamm.log.records import NewRecord
-from klamm.metadata.records import Endpoint
+from klamm.common.ids import EPOCH_MAX, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.records import Endpoint
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import records_pb2
 from klamm.v1 import records_pb2 as pb_records

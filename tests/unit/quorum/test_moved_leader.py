@@ -5,8 +5,8 @@ from uuid import UUID
 
 from controller.quorum.wire.peers import GrpcPeers
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from klamm.ids import DirectoryId, NodeId
-from klamm.metadata.records import Endpoint
+from klamm.common.ids import DirectoryId, NodeId
+from klamm.common.metadata.records import Endpoint
 from tests.deadline import DEADLINE_S
 
 NOBODY = Endpoint(name="CONTROLLER", host="127.0.0.1", port=1)

@@ -5,7 +5,7 @@ import pytest
 from controller.quorum.wire import observers
 from controller.quorum.wire.observers import FORGOTTEN_AFTER_MS, Observers
 from controller.raft.voters import ReplicaKey
-from klamm.ids import NO_NODE, NodeId, Offset
+from klamm.common.ids import NO_NODE, NodeId, Offset
 from tests.clock import FakeClock
 
 HIGH_WATERMARK = Offset(9)

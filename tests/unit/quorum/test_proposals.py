@@ -13,9 +13,9 @@ from controller.quorum.proposals import (
     Group,
     Proposals,
 )
-from klamm.errors import OverloadedError
-from klamm.ids import Epoch, Offset
-from klamm.log.records import NewRecord
+from klamm.common.errors import OverloadedError
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.records import NewRecord
 
 EPOCH = Epoch(3)
 

@@ -8,7 +8,7 @@ import pytest
 
 from controller.quorum.disk.startup_recovery import mark_new_disk
 from controller.quorum.ports import LogMovedError
-from klamm.errors import (
+from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
     CorruptLogError,
@@ -18,9 +18,9 @@ from klamm.errors import (
     StartError,
     UnreachableError,
 )
-from klamm.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.log.files import SystemFiles
-from klamm.log.records import NewRecord
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.records import NewRecord
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.quorum.nodes import SILENCE_MS, Member, VoterChanges, members
 

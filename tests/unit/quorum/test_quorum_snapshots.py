@@ -11,11 +11,11 @@ import pytest
 from controller.quorum.disk.store import LogStore
 from controller.quorum.wire import downloads
 from controller.raft import download
-from klamm.errors import CommitUnknownError, DefiniteError, StartError
-from klamm.ids import Offset
-from klamm.log.snapshot import format_name
-from klamm.rpc.channel import open_channel
-from klamm.rpc.status import CompactedError
+from klamm.common.errors import CommitUnknownError, DefiniteError, StartError
+from klamm.common.ids import Offset
+from klamm.common.log.snapshot import format_name
+from klamm.common.rpc.channel import open_channel
+from klamm.common.rpc.status import CompactedError
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
 from tests.deadline import DEADLINE_S

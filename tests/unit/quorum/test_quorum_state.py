@@ -8,7 +8,7 @@ import pytest
 from controller.quorum.disk.quorum_state import format_state, parse_state
 from controller.raft.state import SavedState
 from controller.raft.voters import ReplicaKey
-from klamm.ids import EPOCH_MAX, NO_NODE, DirectoryId, Epoch, NodeId
+from klamm.common.ids import EPOCH_MAX, NO_NODE, DirectoryId, Epoch, NodeId
 
 DISK = DirectoryId(UUID(int=5))
 VOTED = SavedState(

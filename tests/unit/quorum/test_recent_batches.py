@@ -3,9 +3,9 @@
 import pytest
 
 from controller.quorum.disk.recent_batches import TAIL_BATCHES_MAX, TAIL_BYTES_MAX, Tail
-from klamm.ids import Epoch, Offset
-from klamm.log.record_batch import build_batch
-from klamm.log.records import NewRecord
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
 
 
 def batch(base: int, count: int = 1, size_bytes: int = 1) -> bytes:

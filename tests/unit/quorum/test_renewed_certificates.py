@@ -6,8 +6,8 @@ import grpc.aio
 
 from controller.quorum.wire.peers import GrpcPeers
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from klamm.ids import NodeId
-from klamm.rpc.transport import Transport
+from klamm.common.ids import NodeId
+from klamm.common.rpc.transport import Transport
 from tests.deadline import DEADLINE_S
 from tests.unit.quorum.nodes import place
 

@@ -10,9 +10,9 @@ from controller.quorum.disk.reserved_space import (
     RESERVE_SHARE,
     ReservedSpace,
 )
-from klamm.errors import NoSpaceError
-from klamm.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.log.snapshot import SnapshotFiles
+from klamm.common.errors import NoSpaceError
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.log.snapshot import SnapshotFiles
 from tests.sim.disk import SimFiles
 
 DIRECTORY = Path("/log")

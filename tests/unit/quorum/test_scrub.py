@@ -6,9 +6,9 @@ import pytest
 
 from controller.quorum.disk import scrub
 from controller.quorum.disk.scrub import SnapshotScrub
-from klamm.ids import OffsetAndEpoch
-from klamm.log import snapshot
-from klamm.log.snapshot import SnapshotFiles, format_name
+from klamm.common.ids import OffsetAndEpoch
+from klamm.common.log import snapshot
+from klamm.common.log.snapshot import SnapshotFiles, format_name
 from tests.deadline import DEADLINE_S
 from tests.unit.quorum.test_installs import DIRECTORY, at, data_of, disk, put
 

@@ -11,11 +11,11 @@ import pytest
 from controller.quorum.disk.known_voters import peers_of
 from controller.quorum.disk.store import LogStore
 from controller.raft.effects import AppendRecords, SaveQuorumState
-from klamm.clock import SystemClock
-from klamm.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.log.files import SystemFiles
-from klamm.log.log import LogConfig
-from klamm.log.records import NewRecord
+from klamm.common.clock import SystemClock
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.log import LogConfig
+from klamm.common.log.records import NewRecord
 from tests.deadline import DEADLINE_S
 from tests.unit.quorum.flushes import flushed
 

@@ -16,13 +16,13 @@ from controller.active.controller import ActiveController
 from controller.active.snapshots import Snapshots
 from controller.plan.decision import Decision
 from controller.quorum.disk import scrub
-from klamm.clock import SystemClock
-from klamm.config.controller import ControllerConfig
-from klamm.ids import Offset, OffsetAndEpoch
-from klamm.log.snapshot import PartFile, format_name
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.records import Cause, MetadataRecord
-from klamm.telemetry import metrics
+from klamm.common.clock import SystemClock
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.ids import Offset, OffsetAndEpoch
+from klamm.common.log.snapshot import PartFile, format_name
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import Cause, MetadataRecord
+from klamm.common.telemetry import metrics
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.sim.disk import SimFiles
 from tests.unit.metadata.histories import history

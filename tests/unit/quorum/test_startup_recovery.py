@@ -22,12 +22,12 @@ from controller.quorum.disk.startup_recovery import (
 )
 from controller.raft.state import SavedState
 from controller.raft.voters import ReplicaKey
-from klamm.errors import StartError, StorageError
-from klamm.ids import Epoch, NodeId, Offset
-from klamm.log.checksummed_text import encode_json
-from klamm.log.log import Log, LogConfig
-from klamm.log.record_batch import build_batch
-from klamm.log.records import NewRecord
+from klamm.common.errors import StartError, StorageError
+from klamm.common.ids import Epoch, NodeId, Offset
+from klamm.common.log.checksummed_text import encode_json
+from klamm.common.log.log import Log, LogConfig
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
 from tests.sim.disk import PowerCutError, SimFiles
 
 ROOT = Path("/metadata")

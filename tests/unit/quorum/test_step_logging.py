@@ -9,9 +9,9 @@ from controller.quorum.disk.startup_recovery import NEW_DISK
 from controller.quorum.step_logging import StepLogger
 from controller.raft.events import Moment
 from controller.raft.state import SavedState, restore
-from klamm.clock import SystemClock
-from klamm.ids import Epoch
-from klamm.log.epochs import EpochChain
+from klamm.common.clock import SystemClock
+from klamm.common.ids import Epoch
+from klamm.common.log.epochs import EpochChain
 from tests.unit.raft.world import config
 
 NOW = Moment(now_ms=0, draw=0.5)

@@ -10,10 +10,10 @@ from controller.quorum.disk.startup_recovery import open_disk
 from controller.quorum.disk.store import LogStore
 from controller.raft.effects import AppendRecords, SaveQuorumState
 from controller.raft.voters import ReplicaKey
-from klamm.clock import SystemClock
-from klamm.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.log.log import LogConfig
-from klamm.log.records import NewRecord
+from klamm.common.clock import SystemClock
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
+from klamm.common.log.log import LogConfig
+from klamm.common.log.records import NewRecord
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.quorum.flushes import flushed
 from tests.unit.quorum.test_startup_recovery import ROOT, VOTE

@@ -16,7 +16,7 @@ import pytest
 import pytest_asyncio
 
 from controller.quorum.wire.messages import response_from_wire
-from klamm.rpc.channel import open_channel
+from klamm.common.rpc.channel import open_channel
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
 from tests.deadline import DEADLINE_MS

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NodeId
-from klamm.metadata.features import supported
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NodeId
+from klamm.common.metadata.features import supported
 from tests.unit.quorum.nodes import members
 
 LONG_MS = 30_000

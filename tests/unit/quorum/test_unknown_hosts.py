@@ -7,8 +7,8 @@ import pytest
 
 from controller.quorum.wire import peers
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from klamm.ids import DirectoryId, NodeId
-from klamm.metadata.records import Endpoint
+from klamm.common.ids import DirectoryId, NodeId
+from klamm.common.metadata.records import Endpoint
 from tests.deadline import DEADLINE_S
 
 UNKNOWN = "x" * 64

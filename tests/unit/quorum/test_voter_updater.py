@@ -16,10 +16,10 @@ from controller.quorum.quorum import Quorum
 from controller.quorum.quorum_config import QuorumConfig
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from controller.server.grpc_server import GrpcServer
-from klamm.clock import SystemClock
-from klamm.config.controller import ControllerConfig
-from klamm.errors import NotControllerError
-from klamm.ids import DirectoryId, Epoch, NodeId
+from klamm.common.clock import SystemClock
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.errors import NotControllerError
+from klamm.common.ids import DirectoryId, Epoch, NodeId
 from klamm.v1.quorum_pb2 import ReplicaState
 from tests.deadline import DEADLINE_S
 from tests.unit.quorum.nodes import Member, place

@@ -23,10 +23,10 @@ from controller.raft.voters import (
     VoterChange,
 )
 from controller.server.grpc_server import GrpcServer
-from klamm.clock import SystemClock
-from klamm.errors import ApiError, ErrorCode, NotControllerError
-from klamm.ids import DirectoryId, Epoch, NodeId, Offset
-from klamm.metadata.records import Endpoint
+from klamm.common.clock import SystemClock
+from klamm.common.errors import ApiError, ErrorCode, NotControllerError
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
+from klamm.common.metadata.records import Endpoint
 from tests.deadline import DEADLINE_S
 from tests.unit.quorum.nodes import Member, VoterChanges, members, place
 

@@ -26,7 +26,7 @@ from controller.raft.messages import (
 )
 from controller.raft.state import Candidate, Follower, RaftState
 from controller.raft.voters import AddVoter, RemoveVoter
-from klamm.ids import NO_NODE, NodeId, OffsetAndEpoch
+from klamm.common.ids import NO_NODE, NodeId, OffsetAndEpoch
 from tests.unit.raft.world import RaftWorld, _Flush
 
 WIDTH = 76

@@ -7,7 +7,7 @@ import pytest
 from controller.raft import events as ev
 from controller.raft.messages import Request, VoteRequest
 from controller.raft.state import RaftConfig, SavedState
-from klamm.ids import Epoch, NodeId
+from klamm.common.ids import Epoch, NodeId
 from tests.unit.raft.world import RaftWorld, config
 
 

@@ -14,8 +14,8 @@ from controller.raft.events import Moment, RequestReceived, ResponseReceived, Ti
 from controller.raft.messages import VoteRequest, VoteResponse
 from controller.raft.state import RaftConfig, RaftState, SavedState, restore
 from controller.raft.step import step
-from klamm.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.epochs import EpochChain
+from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.epochs import EpochChain
 from tests.unit.raft.test_world import heal, shake
 from tests.unit.raft.voter import answer_of, key
 from tests.unit.raft.world import Disk, RaftWorld, config

@@ -1,4 +1,4 @@
-"""klamm.frozen.replace behaves like dataclasses.replace."""
+"""klamm.common.frozen.replace behaves like dataclasses.replace."""
 
 import dataclasses
 from dataclasses import dataclass
@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from klamm.frozen import replace
+from klamm.common.frozen import replace
 
 
 @dataclass(frozen=True, kw_only=True)

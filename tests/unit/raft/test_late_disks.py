@@ -21,8 +21,8 @@ from controller.raft.messages import FetchRequest, VoteRequest, VoteResponse
 from controller.raft.state import Candidate, Leader, RaftState
 from controller.raft.step import step
 from controller.raft.voters import BOOTSTRAP, ReplicaKey, Voter, VoterSet
-from klamm.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset
-from klamm.log.epochs import EpochChain
+from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset
+from klamm.common.log.epochs import EpochChain
 from tests.sim.planting import Mutant, Patch, planted
 from tests.unit.raft.test_first_start import NewDisks
 from tests.unit.raft.test_world import heal

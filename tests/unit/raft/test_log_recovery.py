@@ -30,8 +30,8 @@ from controller.raft.state import (
     restore,
 )
 from controller.raft.step import step
-from klamm.ids import Epoch, NodeId, Offset
-from klamm.log.epochs import EpochChain
+from klamm.common.ids import Epoch, NodeId, Offset
+from klamm.common.log.epochs import EpochChain
 from tests.unit.raft.test_world import heal, shake
 from tests.unit.raft.voter import (
     EPOCH,

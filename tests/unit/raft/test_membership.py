@@ -53,8 +53,8 @@ from controller.raft.voters import (
     VoterChange,
     VoterSet,
 )
-from klamm.ids import DirectoryId, Epoch, NodeId, Offset
-from klamm.metadata.records import Endpoint
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
+from klamm.common.metadata.records import Endpoint
 from tests.unit.raft.voter import (
     EPOCH,
     FOLLOWER,

@@ -16,8 +16,8 @@ from controller.raft.voters import (
     VoterSet,
     share_majority,
 )
-from klamm.ids import DirectoryId, NodeId
-from klamm.metadata.records import Endpoint
+from klamm.common.ids import DirectoryId, NodeId
+from klamm.common.metadata.records import Endpoint
 from tests.unit.raft.world import RaftWorld
 
 SEEDS = 10

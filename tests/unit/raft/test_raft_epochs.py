@@ -23,7 +23,7 @@ from controller.raft.messages import (
 )
 from controller.raft.state import Follower, Unattached
 from controller.raft.step import step
-from klamm.ids import EPOCH_MAX, Epoch, NodeId, Offset
+from klamm.common.ids import EPOCH_MAX, Epoch, NodeId, Offset
 from tests.unit.raft.voter import (
     EPOCH,
     ME,

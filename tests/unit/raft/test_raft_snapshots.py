@@ -38,7 +38,7 @@ from controller.raft.state import (
 )
 from controller.raft.step import step
 from controller.raft.voters import BOOTSTRAP, VoterHistory, start_at, voters_at
-from klamm.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from tests.unit.raft.voter import (
     EPOCH,
     FOLLOWER,

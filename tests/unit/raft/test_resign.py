@@ -10,7 +10,7 @@ from controller.raft.messages import (
 )
 from controller.raft.state import Candidate, Prospective, RaftState, Unattached
 from controller.raft.step import step
-from klamm.ids import NO_NODE, Epoch, Offset
+from klamm.common.ids import NO_NODE, Epoch, Offset
 from tests.unit.raft.voter import (
     EPOCH,
     ME,

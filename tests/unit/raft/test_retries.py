@@ -14,7 +14,7 @@ from controller.raft.events import (
 from controller.raft.messages import FetchRequest, Request, VoteRequest, VoteResponse
 from controller.raft.state import Candidate, Follower, Leader
 from controller.raft.step import step
-from klamm.ids import NO_NODE, NodeId, Offset
+from klamm.common.ids import NO_NODE, NodeId, Offset
 from tests.unit.raft.voter import (
     CANDIDATE,
     EPOCH,

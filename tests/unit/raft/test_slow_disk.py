@@ -7,7 +7,7 @@ from controller.raft.events import LogFlushed, Moment, ProposalMade, TimePassed
 from controller.raft.messages import EndQuorumEpochRequest, FetchRequest
 from controller.raft.state import NEVER_MS, Leader, RaftState, Resigned
 from controller.raft.step import step
-from klamm.ids import NodeId, Offset
+from klamm.common.ids import NodeId, Offset
 from tests.unit.raft.voter import EPOCH, NOW, ask, at, leader, voter
 
 TIMEOUT_MS = 600

@@ -35,7 +35,7 @@ from controller.raft.messages import (
 )
 from controller.raft.state import Candidate, Follower, Leader, RaftState, Resigned, Role, Unattached
 from controller.raft.step import step
-from klamm.ids import NO_NODE, Epoch, NodeId, Offset
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
 from tests.unit.raft.voter import (
     EPOCH,
     FOLLOWER,

@@ -23,7 +23,7 @@ from controller.raft.voters import (
     UpdateVoter,
     VoterSet,
 )
-from klamm.ids import NO_NODE, Offset
+from klamm.common.ids import NO_NODE, Offset
 from tests.unit.raft.test_membership import (
     ADD_4,
     KEEPS_UP,

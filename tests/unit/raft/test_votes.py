@@ -29,8 +29,8 @@ from controller.raft.state import (
     restore,
 )
 from controller.raft.step import step
-from klamm.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.epochs import EpochChain
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.epochs import EpochChain
 from tests.unit.raft.voter import (
     EPOCH,
     LOG,

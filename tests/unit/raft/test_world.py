@@ -3,7 +3,7 @@
 import pytest
 
 from controller.raft.state import Leader
-from klamm.ids import NodeId
+from klamm.common.ids import NodeId
 from tests.unit.raft.world import RaftWorld
 
 SEEDS = range(10)

@@ -27,8 +27,8 @@ from controller.raft.state import (
 )
 from controller.raft.step import step
 from controller.raft.voters import ReplicaKey
-from klamm.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.epochs import EpochChain
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.epochs import EpochChain
 from tests.unit.raft.world import config
 
 LOG = EpochChain().append(Epoch(1), 3).append(Epoch(3), 2)

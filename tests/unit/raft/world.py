@@ -15,8 +15,8 @@ from controller.raft.messages import FetchedBatch, FetchRequest, FetchResponse, 
 from controller.raft.state import Leader, RaftConfig, RaftState, SavedState, restore
 from controller.raft.step import step
 from controller.raft.voters import ReplicaKey, Voter, VoterChange, VoterHistory, VoterSet
-from klamm.ids import DirectoryId, Epoch, NodeId, Offset
-from klamm.log.epochs import EpochChain
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
+from klamm.common.log.epochs import EpochChain
 
 
 def voter_set(size: int) -> VoterSet:

@@ -12,9 +12,15 @@ from controller.recovery.epoch_bump import (
     PRODUCER_IDS_JUMP,
     bump_epochs,
 )
-from klamm.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.metadata.image import EMPTY, MetadataImage, PartitionImage, TopicImage, TopicsImage
-from klamm.persistent_map import Map
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.metadata.image import (
+    EMPTY,
+    MetadataImage,
+    PartitionImage,
+    TopicImage,
+    TopicsImage,
+)
+from klamm.common.persistent_map import Map
 from tests.unit.metadata.histories import history
 
 

@@ -18,18 +18,18 @@ from controller.recovery.compare import EPOCH_JUMP, common_end, compare
 from controller.recovery.epoch_bump import OFFSET_JUMP
 from controller.recovery.generation import begin_generation
 from controller.recovery.inspection import Survivor, inspect, records_from
-from klamm.clock import SystemClock
-from klamm.directory import META_PROPERTIES, MetaProperties
-from klamm.errors import StartError
-from klamm.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.checkpoint import write_atomically
-from klamm.log.files import Files
-from klamm.log.log import LogConfig
-from klamm.log.records import NewRecord
-from klamm.log.snapshot import format_name
-from klamm.metadata.codec import to_proto
-from klamm.metadata.image import EMPTY
-from klamm.metadata.records import NoOpRecord
+from klamm.common.clock import SystemClock
+from klamm.common.directory import META_PROPERTIES, MetaProperties
+from klamm.common.errors import StartError
+from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.checkpoint import write_atomically
+from klamm.common.log.files import Files
+from klamm.common.log.log import LogConfig
+from klamm.common.log.records import NewRecord
+from klamm.common.log.snapshot import format_name
+from klamm.common.metadata.codec import to_proto
+from klamm.common.metadata.image import EMPTY
+from klamm.common.metadata.records import NoOpRecord
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.quorum.flushes import flushed
 

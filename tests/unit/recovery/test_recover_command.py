@@ -13,9 +13,9 @@ import pytest
 
 from controller.recovery.__main__ import main
 from controller.recovery.inspection import _format_control, _format_record
-from klamm.directory import LOCK, DataDirectory
-from klamm.ids import NodeId
-from klamm.log.files import SystemFiles
+from klamm.common.directory import LOCK, DataDirectory
+from klamm.common.ids import NodeId
+from klamm.common.log.files import SystemFiles
 from klamm.v1 import records_pb2 as pb
 from tests.unit.recovery.test_generation import CLUSTER, SNAPSHOT, node, path
 

@@ -17,18 +17,18 @@ from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from controller.recovery.compare import EPOCH_JUMP
 from controller.recovery.epoch_bump import OFFSET_JUMP, bump_epochs
 from controller.recovery.restore import restore
-from klamm.clock import SystemClock
-from klamm.directory import META_PROPERTIES, MetaProperties
-from klamm.errors import StartError
-from klamm.ids import EPOCH_MAX, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.checkpoint import write_atomically
-from klamm.log.log import LogConfig
-from klamm.log.record_batch import iter_batches
-from klamm.log.snapshot import format_name
-from klamm.metadata.delta import MetadataDelta
-from klamm.metadata.image import EMPTY, MetadataImage
-from klamm.metadata.records import ConfigRecord, ResourceType
-from klamm.metadata.snapshot_batches import SnapshotReader, image_batches
+from klamm.common.clock import SystemClock
+from klamm.common.directory import META_PROPERTIES, MetaProperties
+from klamm.common.errors import StartError
+from klamm.common.ids import EPOCH_MAX, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.checkpoint import write_atomically
+from klamm.common.log.log import LogConfig
+from klamm.common.log.record_batch import iter_batches
+from klamm.common.log.snapshot import format_name
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.image import EMPTY, MetadataImage
+from klamm.common.metadata.records import ConfigRecord, ResourceType
+from klamm.common.metadata.snapshot_batches import SnapshotReader, image_batches
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.metadata.histories import history
 from tests.unit.metadata.test_backup_file import backup_of

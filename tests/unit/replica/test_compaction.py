@@ -11,12 +11,12 @@ import pytest
 from broker.replica.compaction import Compaction, DirtyPart, dirty_part
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
-from klamm.config.topic import TopicConfig
-from klamm.errors import CorruptLogError, ErrorCode
-from klamm.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
-from klamm.log.log import Log
-from klamm.log.record_batch import build_batch, iter_batches, read_records
-from klamm.log.records import NewRecord
+from klamm.common.config.topic import TopicConfig
+from klamm.common.errors import CorruptLogError, ErrorCode
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
+from klamm.common.log.log import Log
+from klamm.common.log.record_batch import build_batch, iter_batches, read_records
+from klamm.common.log.records import NewRecord
 from tests.deadline import DEADLINE_S
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.api.worlds import ME, TOPIC, TWO, Replicas, partition_image

@@ -11,10 +11,10 @@ import pytest
 from broker.replica.context import FetchRow
 from broker.replica.follower import FetchAnswer
 from broker.replica.storage import PartitionStorage
-from klamm.errors import ApiError, ErrorCode, StorageError
-from klamm.ids import NO_NODE, NodeId, Offset, TopicPartition
-from klamm.log.files import SystemFiles
-from klamm.log.record_batch import LENGTH_END, MAGIC_AT
+from klamm.common.errors import ApiError, ErrorCode, StorageError
+from klamm.common.ids import NO_NODE, NodeId, Offset, TopicPartition
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.record_batch import LENGTH_END, MAGIC_AT
 from tests.unit.api.worlds import EPOCHS, ME, THREE, TOPIC, TWO, Replicas, partition_image
 from tests.unit.replica.test_manager import OTHER_ID, append, partition, restarted, started
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from broker.replica.fenced import JUST_FENCED_MS
 from broker.replica.link import Link
 from broker.replica.manager import SUSPICION_MS_MAX
-from klamm.kafka.messages.fetch import FetchRequest, FetchResponse
+from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
 from tests.unit.api.worlds import EPOCHS, ME, TWO, Replicas, partition_image
 from tests.unit.replica.test_manager import until
 

@@ -13,11 +13,11 @@ from broker.replica.fetcher import Fetcher
 from broker.replica.follower import FetchPosition
 from broker.replica.link import FETCH_VERSION, Link
 from broker.replica.partition import Partition
-from klamm.config.broker import BrokerConfig
-from klamm.errors import ErrorCode
-from klamm.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId, TopicPartition
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.fetch import (
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId, TopicPartition
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import (
     FetchableTopicResponse,
     FetchRequest,
     FetchResponse,

@@ -10,12 +10,12 @@ import pytest
 
 from broker.replica.retention import summaries
 from broker.replica.storage import PartitionStorage, Stored
-from klamm.clock import SystemClock
-from klamm.config.topic import TopicConfig
-from klamm.ids import Epoch, Offset, TopicId, TopicPartition
-from klamm.log.files import SystemFile, SystemFiles
-from klamm.log.log import Log
-from klamm.log.record_batch import assign_offsets
+from klamm.common.clock import SystemClock
+from klamm.common.config.topic import TopicConfig
+from klamm.common.ids import Epoch, Offset, TopicId, TopicPartition
+from klamm.common.log.files import SystemFile, SystemFiles
+from klamm.common.log.log import Log
+from klamm.common.log.record_batch import assign_offsets
 from tests.sim.disk import SimFiles
 from tests.unit.api.worlds import batch
 

@@ -24,9 +24,9 @@ from broker.replica.follower import (
     StartAt,
     TruncateTo,
 )
-from klamm.errors import ErrorCode
-from klamm.ids import NO_EPOCH, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.log.epochs import EpochChain
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.epochs import EpochChain
 
 LOG = EpochChain().append(Epoch(0), 3).append(Epoch(2), 2)
 STATE = FollowerState(

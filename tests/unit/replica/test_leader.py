@@ -19,9 +19,9 @@ from broker.replica.leader import (
     LeaderState,
     ProposeIsr,
 )
-from klamm.errors import ErrorCode
-from klamm.ids import Epoch, NodeId, Offset
-from klamm.metadata.image import PartitionImage
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Epoch, NodeId, Offset
+from klamm.common.metadata.image import PartitionImage
 
 ME, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 ACTIVE = {ME: 11, TWO: 12, THREE: 13}

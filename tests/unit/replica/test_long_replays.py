@@ -9,8 +9,8 @@ from broker.replica import producer_state_manager
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from broker.replica.producer_state_manager import PIECE_BYTES, ProducerStateManager
-from klamm.errors import ErrorCode
-from klamm.ids import Offset, OffsetAndEpoch
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Offset, OffsetAndEpoch
 from tests.unit.api.worlds import ME, TWO, Replicas, batch, partition_image
 from tests.unit.replica.test_manager import partition, restarted
 

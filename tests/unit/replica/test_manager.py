@@ -14,12 +14,12 @@ from broker.replica import maintenance
 from broker.replica.isr import IsrAnswer
 from broker.replica.link import Link
 from broker.replica.partition import Partition
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import NO_NODE, Epoch, NodeId, TopicId, TopicPartition
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.fetch import FetchRequest, FetchResponse
-from klamm.metadata.records import ResourceType
-from klamm.persistent_map import Map
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NO_NODE, Epoch, NodeId, TopicId, TopicPartition
+from klamm.common.metadata.records import ResourceType
+from klamm.common.persistent_map import Map
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.api.worlds import (
     EPOCHS,

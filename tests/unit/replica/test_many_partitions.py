@@ -16,11 +16,11 @@ import pytest
 
 from broker.replica.pending_partitions import MADE_AT_ONCE, MADE_IN_A_TURN
 from broker.replica.storage import PartitionStorage, Stored
-from klamm.clock import SystemClock
-from klamm.config.topic import TopicConfig
-from klamm.errors import ErrorCode
-from klamm.ids import Offset, TopicId, TopicPartition
-from klamm.log.files import SystemFile, SystemFiles
+from klamm.common.clock import SystemClock
+from klamm.common.config.topic import TopicConfig
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Offset, TopicId, TopicPartition
+from klamm.common.log.files import SystemFile, SystemFiles
 from tests.deadline import DEADLINE_S
 from tests.sim.disk import SimFiles
 from tests.unit.api.worlds import THREE, TWO, Replicas, batch, partition_image

@@ -15,9 +15,9 @@ from broker.replica.context import FetchRow
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from broker.replica.retention import SegmentSummary, expired_before
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import Offset, TopicId
-from klamm.log.index import NO_TIMESTAMP
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Offset, TopicId
+from klamm.common.log.index import NO_TIMESTAMP
 from tests.deadline import DEADLINE_S
 from tests.unit.api.worlds import ME, TWO, Replicas, batch, partition_image
 from tests.unit.replica.test_manager import OTHER_ID, partition, restarted

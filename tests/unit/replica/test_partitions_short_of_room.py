@@ -17,10 +17,10 @@ from broker.replica.context import NO_ROOM_MS, FetchRow
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from broker.replica.storage import HIGH_WATERMARKS, PARTITION_METADATA
-from klamm.errors import ApiError, ErrorCode, StartError
-from klamm.ids import Epoch, Offset, TopicPartition
-from klamm.log.checkpoint import CLEAN_SHUTDOWN
-from klamm.log.record_batch import assign_offsets
+from klamm.common.errors import ApiError, ErrorCode, StartError
+from klamm.common.ids import Epoch, Offset, TopicPartition
+from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
+from klamm.common.log.record_batch import assign_offsets
 from tests.deadline import DEADLINE_S
 from tests.sim.disk import SimFiles
 from tests.unit.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image

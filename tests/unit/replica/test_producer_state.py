@@ -18,8 +18,8 @@ from broker.replica.producer_state import (
     check,
     expired,
 )
-from klamm.errors import ErrorCode
-from klamm.ids import Offset
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Offset
 
 PID = 77
 

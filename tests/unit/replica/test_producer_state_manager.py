@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 
 from broker.replica import producer_state_manager
 from broker.replica.producer_state_manager import ProducerStateManager
-from klamm.ids import Epoch, Offset
-from klamm.log.log import Log
-from klamm.log.record_batch import build_batch, iter_batches
-from klamm.log.records import NewRecord
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.log import Log
+from klamm.common.log.record_batch import build_batch, iter_batches
+from klamm.common.log.records import NewRecord
 from tests.sim.disk import SimFiles
 
 NOW_MS = 5

@@ -13,8 +13,8 @@ from broker.replica.purgatory import (
     ParkedProduce,
     Purgatory,
 )
-from klamm.errors import ErrorCode
-from klamm.ids import Offset
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Offset
 
 
 def park(

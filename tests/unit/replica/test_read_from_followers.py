@@ -10,11 +10,16 @@ import pytest
 from broker.api import fetch
 from broker.replica import read_replica
 from broker.replica.leader import Follower
-from klamm.config.broker_keys import RACK_AWARE
-from klamm.errors import ErrorCode
-from klamm.ids import NO_NODE, NodeId, Offset
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData
+from klamm.common.config.broker_keys import RACK_AWARE
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_NODE, NodeId, Offset
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import (
+    FetchPartition,
+    FetchRequest,
+    FetchTopic,
+    PartitionData,
+)
 from tests.deadline import DEADLINE_MS
 from tests.unit.api.worlds import ME, THREE, TOPIC, TOPIC_ID, TWO, Replicas, context
 from tests.unit.api.worlds import partition_image as image

@@ -5,9 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from broker.replica.storage import PartitionStorage
-from klamm.clock import SystemClock
-from klamm.ids import Offset, TopicPartition
-from klamm.log.files import SystemFiles
+from klamm.common.clock import SystemClock
+from klamm.common.ids import Offset, TopicPartition
+from klamm.common.log.files import SystemFiles
 from tests.deadline import DEADLINE_S
 
 

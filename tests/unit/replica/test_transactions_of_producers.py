@@ -23,11 +23,11 @@ from broker.replica.producer_state import (
     last_end,
 )
 from broker.replica.producer_state_manager import ProducerStateManager
-from klamm.errors import ErrorCode
-from klamm.ids import Epoch, Offset
-from klamm.log.log import Log
-from klamm.log.record_batch import build_batch, iter_batches
-from klamm.log.records import NewRecord
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.log import Log
+from klamm.common.log.record_batch import build_batch, iter_batches
+from klamm.common.log.records import NewRecord
 from tests.sim.disk import SimFiles
 
 PID, NOW_MS = 7, 5

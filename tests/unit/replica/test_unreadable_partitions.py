@@ -8,11 +8,11 @@ from uuid import UUID
 import pytest
 
 from broker.replica.storage import PARTITION_METADATA, PRODUCERS_SNAPSHOT, PartitionStorage
-from klamm.clock import SystemClock
-from klamm.config.topic import TopicConfig
-from klamm.errors import StorageError
-from klamm.ids import Epoch, Offset, TopicId, TopicPartition
-from klamm.log.record_batch import assign_offsets
+from klamm.common.clock import SystemClock
+from klamm.common.config.topic import TopicConfig
+from klamm.common.errors import StorageError
+from klamm.common.ids import Epoch, Offset, TopicId, TopicPartition
+from klamm.common.log.record_batch import assign_offsets
 from tests.sim.disk import SimFiles
 from tests.unit.api.worlds import batch
 

@@ -7,9 +7,9 @@ import grpc
 import grpc.aio
 import pytest
 
-from klamm.errors import ApiError, DefiniteError, ErrorCode, IndefiniteError
-from klamm.rpc.channel import CALLS_MAX, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, open_channel
-from klamm.rpc.status import from_call
+from klamm.common.errors import ApiError, DefiniteError, ErrorCode, IndefiniteError
+from klamm.common.rpc.channel import CALLS_MAX, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, open_channel
+from klamm.common.rpc.status import from_call
 from tests.unit.rpc.echo import Echo, path, serving
 from tests.unit.rpc.raw_calls import stream_stream, unary_stream, unary_unary
 

@@ -10,9 +10,9 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2
 
 from controller.server.grpc_server import GrpcServer
-from klamm.errors import IndefiniteError, StartError, UnreachableError
-from klamm.rpc.channel import open_channel
-from klamm.rpc.status import from_call
+from klamm.common.errors import IndefiniteError, StartError, UnreachableError
+from klamm.common.rpc.channel import open_channel
+from klamm.common.rpc.status import from_call
 from klamm.v1 import metadata_pb2
 from klamm.v1.metadata_pb2_grpc import (
     MetadataServiceServicer,

@@ -5,7 +5,7 @@ import grpc.aio
 import pytest
 from grpc_status import rpc_status
 
-from klamm.errors import (
+from klamm.common.errors import (
     API_MESSAGE_CHARACTERS_MAX,
     ApiError,
     CommitUnknownError,
@@ -16,9 +16,9 @@ from klamm.errors import (
     OverloadedError,
     UnreachableError,
 )
-from klamm.ids import Epoch, NodeId, Offset
-from klamm.rpc import status
-from klamm.rpc.status import (
+from klamm.common.ids import Epoch, NodeId, Offset
+from klamm.common.rpc import status
+from klamm.common.rpc.status import (
     BadRequestError,
     CompactedError,
     ConnectionLostError,

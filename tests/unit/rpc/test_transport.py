@@ -8,12 +8,12 @@ import grpc.aio
 import pytest
 
 from klamm.cluster.certificate_authority import Authority, Certificate
-from klamm.config.broker import BrokerConfig
-from klamm.config.security import TlsConfig
-from klamm.errors import UnreachableError
-from klamm.rpc.status import from_call
-from klamm.rpc.transport import Transport
-from klamm.security import tls
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.security import TlsConfig
+from klamm.common.errors import UnreachableError
+from klamm.common.rpc.status import from_call
+from klamm.common.rpc.transport import Transport
+from klamm.common.security import tls
 from tests.deadline import DEADLINE_S
 from tests.unit.rpc.echo import Echo, path, serving
 from tests.unit.rpc.raw_calls import unary_unary

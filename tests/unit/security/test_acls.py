@@ -5,16 +5,16 @@ import tracemalloc
 
 import pytest
 
-from klamm.config.security import AuthorizerConfig
-from klamm.metadata.access import (
+from klamm.common.config.security import AuthorizerConfig
+from klamm.common.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
     PatternType,
     Permission,
 )
-from klamm.persistent_map import Map
-from klamm.security.acls import Authorizer, Requester
+from klamm.common.persistent_map import Map
+from klamm.common.security.acls import Authorizer, Requester
 
 TOPIC = AclResourceType.TOPIC
 READ, WRITE, DESCRIBE = AclOperation.READ, AclOperation.WRITE, AclOperation.DESCRIBE

@@ -2,7 +2,7 @@
 
 import pytest
 
-from klamm.security.principals import PrincipalRules
+from klamm.common.security.principals import PrincipalRules
 
 SUBJECT = "CN=Alice,OU=Shop,O=Klamm\\, Inc"
 

@@ -4,8 +4,8 @@ from base64 import b64decode
 
 import pytest
 
-from klamm.metadata.access import ScramCredential, ScramMechanism
-from klamm.security.scram import (
+from klamm.common.metadata.access import ScramCredential, ScramMechanism
+from klamm.common.security.scram import (
     ClientSession,
     ScramError,
     ServerSession,

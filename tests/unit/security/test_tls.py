@@ -11,10 +11,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from klamm.cluster.certificate_authority import Authority
-from klamm.config.broker import BrokerConfig
-from klamm.config.security import TlsConfig
-from klamm.errors import StartError
-from klamm.security import tls
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.security import TlsConfig
+from klamm.common.errors import StartError
+from klamm.common.security import tls
 from tests.deadline import DEADLINE_S
 
 

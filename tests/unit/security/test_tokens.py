@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from jwt.algorithms import RSAAlgorithm
 
-from klamm.config.security import OauthConfig
-from klamm.security import tokens
-from klamm.security.tokens import Token, TokenError, TokenVerifier, token_of
+from klamm.common.config.security import OauthConfig
+from klamm.common.security import tokens
+from klamm.common.security.tokens import Token, TokenError, TokenVerifier, token_of
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_S
 

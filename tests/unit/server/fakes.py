@@ -9,16 +9,16 @@ import grpc.aio
 
 from controller.active.decisions import DecisionLog
 from controller.server.grpc_server import GrpcServer
-from klamm.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.metadata.image import (
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.metadata.image import (
     BrokerImage,
     MetadataImage,
     PartitionImage,
     TopicImage,
     TopicsImage,
 )
-from klamm.persistent_map import Map
-from klamm.rpc.channel import open_channel
+from klamm.common.persistent_map import Map
+from klamm.common.rpc.channel import open_channel
 
 
 class FakeMetadata(DecisionLog):

@@ -8,23 +8,23 @@ import pytest
 
 from controller.server.call_authorizer import METHODS, CallAuthorizer
 from klamm.cluster.certificate_authority import Authority
-from klamm.config.security import AuthorizerConfig
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import Offset, TopicId, format_uuid
-from klamm.metadata.access import (
+from klamm.common.config.security import AuthorizerConfig
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Offset, TopicId, format_uuid
+from klamm.common.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
     PatternType,
     Permission,
 )
-from klamm.metadata.delta import MetadataDelta
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.records import TopicRecord
-from klamm.persistent_map import Map
-from klamm.security.acls import Authorizer
-from klamm.security.principals import PrincipalRules
-from klamm.security.tokens import Token, TokenError, TokenVerifier
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import TopicRecord
+from klamm.common.persistent_map import Map
+from klamm.common.security.acls import Authorizer
+from klamm.common.security.principals import PrincipalRules
+from klamm.common.security.tokens import Token, TokenError, TokenVerifier
 from klamm.v1 import admin_pb2, controller_pb2, metadata_pb2, quorum_pb2
 from tests.clock import FakeClock
 

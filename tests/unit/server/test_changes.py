@@ -17,7 +17,7 @@ from controller.plan.topics import CreateResult, DeleteResult
 from controller.server.admin_service import AdminService
 from controller.server.controller_service import ControllerService
 from controller.server.error_responder import ErrorResponder
-from klamm.errors import (
+from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
     ErrorCode,
@@ -25,9 +25,9 @@ from klamm.errors import (
     NotControllerError,
     OverloadedError,
 )
-from klamm.ids import Epoch, NodeId, Offset, TopicId
-from klamm.metadata.records import ResourceType
-from klamm.rpc.status import BadRequestError, HintedNotControllerError, from_call
+from klamm.common.ids import Epoch, NodeId, Offset, TopicId
+from klamm.common.metadata.records import ResourceType
+from klamm.common.rpc.status import BadRequestError, HintedNotControllerError, from_call
 from klamm.v1 import admin_pb2, controller_pb2, records_pb2
 from klamm.v1.admin_pb2_grpc import AdminServiceStub, add_AdminServiceServicer_to_server
 from klamm.v1.controller_pb2_grpc import (

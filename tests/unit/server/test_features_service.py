@@ -14,18 +14,18 @@ from controller.server.admin_service import NAME, AdminService
 from controller.server.error_responder import ErrorResponder
 from controller.server.metadata_service import NAME as METADATA
 from controller.server.metadata_service import MetadataService
-from klamm.clock import SystemClock
-from klamm.errors import ApiError, ErrorCode, KlammError
-from klamm.ids import NodeId, Offset
-from klamm.metadata.features import (
+from klamm.common.clock import SystemClock
+from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.common.ids import NodeId, Offset
+from klamm.common.metadata.features import (
     METADATA_VERSION,
     METADATA_VERSION_LEVEL,
     METADATA_VERSION_MIN,
     TRANSACTION_VERSION,
     SupportedFeature,
 )
-from klamm.persistent_map import Map
-from klamm.rpc.status import BadRequestError, from_call
+from klamm.common.persistent_map import Map
+from klamm.common.rpc.status import BadRequestError, from_call
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import controller_pb2 as control
 from klamm.v1 import metadata_pb2 as pb

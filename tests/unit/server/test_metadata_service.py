@@ -9,16 +9,16 @@ import grpc.aio
 import pytest
 
 from controller.server.metadata_service import NAME, MetadataService
-from klamm.clock import SystemClock
-from klamm.config.topic import TopicConfig
-from klamm.config.topic_keys import TOPIC_KEYS
-from klamm.errors import KlammError, UnreachableError
-from klamm.ids import Epoch, Offset
-from klamm.log.record_batch import build_batch
-from klamm.log.records import NewRecord
-from klamm.metadata.records import ResourceType
-from klamm.persistent_map import Map
-from klamm.rpc.status import BadRequestError, CompactedError, from_call
+from klamm.common.clock import SystemClock
+from klamm.common.config.topic import TopicConfig
+from klamm.common.config.topic_keys import TOPIC_KEYS
+from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.records import ResourceType
+from klamm.common.persistent_map import Map
+from klamm.common.rpc.status import BadRequestError, CompactedError, from_call
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2
 from klamm.v1.metadata_pb2_grpc import (

@@ -9,15 +9,15 @@ import pytest
 from controller.quorum.control_records import snapshot_pieces
 from controller.raft.state import HeldSnapshot
 from controller.server.past_images import PastImages
-from klamm.errors import UnreachableError
-from klamm.ids import Epoch, Offset, TopicId
-from klamm.log.files import SystemFiles
-from klamm.log.record_batch import build_batch
-from klamm.log.snapshot import SnapshotFiles
-from klamm.metadata.codec import encode
-from klamm.metadata.image import MetadataImage
-from klamm.metadata.records import Cause, TopicRecord
-from klamm.rpc.status import CompactedError
+from klamm.common.errors import UnreachableError
+from klamm.common.ids import Epoch, Offset, TopicId
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.snapshot import SnapshotFiles
+from klamm.common.metadata.codec import encode
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import Cause, TopicRecord
+from klamm.common.rpc.status import CompactedError
 from tests.unit.fake_quorum import FakeQuorum
 
 

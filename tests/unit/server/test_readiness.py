@@ -1,7 +1,7 @@
 """Whether a controller is ready, and which of its services can be used."""
 
 from controller.server.readiness import ADMIN, CONTROLLER, METADATA, QUORUM, Readiness
-from klamm.ids import NO_NODE, Epoch, NodeId, Offset
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
 from tests.unit.fake_quorum import FakeQuorum
 from tests.unit.server.fakes import FakeMetadata, an_image
 

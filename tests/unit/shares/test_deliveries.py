@@ -16,7 +16,7 @@ from broker.shares.deliveries import (
     State,
     Wanted,
 )
-from klamm.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 
 ACCEPT, RELEASE, REJECT, GAP, RENEW = (
     Answer.ACCEPT,

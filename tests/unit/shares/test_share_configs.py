@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from broker.shares.configs import share_configs
-from klamm.config.group_keys import violations
+from klamm.common.config.group_keys import violations
 from tests.unit.api_admin.one_broker import OneBroker
 
 

@@ -11,8 +11,8 @@ import pytest
 from broker.replica.partition import Partition
 from broker.shares.deliveries import Acknowledgement, Acquired, Answer, Limits, Run, State, Wanted
 from broker.shares.share_partition import Readable, Services, SharePartition, Stored
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import Offset
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Offset
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image
 

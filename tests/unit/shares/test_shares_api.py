@@ -8,25 +8,25 @@ from uuid import UUID
 
 import pytest
 
-from klamm.errors import ErrorCode
-from klamm.ids import Epoch, Offset
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.describe_share_group_offsets import (
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.record_batch import build_batch, iter_batches, read_records
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.records import ConfigRecord, ResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsRequestGroup,
 )
-from klamm.kafka.messages.offset_delete import OffsetDeleteRequest
-from klamm.kafka.messages.share_acknowledge import (
+from klamm.common.protocol.messages.offset_delete import OffsetDeleteRequest
+from klamm.common.protocol.messages.share_acknowledge import (
     AcknowledgementBatch,
     AcknowledgePartition,
     AcknowledgeTopic,
     ShareAcknowledgeRequest,
 )
-from klamm.kafka.messages.share_fetch import FetchPartition, FetchTopic, ShareFetchRequest
-from klamm.kafka.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
-from klamm.log.record_batch import build_batch, iter_batches, read_records
-from klamm.log.records import NewRecord
-from klamm.metadata.records import ConfigRecord, ResourceType
+from klamm.common.protocol.messages.share_fetch import FetchPartition, FetchTopic, ShareFetchRequest
+from klamm.common.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_S
 from tests.unit.api_admin.one_broker import OneBroker, RawClient

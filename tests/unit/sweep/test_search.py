@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from klamm.faults.fault import TEST_PRODUCER, Fault
-from klamm.faults.recorded import RecordedRequest
+from klamm.common.faults.fault import TEST_PRODUCER, Fault
+from klamm.common.faults.recorded import RecordedRequest
 from klamm.sweep.report import Report
 from klamm.sweep.search import RUN_S, Run, search
 from klamm.sweep.trials import Trial

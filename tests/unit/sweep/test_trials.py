@@ -2,8 +2,8 @@
 
 import pytest
 
-from klamm.faults.fault import TEST_PRODUCER
-from klamm.faults.recorded import RecordedRequest
+from klamm.common.faults.fault import TEST_PRODUCER
+from klamm.common.faults.recorded import RecordedRequest
 from klamm.sweep.report import fault_line
 from klamm.sweep.trials import planned
 

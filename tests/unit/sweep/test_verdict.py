@@ -4,10 +4,10 @@ from base64 import b64encode
 
 import pytest
 
-from klamm.faults.recorded import AffectedPartition, ReadStart
-from klamm.ids import Epoch, Offset, TopicPartition
-from klamm.log.record_batch import build_batch, read_header, read_records
-from klamm.log.records import ControlType, NewRecord, control_key
+from klamm.common.faults.recorded import AffectedPartition, ReadStart
+from klamm.common.ids import Epoch, Offset, TopicPartition
+from klamm.common.log.record_batch import build_batch, read_header, read_records
+from klamm.common.log.records import ControlType, NewRecord, control_key
 from klamm.sweep.verdict import LINES_MAX, Batch, Evidence, verdict
 
 ORDERS = TopicPartition("orders", 0)

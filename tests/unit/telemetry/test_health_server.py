@@ -9,11 +9,11 @@ from collections.abc import AsyncIterator
 import pytest
 
 from klamm.cluster.certificate_authority import Authority
-from klamm.config.broker import BrokerConfig
-from klamm.errors import StartError
-from klamm.security import tls
-from klamm.telemetry import http
-from klamm.telemetry.http import HealthServer, Pages
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.errors import StartError
+from klamm.common.security import tls
+from klamm.common.telemetry import http
+from klamm.common.telemetry.http import HealthServer, Pages
 from tests.deadline import DEADLINE_S
 
 

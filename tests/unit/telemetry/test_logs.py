@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from klamm.telemetry import logs
+from klamm.common.telemetry import logs
 
 
 @pytest.fixture(autouse=True)

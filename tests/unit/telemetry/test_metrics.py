@@ -6,9 +6,9 @@ import sys
 import pytest
 from prometheus_client.core import CounterMetricFamily
 
-from klamm.telemetry import metrics
-from klamm.telemetry.kafka_names import IDLE, RATES, RENAMED, TOTALS, KafkaNames
-from klamm.telemetry.metrics import BROKER, CONTROLLER, TABLE, Row, exposition
+from klamm.common.telemetry import metrics
+from klamm.common.telemetry.kafka_names import IDLE, RATES, RENAMED, TOTALS, KafkaNames
+from klamm.common.telemetry.metrics import BROKER, CONTROLLER, TABLE, Row, exposition
 
 
 @pytest.mark.parametrize("row", TABLE, ids=lambda row: row.name)

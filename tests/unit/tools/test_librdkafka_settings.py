@@ -4,7 +4,7 @@ import pytest
 from confluent_kafka import Consumer, Producer
 
 from klamm.admin.librdkafka import consumer_settings, producer_settings
-from klamm.config.sources import from_file
+from klamm.common.config.sources import from_file
 from klamm.tools import clients
 
 PRODUCER = """

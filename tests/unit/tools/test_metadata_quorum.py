@@ -6,8 +6,8 @@ from uuid import UUID
 import pytest
 
 from klamm.admin.quorum import Quorum
-from klamm.kafka.messages.add_raft_voter import Listener
-from klamm.kafka.messages.describe_quorum import PartitionData, ReplicaState
+from klamm.common.protocol.messages.add_raft_voter import Listener
+from klamm.common.protocol.messages.describe_quorum import PartitionData, ReplicaState
 from klamm.tools import command, metadata_quorum
 
 

@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 
 from klamm.admin.reassignments import propose
-from klamm.errors import ApiError
-from klamm.ids import TopicPartition
+from klamm.common.errors import ApiError
+from klamm.common.ids import TopicPartition
 
 RACKS = {1: "a", 2: "a", 3: "b", 4: "b", 5: "c", 6: "c"}
 

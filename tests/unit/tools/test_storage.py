@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.config.load import Arguments, load_broker
+from klamm.common.config.load import Arguments, load_broker
 from klamm.tools import command, storage
 
 BROKER = "process.roles=broker\ncontroller.quorum.voters=2@h:9093"

@@ -7,9 +7,9 @@ from typing import Any
 from broker.peers import Peers
 from broker.replica.producer_state import Marker
 from broker.transactions.markers import MarkerSender
-from klamm.ids import NodeId, TopicPartition
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.write_txn_markers import (
+from klamm.common.ids import NodeId, TopicPartition
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.write_txn_markers import (
     WritableTxnMarkerPartitionResult,
     WritableTxnMarkerResult,
     WritableTxnMarkerTopicResult,

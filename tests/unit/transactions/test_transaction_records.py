@@ -12,7 +12,7 @@ from broker.transactions.transaction_records import (
     read,
     transaction_record,
 )
-from klamm.ids import TopicPartition
+from klamm.common.ids import TopicPartition
 
 KNOWN = Transaction(
     producer_id=7,

@@ -8,8 +8,8 @@ import pytest
 from broker.replica.producer_state import ProducerEpoch
 from broker.transactions import state
 from broker.transactions.state import EPOCH_MAX, Status, Transaction
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import TopicPartition
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
 
 ONE, TWO = TopicPartition("t", 1), TopicPartition("t", 2)
 ID, NEW_ID, EPOCH, NOW_MS = 40, 41, 5, 1_000

@@ -21,41 +21,45 @@ from broker.replica.producer_state import ProducerEpoch
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from broker.transactions.state import EPOCH_MAX
 from broker.transactions.wiring import Transactions
-from klamm.clock import SystemClock
-from klamm.errors import ApiError, ErrorCode
-from klamm.ids import Epoch, Offset, TopicPartition
-from klamm.kafka.api import ApiKey
-from klamm.kafka.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
-from klamm.kafka.messages.add_partitions_to_txn import (
+from klamm.common.clock import SystemClock
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Epoch, Offset, TopicPartition
+from klamm.common.log.record_batch import build_batch, iter_batches, read_records
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.records import ConfigRecord, ResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
+from klamm.common.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
 )
-from klamm.kafka.messages.describe_producers import DescribeProducersRequest, TopicRequest
-from klamm.kafka.messages.describe_transactions import DescribeTransactionsRequest
-from klamm.kafka.messages.end_txn import EndTxnRequest
-from klamm.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from klamm.kafka.messages.find_coordinator import FindCoordinatorRequest
-from klamm.kafka.messages.init_producer_id import InitProducerIdRequest
-from klamm.kafka.messages.list_offsets import (
+from klamm.common.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
+from klamm.common.protocol.messages.describe_transactions import DescribeTransactionsRequest
+from klamm.common.protocol.messages.end_txn import EndTxnRequest
+from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm.kafka.messages.list_transactions import ListTransactionsRequest
-from klamm.kafka.messages.offset_fetch import (
+from klamm.common.protocol.messages.list_transactions import ListTransactionsRequest
+from klamm.common.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopics,
 )
-from klamm.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from klamm.kafka.messages.txn_offset_commit import (
+from klamm.common.protocol.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    TopicProduceData,
+)
+from klamm.common.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
-from klamm.log.record_batch import build_batch, iter_batches, read_records
-from klamm.log.records import NewRecord
-from klamm.metadata.records import ConfigRecord, ResourceType
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_S
 from tests.unit.api_admin.asking import ask, context_of, versions

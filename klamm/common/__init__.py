@@ -1,0 +1,16 @@
+"""What controllers and brokers are made of. Nodes import nothing else of `klamm` but `klamm.v1`.
+
+controller_client   finds the active controller, and retries a call if that is safe
+node                starts and stops the process of a node
+metadata            the records of the metadata log, and the image that they add up to
+log                 record batches, segments and recovery, in Kafka's file formats
+directory           a node's data directory
+protocol            the messages of Kafka's protocol
+rpc, net            gRPC channels; sockets, and connections to brokers
+security            TLS, passwords, tokens and ACLs
+faults              the definition of a fault, and which requests match it
+config, telemetry   configuration keys; logs, metrics and health pages
+
+errors, ids, clock, request_limits    error types, identifiers, time, and limits of requests
+frozen, persistent_map, collector     cheap copies of immutable values; garbage collection
+"""

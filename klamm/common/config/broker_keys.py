@@ -1,0 +1,386 @@
+"""Keys that only brokers read, and the topics' defaults."""
+
+from klamm.common.config.keys import INT_MAX, Definer, KeyTable, Scope, table
+from klamm.common.config.listeners import SECURITY_PROTOCOLS
+from klamm.common.config.topic_keys import MIB, topic_default_keys
+
+RACK_AWARE = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
+
+_broker = Definer(Scope.BROKER)
+_shared = Definer(Scope.NODE)
+
+BROKER_KEYS: KeyTable = table(
+    _broker.text(
+        "broker.rack",
+        None,
+        "The broker's rack. Replicas of a partition are distributed over racks.",
+    ),
+    _broker.text(
+        "inter.broker.listener.name",
+        None,
+        "The listener that brokers use to connect to each other. Unset: the first of listeners.",
+    ),
+    _broker.text(
+        "security.inter.broker.protocol",
+        None,
+        "Alternative to inter.broker.listener.name: selects the first listener with this protocol.",
+        allowed=SECURITY_PROTOCOLS,
+    ),
+    _broker.integer(
+        "broker.heartbeat.interval.ms",
+        2_000,
+        "The interval of heartbeats to the controller.",
+        low=1,
+    ),
+    _broker.integer(
+        "initial.broker.registration.timeout.ms",
+        60_000,
+        "A broker that cannot register within this time stops.",
+        low=1,
+    ),
+    _broker.flag(
+        "controlled.shutdown.enable",
+        True,
+        "Whether a broker hands over its partitions after SIGTERM, before it stops.",
+    ),
+    _broker.integer(
+        "klamm.controlled.shutdown.timeout.ms",
+        10_000,
+        "How long a stopping broker waits until the controller has moved its leaders. Kafka waits "
+        "five minutes.",
+    ),
+    _broker.flag(
+        "auto.create.topics.enable",
+        True,
+        "Whether a topic is created when a client requests its metadata.",
+    ),
+    _broker.text(
+        "klamm.create.topics",
+        None,
+        "Topics that the broker creates before it serves clients, if they do not exist: "
+        "NAME:PARTITIONS:REPLICAS[:CLEANUP_POLICY],… KAFKA_CREATE_TOPICS sets it, too.",
+    ),
+    _shared.integer("num.partitions", 1, "The default number of partitions of a topic.", low=1),
+    _shared.integer(
+        "default.replication.factor", 1, "The default number of replicas of a partition.", low=1
+    ),
+    # The listener and its limits.
+    _broker.integer(
+        "socket.request.max.bytes", 104_857_600, "The maximum size of a request.", low=1
+    ),
+    _broker.integer(
+        "socket.listen.backlog.size",
+        50,
+        "The maximum number of connections that wait to be accepted.",
+        low=1,
+    ),
+    _broker.integer(
+        "socket.send.buffer.bytes",
+        -1,
+        "SO_SNDBUF of connections; -1 keeps the system's default, which adapts itself.",
+        low=-1,
+    ),
+    _broker.integer(
+        "socket.receive.buffer.bytes",
+        102_400,
+        "SO_RCVBUF of connections; -1 keeps the system's default.",
+        low=-1,
+    ),
+    _broker.integer(
+        "max.connections",
+        INT_MAX,
+        "The maximum number of client connections. Connections of brokers are always accepted if "
+        "they have a separate listener.",
+    ),
+    _broker.integer(
+        "max.connections.per.ip", INT_MAX, "The maximum number of connections from an IP address."
+    ),
+    _broker.text(
+        "max.connections.per.ip.overrides",
+        "",
+        "Different limits for some IP addresses: ADDRESS:CONNECTIONS,…",
+    ),
+    _broker.integer(
+        "max.connection.creation.rate",
+        INT_MAX,
+        "The maximum rate of new connections per second, from all clients together. Further ones "
+        "are delayed.",
+        low=1,
+    ),
+    _broker.integer(
+        "quota.window.num",
+        11,
+        "The number of windows over which the use of quotas is measured.",
+        low=1,
+    ),
+    _broker.integer("quota.window.size.seconds", 1, "The length of such a window.", low=1),
+    _broker.long(
+        "connections.max.idle.ms",
+        600_000,
+        "Connections are closed after this time without a request; -1 disables it.",
+        low=-1,
+    ),
+    _broker.integer(
+        "queued.max.requests",
+        500,
+        "The maximum number of received requests that wait to be processed. Beyond it, no "
+        "requests are read.",
+        low=1,
+    ),
+    _broker.long(
+        "queued.max.request.bytes",
+        268_435_456,
+        "The memory for large requests, including those that are being received. Beyond it, "
+        "requests are read later. -1 stands for no limit, which is Kafka's default.",
+        low=-1,
+    ),
+    _broker.integer(
+        "max.incremental.fetch.session.cache.slots",
+        1_000,
+        "The maximum number of incremental fetch sessions (KIP-227).",
+    ),
+    _broker.integer(
+        "fetch.max.bytes", 57_671_680, "The maximum size of a Fetch response.", low=1_024
+    ),
+    _broker.long(
+        "log.retention.check.interval.ms",
+        300_000,
+        "The interval at which old records are deleted, according to retention.ms and "
+        "retention.bytes.",
+        low=1,
+    ),
+    _broker.text(
+        "klamm.faults.socket",
+        None,
+        "The Unix socket of the process that injects faults into requests, for tests. `klamm up` "
+        "and the pytest fixture `kafka` set it.",
+    ),
+    # Consumer groups.
+    _broker.integer(
+        "offsets.topic.num.partitions",
+        50,
+        "The number of partitions of __consumer_offsets. Used when the topic is created. "
+        "`klamm up` sets 3.",
+        low=1,
+    ),
+    _broker.integer(
+        "offsets.topic.replication.factor",
+        3,
+        "The number of replicas of __consumer_offsets. Used when the topic is created.",
+        low=1,
+    ),
+    _broker.integer(
+        "offsets.topic.segment.bytes",
+        104_857_600,
+        "The segment size of __consumer_offsets.",
+        low=MIB,
+    ),
+    _broker.integer(
+        "offsets.commit.timeout.ms",
+        5_000,
+        "How long an offset commit waits for all in-sync replicas.",
+        low=1,
+    ),
+    _broker.integer(
+        "offset.metadata.max.bytes",
+        4_096,
+        "The maximum size of the metadata that a client stores with an offset.",
+    ),
+    _broker.integer(
+        "offsets.retention.minutes",
+        10_080,
+        "How long the offsets of a group without members are kept.",
+        low=1,
+    ),
+    _broker.long(
+        "offsets.retention.check.interval.ms",
+        600_000,
+        "The interval at which expired offsets are deleted.",
+        low=1,
+    ),
+    _broker.integer(
+        "group.initial.rebalance.delay.ms",
+        3_000,
+        "How long a new group waits for more members before its first rebalance. `klamm up` sets "
+        "0.",
+    ),
+    _broker.integer(
+        "group.min.session.timeout.ms",
+        6_000,
+        "The minimum session timeout of a member. `klamm up` sets 100.",
+    ),
+    _broker.integer(
+        "group.max.session.timeout.ms", 1_800_000, "The maximum session timeout of a member."
+    ),
+    _broker.integer("group.max.size", INT_MAX, "The maximum number of members of a group.", low=1),
+    _broker.integer(
+        "group.consumer.heartbeat.interval.ms",
+        5_000,
+        "The heartbeat interval of members in the consumer protocol (KIP-848). They get new "
+        "assignments with the responses. `klamm up` sets 500.",
+        low=1,
+    ),
+    _broker.integer(
+        "group.consumer.session.timeout.ms",
+        45_000,
+        "A member without a heartbeat for this time is removed from its group (consumer protocol).",
+        low=1,
+    ),
+    _broker.integer(
+        "group.consumer.min.heartbeat.interval.ms",
+        5_000,
+        "The minimum of a group's consumer.heartbeat.interval.ms. `klamm up` sets 1.",
+        low=1,
+    ),
+    _broker.integer(
+        "group.consumer.max.heartbeat.interval.ms",
+        15_000,
+        "The maximum of a group's consumer.heartbeat.interval.ms.",
+        low=1,
+    ),
+    _broker.integer(
+        "group.consumer.min.session.timeout.ms",
+        45_000,
+        "The minimum of a group's consumer.session.timeout.ms. `klamm up` sets 1.",
+        low=1,
+    ),
+    _broker.integer(
+        "group.consumer.max.session.timeout.ms",
+        60_000,
+        "The maximum of a group's consumer.session.timeout.ms.",
+        low=1,
+    ),
+    _broker.integer(
+        "group.consumer.max.size",
+        INT_MAX,
+        "The maximum number of members of a group in the consumer protocol.",
+        low=1,
+    ),
+    # Transactions.
+    _broker.integer(
+        "transaction.state.log.num.partitions",
+        50,
+        "The number of partitions of __transaction_state. Used when the topic is created. "
+        "`klamm up` sets 3.",
+        low=1,
+    ),
+    _broker.integer(
+        "transaction.state.log.replication.factor",
+        3,
+        "The number of replicas of __transaction_state. Used when the topic is created.",
+        low=1,
+    ),
+    _broker.integer(
+        "transaction.state.log.min.isr",
+        2,
+        "The min.insync.replicas of __transaction_state. Used when the topic is created.",
+        low=1,
+    ),
+    _broker.integer(
+        "transaction.state.log.segment.bytes",
+        104_857_600,
+        "The segment size of __transaction_state.",
+        low=MIB,
+    ),
+    _broker.integer(
+        "transaction.max.timeout.ms",
+        900_000,
+        "The maximum transaction.timeout.ms of a producer.",
+        low=1,
+    ),
+    _broker.integer(
+        "transaction.abort.timed.out.transaction.cleanup.interval.ms",
+        10_000,
+        "The interval at which transactions that have timed out are aborted. `klamm up` sets 1000.",
+        low=1,
+    ),
+    _broker.integer(
+        "transactional.id.expiration.ms",
+        604_800_000,
+        "A transactional id expires if it is not used for this time.",
+        low=1,
+    ),
+    _broker.integer(
+        "transaction.remove.expired.transaction.cleanup.interval.ms",
+        3_600_000,
+        "The interval at which expired transactional ids are removed.",
+        low=1,
+    ),
+    _broker.flag(
+        "transaction.partition.verification.enable",
+        True,
+        "Whether a partition leader verifies with the coordinator that a transaction is ongoing, "
+        "before it accepts the first records (KIP-890).",
+    ),
+    # Replication.
+    _broker.text(
+        "replica.selector.class",
+        None,
+        "With Kafka's RackAwareReplicaSelector, consumers with client.rack read from a follower in "
+        "that rack. Unset: from leaders. `klamm up` sets it.",
+        allowed=(RACK_AWARE,),
+    ),
+    _broker.long(
+        "replica.lag.time.max.ms",
+        30_000,
+        "A follower that has not caught up for this time is removed from the ISR.",
+        low=1,
+    ),
+    _broker.integer(
+        "replica.fetch.wait.max.ms",
+        500,
+        "The maximum time that the leader delays a follower's fetch to wait for records.",
+    ),
+    _broker.integer("replica.fetch.min.bytes", 1, "The size of new records that ends this delay."),
+    _broker.integer(
+        "replica.fetch.max.bytes",
+        1_048_576,
+        "The maximum size of a partition's records in a follower's fetch.",
+    ),
+    _broker.integer(
+        "replica.fetch.response.max.bytes",
+        10_485_760,
+        "The maximum size of a response to a follower's fetch.",
+    ),
+    _broker.integer("replica.fetch.backoff.ms", 1_000, "The maximum pause after a failed fetch."),
+    _broker.integer(
+        "replica.socket.timeout.ms", 30_000, "The time-out of a follower's fetch.", low=1
+    ),
+    _broker.long(
+        "replica.high.watermark.checkpoint.interval.ms",
+        5_000,
+        "The interval at which high watermarks are saved to disk.",
+        low=1,
+    ),
+    # Logs.
+    _broker.integer(
+        "log.flush.offset.checkpoint.interval.ms",
+        60_000,
+        "The interval at which appended records are flushed to disk. After a crash, only later "
+        "records are checked.",
+        low=1,
+    ),
+    _broker.flag(
+        "log.cleaner.enable", True, "Whether topics with cleanup.policy=compact are compacted."
+    ),
+    _broker.long(
+        "log.cleaner.backoff.ms",
+        15_000,
+        "The interval at which the broker looks for logs to compact.",
+        low=1,
+    ),
+    _broker.long(
+        "log.cleaner.dedupe.buffer.size",
+        134_217_728,
+        "The memory for the keys of a log that is being compacted, with 160 bytes for each. More "
+        "keys need several passes.",
+        low=1,
+    ),
+    _broker.integer(
+        "producer.id.expiration.ms",
+        86_400_000,
+        "The state of an idempotent producer is removed if it is idle for this time.",
+        low=1,
+    ),
+    *topic_default_keys(),
+)

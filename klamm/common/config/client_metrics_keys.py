@@ -1,0 +1,60 @@
+"""The configuration of subscriptions to clients' metrics (KIP-714). Pure.
+
+Brokers accept, show and list subscriptions, but do not collect metrics: ApiVersions does not offer
+clients the requests for them.
+"""
+
+import re
+from collections.abc import Mapping
+
+from klamm.common.config.keys import Definer, KeyTable, Scope, table
+from klamm.common.errors import ApiError, ErrorCode
+
+INTERVAL_MS = (100, 3_600_000)
+"""The shortest and the longest interval."""
+
+_MATCHED = {
+    "client_instance_id",
+    "client_id",
+    "client_software_name",
+    "client_software_version",
+    "client_source_address",
+    "client_source_port",
+}
+
+_metrics = Definer(Scope.CLIENT_METRICS, effect=False)
+
+CLIENT_METRICS_KEYS: KeyTable = table(
+    _metrics.integer("interval.ms", 300_000, "The interval at which clients send metrics."),
+    _metrics.members("metrics", "", "Prefixes of the metrics' names."),
+    _metrics.members("match", "", "The clients, as NAME=PATTERN,…"),
+)
+
+
+def check(values: Mapping[str, str]) -> None:
+    """Raises: ApiError: A request cannot set these values. The message has Kafka's words."""
+    for name, text in values.items():
+        key = CLIENT_METRICS_KEYS.get(name)
+        if key is None:
+            what = f"Unknown client metrics configuration: {name}"
+            raise ApiError(ErrorCode.INVALID_REQUEST, what)
+        if (why := key.violation(text)) is not None:
+            raise ApiError(ErrorCode.INVALID_CONFIG, why)
+        low, high = INTERVAL_MS
+        if name == "interval.ms" and not low <= int(text) <= high:
+            what = f"Invalid value {text} for {name}, interval must be between {low} and {high}"
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"{what} (1 hour)")
+        if name == "match":
+            for pattern in filter(None, text.split(",")):
+                _check_pattern(pattern)
+
+
+def _check_pattern(pattern: str) -> None:
+    name, _, value = map(str.strip, pattern.partition("="))
+    try:
+        re.compile(value)
+    except re.error:
+        value = ""
+    if name not in _MATCHED or not value:
+        what = f"Illegal client matching pattern: {pattern}"
+        raise ApiError(ErrorCode.INVALID_CONFIG, what)

@@ -1,0 +1,143 @@
+"""Keys that only controllers read. The timers are those of Kafka's metadata quorum."""
+
+from klamm.common.config.keys import Definer, KeyTable, Scope, table
+
+_controller = Definer(Scope.CONTROLLER)
+_inert = Definer(Scope.CONTROLLER, effect=False)
+
+CONTROLLER_KEYS: KeyTable = table(
+    _controller.integer(
+        "controller.quorum.election.timeout.ms",
+        1_000,
+        "The election timeout is a random time between this value and twice this value.",
+        low=10,
+    ),
+    _controller.integer(
+        "controller.quorum.fetch.timeout.ms",
+        2_000,
+        "A follower that cannot fetch from the leader for this time starts an election. A leader "
+        "that has no majority of followers for 1.5 times as long resigns.",
+        low=10,
+    ),
+    _controller.integer(
+        "controller.quorum.election.backoff.max.ms",
+        1_000,
+        "The maximum pause after a lost election.",
+    ),
+    _inert.integer(
+        "controller.quorum.append.linger.ms",
+        25,
+        "In Kafka, the time to wait for more records before an append. Klamm flushes records at "
+        "once, and groups those that arrive during a flush.",
+    ),
+    _inert.flag(
+        "controller.quorum.auto.join.enable",
+        False,
+        "Whether a controller joins the voters by itself (KIP-853).",
+    ),
+    _controller.flag(
+        "klamm.quorum.begin.alone",
+        False,
+        "Whether a controller that is the only configured voter creates a new cluster if its "
+        "directory is empty. By default, it does so only in a directory of `klamm format`: the "
+        "cluster may have grown since, and its first node may have lost its disk.",
+    ),
+    _controller.integer(
+        "broker.session.timeout.ms",
+        9_000,
+        "A broker without a heartbeat for this time is fenced.",
+        low=10,
+    ),
+    _controller.integer(
+        "klamm.broker.session.grace.ms",
+        50,
+        "A broker whose connection to the active controller breaks is fenced, unless it "
+        "reconnects within this time.",
+    ),
+    _controller.integer(
+        "metadata.max.idle.interval.ms",
+        500,
+        "The interval at which an idle leader writes a NoOp record; 0 disables it.",
+    ),
+    _controller.integer(
+        "metadata.log.segment.bytes",
+        1_073_741_824,
+        "The segment size of the metadata log. Only whole segments can be deleted, so it may be "
+        "at most a quarter of metadata.max.retention.bytes; up to 1 MiB is always allowed.",
+        low=1_024,
+    ),
+    _inert.integer(
+        "metadata.log.segment.min.bytes", 8_388_608, "The minimum segment size.", low=14
+    ),
+    _inert.long(
+        "metadata.log.segment.ms", 604_800_000, "A new segment begins after this time.", low=1
+    ),
+    _controller.long(
+        "metadata.max.retention.bytes",
+        104_857_600,
+        "The maximum size of the metadata log and its snapshots. Beyond it, the oldest snapshots "
+        "are deleted, and the log before the next one. The newest snapshot is kept. -1 stands for "
+        "no limit.",
+        low=-1,
+    ),
+    _controller.long(
+        "metadata.max.retention.ms",
+        604_800_000,
+        "Snapshots are deleted if their last record is older than this, except for the newest "
+        "one. -1 stands for no limit.",
+        low=-1,
+    ),
+    _controller.long(
+        "metadata.log.max.record.bytes.between.snapshots",
+        20_971_520,
+        "A snapshot is written when this many bytes have been committed since the last one; for a "
+        "small snapshot, when as many bytes have been committed as it has, but at least 256 KiB.",
+        low=1,
+    ),
+    _controller.long(
+        "metadata.log.max.snapshot.interval.ms",
+        3_600_000,
+        "A snapshot is written after this time if records have been committed since the last one; "
+        "0 disables it.",
+    ),
+    _controller.flag("delete.topic.enable", True, "Whether topics can be deleted."),
+    _controller.integer(
+        "controller.quota.window.num",
+        11,
+        "A client can save up its unused controller_mutation_rate for this number of windows.",
+        low=1,
+    ),
+    _controller.integer(
+        "controller.quota.window.size.seconds", 1, "The length of such a window.", low=1
+    ),
+    _controller.flag(
+        "auto.leader.rebalance.enable",
+        True,
+        "Whether preferred replicas become leaders again when they are in sync.",
+    ),
+    _controller.long(
+        "leader.imbalance.check.interval.seconds",
+        300,
+        "The interval at which this is checked.",
+        low=1,
+    ),
+    _controller.integer(
+        "leader.imbalance.per.broker.percentage",
+        10,
+        "Leaders are moved back to a broker if others lead more than this percentage of the "
+        "partitions for which it is preferred.",
+    ),
+)
+
+FAST_TIMERS: dict[str, str] = {
+    "controller.quorum.election.timeout.ms": "300",
+    "controller.quorum.fetch.timeout.ms": "600",
+    "controller.quorum.election.backoff.max.ms": "100",
+    "controller.quorum.request.timeout.ms": "500",
+    "broker.session.timeout.ms": "2000",
+    "broker.heartbeat.interval.ms": "300",
+    "replica.lag.time.max.ms": "2000",
+    "replica.fetch.backoff.ms": "50",
+    "leader.imbalance.check.interval.seconds": "30",
+}
+"""Defaults with klamm.profile=fast. They do not replace values that are set."""

@@ -1,0 +1,196 @@
+"""Broker keys that can be changed while brokers run (KIP-226), and their present values.
+
+    topic's own keys  ▶  set for this broker  ▶  set for all brokers  ▶  the broker's file
+
+The names are those of Kafka's `DynamicBrokerConfig`. Those that Klamm reads only when a node
+starts, such as `listeners`, cannot be changed. As in Kafka, unknown keys are accepted.
+
+`min.insync.replicas` is set for all brokers when a cluster begins, and never for a single one:
+eligible leader replicas need the same value everywhere (KIP-966). `unclean.leader.election.enable`
+has an effect only if it is set for all brokers, since controllers elect leaders.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from ipaddress import ip_address
+
+from klamm.common.config.keys import ConfigKey, Definer, KeyTable, Scope, Value, field_name, table
+from klamm.common.config.settings import ALL_KEYS, OF_LISTENER, Settings, reason_to_refuse
+from klamm.common.config.topic import TopicConfig, value_violation
+from klamm.common.config.topic_keys import BROKER_SYNONYMS
+
+MIN_INSYNC = "min.insync.replicas"
+UNCLEAN_ELECTION = "unclean.leader.election.enable"
+
+_CLUSTER_WIDE = """
+background.threads config.providers errors.deadletterqueue.auto.create.topics.enable
+errors.deadletterqueue.topic.name.prefix follower.fetch.last.tiered.offset.enable
+group.consumer.assignment.interval.ms group.consumer.assignor.offload.enable
+group.coordinator.cached.buffer.max.bytes group.share.assignment.interval.ms
+group.share.assignor.offload.enable group.streams.assignment.interval.ms
+group.streams.assignor.offload.enable log.cleaner.backoff.ms log.cleaner.dedupe.buffer.size
+log.cleaner.io.buffer.load.factor log.cleaner.io.buffer.size log.cleaner.io.max.bytes.per.second
+log.cleaner.threads max.connection.creation.rate max.connections max.connections.per.ip
+max.connections.per.ip.overrides metric.reporters num.io.threads num.network.threads
+num.recovery.threads.per.data.dir num.replica.fetchers producer.id.expiration.ms
+remote.fetch.max.wait.ms remote.list.offsets.request.timeout.ms
+remote.log.index.file.cache.total.size.bytes remote.log.manager.copier.thread.pool.size
+remote.log.manager.copy.max.bytes.per.second remote.log.manager.expiration.thread.pool.size
+remote.log.manager.fetch.max.bytes.per.second remote.log.manager.follower.thread.pool.size
+remote.log.reader.threads share.coordinator.cached.buffer.max.bytes
+transaction.partition.verification.enable
+"""
+
+_PER_BROKER = """
+cordoned.log.dirs principal.builder.class sasl.kerberos.kinit.cmd
+sasl.kerberos.min.time.before.relogin sasl.kerberos.ticket.renew.jitter
+sasl.kerberos.ticket.renew.window.factor sasl.login.refresh.buffer.seconds
+sasl.login.refresh.min.period.seconds sasl.login.refresh.window.factor
+sasl.login.refresh.window.jitter ssl.keymanager.algorithm ssl.protocol ssl.provider
+ssl.secure.random.implementation ssl.trustmanager.algorithm
+"""
+
+PER_BROKER = frozenset(_PER_BROKER.split())
+"""Keys that can be set only for single brokers."""
+
+DYNAMIC_KEYS = frozenset({*_CLUSTER_WIDE.split(), *BROKER_SYNONYMS.values(), *PER_BROKER})
+"""All keys of files that can be changed while brokers run."""
+
+_throttle = Definer(Scope.BROKER, effect=False)
+
+THROTTLES: KeyTable = table(
+    _throttle.long("leader.replication.throttled.rate", None, "Replicas are never throttled."),
+    _throttle.long("follower.replication.throttled.rate", None, "Replicas are never throttled."),
+    _throttle.long(
+        "replica.alter.log.dirs.io.max.bytes.per.second", None, "A broker has one log directory."
+    ),
+)
+"""Keys that can only be set while brokers run. Kafka's tools set them when they move replicas."""
+
+_TOPIC_KEYS = {broker_key: key for key, broker_key in BROKER_SYNONYMS.items()}
+
+
+def key_of(name: str) -> ConfigKey | None:
+    """The definition of a broker key; None if it is unknown."""
+    return ALL_KEYS.get(name) or THROTTLES.get(name)
+
+
+def has_effect(name: str) -> bool:
+    """Whether Klamm uses the broker key."""
+    key = key_of(name)
+    return key is not None and key.effect
+
+
+def is_dynamic(name: str) -> bool:
+    """Whether the broker key can be changed while brokers run. Unknown ones can, too."""
+    return name in DYNAMIC_KEYS or not (name in ALL_KEYS or name.startswith(OF_LISTENER))
+
+
+def over(defaults: TopicConfig, *own: Mapping[str, str]) -> TopicConfig:
+    """The topic configuration after changes at run time.
+
+    Args:
+        defaults: From the broker's file.
+        own: The changed keys; later ones override earlier ones.
+    """
+    for setting in own:
+        as_topics = {_TOPIC_KEYS[key]: text for key, text in setting.items() if key in _TOPIC_KEYS}
+        if as_topics:
+            defaults = TopicConfig.effective(as_topics, defaults)
+    return defaults
+
+
+def violation(values: Mapping[str, str], *, for_all: bool) -> str | None:
+    """Why a request cannot set these values on one broker, or `for_all`, in Kafka's words; None if
+    it can."""
+    fixed = [name for name in values if not is_dynamic(name)]
+    if fixed:
+        return f"Cannot update these configs dynamically: [{', '.join(fixed)}]"
+    for name, text in values.items():
+        key = key_of(name)
+        why = reason_to_refuse(name, text) if key is None else value_violation(key, text)
+        if why is None and name in _PARSERS:
+            try:
+                _PARSERS[name](text)
+            except ValueError as error:
+                why = f"Error parsing configuration property '{name}': {error}"
+        if why is not None:
+            return why
+    of_one = [name for name in values if name in PER_BROKER]
+    if for_all and of_one:
+        return (
+            "Cannot update these configs at default cluster level, broker id must be specified: "
+            f"[{', '.join(of_one)}]"
+        )
+    return None
+
+
+def connections_by_address(text: str) -> Mapping[str, int]:
+    """Parse max.connections.per.ip.overrides: the limits, by normalized IP address.
+
+    Raises:
+        ValueError: A part of it is invalid. The message says which.
+    """
+    found = {}
+    for part in filter(None, map(str.strip, text.split(","))):
+        address, _, count = part.rpartition(":")
+        try:
+            if not count.isdecimal():
+                raise ValueError(count)
+            found[str(ip_address(address.strip("[]")))] = int(count)
+        except ValueError:
+            raise ValueError(f"has {part!r}, but must have ADDRESS:CONNECTIONS") from None
+    return found
+
+
+_PARSERS: Mapping[str, Callable[[str], Mapping[str, int]]] = {
+    "max.connections.per.ip.overrides": connections_by_address
+}
+
+
+@dataclass(slots=True)
+class DynamicConfig:
+    """The present values of keys that can be changed while the broker runs, except for defaults of
+    topics. Fields have the names of the keys, with `_` for `.`."""
+
+    settings: Settings
+    """Of the broker's file."""
+    errors_deadletterqueue_auto_create_topics_enable: bool = field(init=False)
+    errors_deadletterqueue_topic_name_prefix: str = field(init=False)
+    log_cleaner_backoff_ms: int = field(init=False)
+    log_cleaner_dedupe_buffer_size: int = field(init=False)
+    max_connections: int = field(init=False)
+    max_connections_per_ip: int = field(init=False)
+    max_connections_per_ip_overrides: Mapping[str, int] = field(init=False)
+    """The limits, by normalized IP address."""
+    max_connection_creation_rate: int = field(init=False)
+    producer_id_expiration_ms: int = field(init=False)
+    transaction_partition_verification_enable: bool = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.update()
+
+    def update(self, *own: Mapping[str, str]) -> list[str]:
+        """Use the changed keys in `own`, of which later ones override earlier ones, and the file's
+        values of all others.
+
+        Returns:
+            The keys with invalid values, which are ignored: another version has accepted them.
+        """
+        ignored = []
+        for name in _OF_BROKERS:
+            parse: Callable[[str], Value | Mapping[str, int]]
+            parse = _PARSERS.get(name, ALL_KEYS[name].parse)
+            value = parse(self.settings[name].text or "")
+            for setting in own:
+                if name in setting:
+                    try:
+                        value = parse(setting[name])
+                    except ValueError:
+                        ignored.append(name)
+            setattr(self, field_name(name), value)
+        return ignored
+
+
+_OF_BROKERS = tuple(name for name in ALL_KEYS if field_name(name) in DynamicConfig.__slots__)
+"""The keys of `DynamicConfig`."""

@@ -1,0 +1,67 @@
+"""Topics that exist from the start: `orders:6:3,events:1:1:compact`. Pure.
+
+The syntax is that of KAFKA_CREATE_TOPICS in wurstmeister's image: NAME:PARTITIONS:REPLICAS, and
+optionally :CLEANUP_POLICY. Between two topics is a comma, or white space as in multi-line YAML.
+Controllers check the names.
+"""
+
+import re
+from dataclasses import dataclass
+
+from klamm.common.request_limits import PARTITIONS_MAX, TOPICS_MAX
+
+KEY = "klamm.create.topics"
+REPLICAS_MAX = 100
+_FORM = "NAME:PARTITIONS:REPLICAS[:CLEANUP_POLICY]"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InitialTopic:
+    name: str
+    partitions: int
+    replicas: int
+    cleanup_policy: str | None = None
+    """None for the cluster's default."""
+
+
+def parse_topics(text: str, replicas_max: int = REPLICAS_MAX) -> tuple[InitialTopic, ...]:
+    """Read a list of topics.
+
+    Args:
+        text: The list.
+        replicas_max: How many replicas a topic can have: the number of brokers, if it is known.
+
+    Raises:
+        ValueError: An entry is invalid. The message names it, and what is allowed.
+    """
+    topics = tuple(_topic(entry, replicas_max) for entry in re.split(r"[,\s]+", text) if entry)
+    names = [topic.name for topic in topics]
+    if twice := [name for name in names if names.count(name) > 1]:
+        raise ValueError(f"{twice[0]} is given twice")
+    if len(topics) > TOPICS_MAX:
+        raise ValueError(f"{TOPICS_MAX:,} topics are allowed, and these are {len(topics):,}")
+    if (partitions := sum(topic.partitions for topic in topics)) > PARTITIONS_MAX:
+        raise ValueError(f"{PARTITIONS_MAX:,} partitions are allowed, and these are {partitions:,}")
+    return topics
+
+
+def _topic(entry: str, replicas_max: int) -> InitialTopic:
+    name, *others = entry.split(":")
+    if len(others) not in (2, 3):
+        raise ValueError(f"{entry} must be {_FORM}")
+    policy = others[2] if len(others) == 3 else None
+    if policy not in (None, "compact", "delete"):
+        raise ValueError(f"{entry}: CLEANUP_POLICY must be compact or delete, is {policy!r}")
+    return InitialTopic(
+        name=name,
+        partitions=_number(entry, "PARTITIONS", others[0], PARTITIONS_MAX),
+        replicas=_number(entry, "REPLICAS", others[1], replicas_max),
+        cleanup_policy=policy,
+    )
+
+
+def _number(entry: str, what: str, text: str, most: int) -> int:
+    if not (text.isascii() and text.isdecimal() and 1 <= int(text) <= most):
+        one_each = ", one for each broker" if what == "REPLICAS" and most != REPLICAS_MAX else ""
+        raise ValueError(f"{entry}: {what} must be 1 to {most:,}{one_each}, is {text!r}")
+    return int(text)

@@ -1,0 +1,110 @@
+"""Reads a node's configuration from its command line, file and environment.
+
+    python -m klamm.server [server.properties] [--override key=value]…
+
+The file is optional: in a container, everything can be in the environment.
+"""
+
+import argparse
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from klamm.common.config import node
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.config.settings import Problems, Settings, resolve
+from klamm.common.config.sources import Given, from_environment, from_file, from_overrides
+from klamm.common.errors import StartError
+
+CONFIG_FILE_BYTES_MAX = 1_048_576
+CLUSTER_ID = "cluster.id"
+META_PROPERTIES = "meta.properties"
+
+
+@dataclass(frozen=True, slots=True)
+class Arguments:
+    """The parsed command line of a node."""
+
+    file: Path | None = None
+    overrides: tuple[str, ...] = ()
+    end_with_stdin: bool = False
+    """Whether to stop when standard input is closed."""
+
+
+def parse_arguments(argv: Sequence[str]) -> Arguments:
+    """Parse `argv`, without the program's name. Exits with status 2 and a usage line if it is
+    invalid."""
+    parser = argparse.ArgumentParser(
+        prog="python -m klamm.server",
+        description="Runs a controller, a broker, or both, until SIGTERM.",
+        epilog="The keys are Kafka's. Environment variables KAFKA_* set them, too. See "
+        "docs/reference/configuration.md.",
+    )
+    parser.add_argument("file", nargs="?", type=Path, help="a Kafka .properties file")
+    parser.add_argument(
+        "--override",
+        action="append",
+        default=[],
+        metavar="KEY=VALUE",
+        help="set a key, which overrides file and environment; can be repeated",
+    )
+    parser.add_argument(
+        "--end-with-stdin",
+        action="store_true",
+        help="stop when standard input is closed, which happens when the parent process ends",
+    )
+    parsed = parser.parse_args(argv)
+    return Arguments(parsed.file, tuple(parsed.override), parsed.end_with_stdin)
+
+
+def load_broker(arguments: Arguments, environment: Mapping[str, str]) -> BrokerConfig:
+    """A broker's configuration. Raises: StartError: The message has all problems."""
+    return BrokerConfig.from_sources(gather(arguments, environment))
+
+
+def load_controller(arguments: Arguments, environment: Mapping[str, str]) -> ControllerConfig:
+    """A controller's configuration. Raises: StartError: The message has all problems."""
+    return ControllerConfig.from_sources(gather(arguments, environment))
+
+
+def gather(arguments: Arguments, environment: Mapping[str, str]) -> tuple[Given, ...]:
+    """All settings of the file, the environment and --override. Later ones override earlier ones.
+    If none has a cluster id, it is that of the data directory, if this is formatted.
+
+    Raises:
+        StartError: The file cannot be read.
+    """
+    file = () if arguments.file is None else read_file(arguments.file)
+    given = (*file, *from_environment(environment), *from_overrides(arguments.overrides))
+    if any(source.key == CLUSTER_ID and source.text for source in given):
+        return given
+    return (*given, *_formatted_cluster_id(resolve(given, Problems())))
+
+
+def _formatted_cluster_id(settings: Settings) -> Iterator[Given]:
+    """The cluster ids of the data directories, which are checked when these are opened."""
+    for directory in node.data_directories(settings).values():
+        path = Path(directory, META_PROPERTIES)
+        if path.is_file():
+            for source in read_file(path):
+                if source.key == CLUSTER_ID:
+                    yield replace(source, origin=str(path))
+
+
+def read_file(path: Path) -> tuple[Given, ...]:
+    """The settings of a `.properties` file. Raises: StartError: It cannot be read."""
+    try:
+        data = path.read_bytes()
+    except OSError as error:
+        raise StartError(f"Cannot read the configuration {path}: {error.strerror}.") from error
+    if len(data) > CONFIG_FILE_BYTES_MAX:
+        raise StartError(
+            f"The configuration {path} has {len(data):,} bytes; the limit is "
+            f"{CONFIG_FILE_BYTES_MAX:,}."
+        )
+    try:
+        text = data.decode("utf-8-sig")  # Files from Windows may begin with a byte-order mark.
+    except UnicodeDecodeError:
+        text = data.decode("latin-1")  # As Java does.
+    return from_file(path.name, text)

@@ -1,0 +1,121 @@
+"""Keys that controllers and brokers share."""
+
+from klamm.common.config.keys import Definer, KeyTable, Scope, table
+
+_node = Definer(Scope.NODE)
+
+NODE_KEYS: KeyTable = table(
+    _node.members(
+        "process.roles",
+        None,
+        "The roles that `python -m klamm.server` runs, each in its own process.",
+        allowed=("broker", "controller"),
+    ),
+    _node.integer(
+        "node.id",
+        None,
+        "This node's id. It must be unique in the cluster. Required.",
+    ),
+    _node.text(
+        "cluster.id",
+        None,
+        "The cluster's id, with 1 to 64 characters of [A-Za-z0-9_-]. All nodes have the same. "
+        "Required. The environment variable CLUSTER_ID sets it, too.",
+    ),
+    _node.members(
+        "listeners",
+        None,
+        "The addresses to listen on, as NAME://HOST:PORT,… An empty host stands for all "
+        "interfaces, and port 0 for any free port. Unset: PLAINTEXT://:9092 for a broker, "
+        "CONTROLLER://:9093 for a controller.",
+    ),
+    _node.members(
+        "advertised.listeners",
+        None,
+        "The addresses that clients and other nodes get, for each listener. Unset: those of "
+        "listeners, with this machine's name for an empty host.",
+    ),
+    _node.members(
+        "listener.security.protocol.map",
+        "SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT",
+        "The security protocol of each listener name. Controllers support PLAINTEXT and SSL.",
+    ),
+    _node.members(
+        "controller.listener.names",
+        "CONTROLLER",
+        "The names of the controllers' listeners. gRPC uses the first one.",
+    ),
+    _node.members(
+        "controller.quorum.voters",
+        None,
+        "The voters, as ID@HOST:PORT,…; the same for all controllers.",
+    ),
+    _node.members(
+        "controller.quorum.bootstrap.servers",
+        None,
+        "Addresses of some controllers, as HOST:PORT,… Brokers can have them in place of the "
+        "voters.",
+    ),
+    _node.integer(
+        "controller.quorum.request.timeout.ms",
+        2_000,
+        "The time-out of a call to a controller.",
+        low=1,
+    ),
+    _node.integer(
+        "controller.quorum.retry.backoff.ms",
+        20,
+        "The pause before the first retry of a failed call to a controller. It grows with each "
+        "retry, and is randomised.",
+    ),
+    _node.integer(
+        "controller.quorum.retry.backoff.max.ms",
+        100,
+        "The maximum of this pause. Kafka's default is 1,000. With a shorter pause, Klamm finds a "
+        "restarted node sooner.",
+    ),
+    _node.members(
+        "log.dirs", None, "Data directories. Klamm uses only the first one. Unset: log.dir."
+    ),
+    _node.text("log.dir", "/tmp/klamm-logs", "The data directory if log.dirs is unset."),  # noqa: S108
+    _node.text(
+        "metadata.log.dir", None, "The directory of the metadata log. Unset: the first of log.dirs."
+    ),
+    _node.text(
+        "klamm.http.host",
+        "127.0.0.1",
+        "The address for /metrics, /livez and /readyz. An empty value stands for all interfaces.",
+    ),
+    _node.integer(
+        "klamm.http.port",
+        0,
+        "The port for /metrics, /livez and /readyz. 0 stands for any free port, which the log "
+        "shows.",
+        high=65_535,
+    ),
+    _node.flag(
+        "klamm.http.tls",
+        False,
+        "Whether /metrics, /livez and /readyz use TLS, with this node's ssl.* keys. They can have "
+        "separate keys: listener.name.http.ssl.client.auth=none.",
+    ),
+    _node.text(
+        "klamm.log.format",
+        "text",
+        "The format of log lines: text as in Kafka, or JSON objects.",
+        allowed=("text", "json"),
+    ),
+    _node.text(
+        "klamm.log.level",
+        "INFO",
+        "The lowest level that is logged.",
+        allowed=("DEBUG", "INFO", "WARNING", "ERROR"),
+    ),
+    _node.text(
+        "klamm.profile",
+        "kafka",
+        "The defaults of time-outs and intervals: those of Kafka, or short ones for tests on one "
+        "machine.",
+        allowed=("kafka", "fast"),
+    ),
+)

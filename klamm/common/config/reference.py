@@ -1,0 +1,131 @@
+"""Generates docs/reference/configuration.md from the tables of keys, or JSON."""
+
+from typing import Any
+
+from klamm.common.config.client_metrics_keys import CLIENT_METRICS_KEYS
+from klamm.common.config.dynamic_keys import DYNAMIC_KEYS, THROTTLES
+from klamm.common.config.group_keys import GROUP_KEYS
+from klamm.common.config.keys import ConfigKey, KeyTable, Kind, Scope
+from klamm.common.config.settings import ALL_KEYS
+from klamm.common.config.sources import variable_of_key
+from klamm.common.config.topic_keys import TOPIC_KEYS
+
+_HEAD = """\
+# Configuration
+
+Klamm has the names, types and defaults of Kafka's keys. Its own keys begin with `klamm.`.
+
+A node reads these sources; later ones override earlier ones:
+
+1. the `.properties` file on its command line,
+2. environment variables: `KAFKA_` and the key in capitals, with `_` for `.`, `__` for `_`, and
+   `___` for `-`. `KAFKA_CFG_…` and `CLUSTER_ID` work, too,
+3. `--override KEY=VALUE`.
+
+A node with misspelt keys or invalid values does not start, and reports all of them at once. Brokers
+and controllers can share a file: they ignore each other's keys.
+
+This page is generated from the tables in `klamm/common/config` by `make docs`.
+"""
+
+_DYNAMIC = """\
+## Change running brokers
+
+`kafka-configs --alter --entity-type brokers` changes keys while brokers run: for one with
+`--entity-name ID`, for all with `--entity-default`. A new value has an effect at once, and also
+after restarts, until it is deleted. The value for one broker counts more than that for all, and
+this more than the broker's file.
+
+"""
+
+_SECTIONS = (
+    ("Every node", Scope.NODE, "Read by controllers and brokers."),
+    ("Controllers", Scope.CONTROLLER, "Read by controllers."),
+    ("Brokers", Scope.BROKER, "Read by brokers."),
+)
+
+
+def reference_markdown() -> str:
+    """The page as Markdown."""
+    sections = [_HEAD]
+    for title, scope, sentence in _SECTIONS:
+        keys = [key for key in ALL_KEYS.values() if key.scope is scope and key.effect]
+        sections.append(f"## {title}\n\n{sentence}\n\n{_markdown_table(keys)}")
+    effective = [key for key in TOPIC_KEYS.values() if key.effect]
+    sections.append(
+        "## Topics\n\nKeys of a single topic (`klamm topics create -c KEY=VALUE`). They "
+        f"override the defaults of the nodes.\n\n{_markdown_table(effective)}"
+    )
+    sections.append(
+        "## Groups\n\nKeys of a single group (`kafka-configs --alter --group NAME --add-config "
+        "KEY=VALUE`). They override the defaults of the brokers, within their limits.\n\n"
+        f"{_markdown_table([key for key in GROUP_KEYS.values() if key.effect])}"
+    )
+    sections.append(_DYNAMIC + _dynamic_keys())
+    sections.append(
+        "## Keys without effect\n\n"
+        "Klamm accepts these keys of Kafka, since existing files have them, but they have no "
+        "effect. A node logs which of them are set.\n\n"
+        f"On nodes: {_names(ALL_KEYS)}.\n\nOn topics: {_names(TOPIC_KEYS)}.\n\n"
+        f"On groups: {_names(GROUP_KEYS)}.\n\n"
+        f"On subscriptions to clients' metrics, which no broker collects: "
+        f"{_names(CLIENT_METRICS_KEYS)}.\n"
+    )
+    return "\n".join(sections)
+
+
+def _dynamic_keys() -> str:
+    """The keys that can be changed while brokers run."""
+    keys = [ALL_KEYS[name] for name in sorted(DYNAMIC_KEYS) if name in ALL_KEYS]
+    with_effect = ", ".join(f"`{key.name}`" for key in keys if key.effect)
+    others = ", ".join(f"`{key.name}`" for key in (*keys, *THROTTLES.values()) if not key.effect)
+    return (
+        f"These can be changed: {with_effect}.\n\n"
+        "`min.insync.replicas` can be set only for all brokers, and "
+        "`unclean.leader.election.enable` has an effect only there.\n\n"
+        f"These are accepted and shown, but have no effect: {others}. So are keys "
+        "that Klamm does not know. It refuses keys that it reads only when a node starts, among "
+        "them `listeners` and all of TLS and SASL that Kafka can change. New certificates in the "
+        "same files are loaded at once.\n"
+    )
+
+
+def reference_json() -> list[dict[str, Any]]:
+    """The same content for programs."""
+    node = [_key_json(key) for key in ALL_KEYS.values()]
+    return node + [_key_json(key) for key in (*TOPIC_KEYS.values(), *GROUP_KEYS.values())]
+
+
+def _markdown_table(keys: list[ConfigKey]) -> str:
+    rows = ["| key | type | default | allowed | description |", "|---|---|---|---|---|"]
+    rows += [
+        f"| `{key.name}` | {key.kind.value} | {_default(key)} | {_allowed(key)} | {key.doc} |"
+        for key in keys
+    ]
+    return "\n".join(rows) + "\n"
+
+
+def _default(key: ConfigKey) -> str:
+    return "" if key.default is None else f"`{key.default}`"
+
+
+def _allowed(key: ConfigKey) -> str:
+    free = key.kind in {Kind.STRING, Kind.LIST} and not key.allowed
+    return "" if free else key.allows()
+
+
+def _names(table: KeyTable) -> str:
+    return ", ".join(f"`{key.name}`" for key in table.values() if not key.effect)
+
+
+def _key_json(key: ConfigKey) -> dict[str, Any]:
+    return {
+        "name": key.name,
+        "scope": key.scope.value,
+        "type": key.kind.value,
+        "default": key.default,
+        "allowed": key.allows(),
+        "environment": variable_of_key(key.name) if key.name in ALL_KEYS else None,
+        "effect": key.effect,
+        "doc": key.doc,
+    }

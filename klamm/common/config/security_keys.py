@@ -1,0 +1,158 @@
+"""Keys for TLS, SASL and authorization. They can be set for single listeners, too:
+
+ssl.keystore.location                                    all listeners
+listener.name.external.ssl.keystore.location             the listener EXTERNAL
+listener.name.external.plain.sasl.jaas.config            a SASL mechanism of that listener
+"""
+
+from klamm.common.config.keys import Definer, KeyTable, Scope, table
+
+MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
+"""The mechanisms with which clients can authenticate to brokers."""
+
+AUTHORIZERS = (
+    "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "kafka.security.authorizer.AclAuthorizer",
+)
+CLIENT_AUTH = ("none", "requested", "required")
+STORE_TYPES = ("PEM", "PKCS12", "JKS")
+TLS_VERSIONS = ("TLSv1.2", "TLSv1.3")
+
+_node = Definer(Scope.NODE)
+_broker = Definer(Scope.BROKER)
+
+_TYPE = "Klamm detects PEM and PKCS#12 itself. JKS has to be converted: keytool -importkeystore."
+
+_MATERIAL = (
+    _node.text(
+        "ssl.keystore.location",
+        None,
+        "The file with this node's private key and certificates, as PEM or PKCS#12. When it "
+        "changes, new connections use the new certificate.",
+    ),
+    _node.password("ssl.keystore.password", "The password of a PKCS#12 keystore."),
+    _node.password("ssl.key.password", "The password of an encrypted private key in a PEM file."),
+    _node.password("ssl.keystore.key", "The private key as PEM, in place of a file."),
+    _node.text(
+        "ssl.keystore.certificate.chain", None, "The certificates for ssl.keystore.key, as PEM."
+    ),
+    _node.text(
+        "ssl.truststore.location",
+        None,
+        "The file with the trusted certificate authorities, as PEM or PKCS#12. Unset: those of "
+        "the operating system.",
+    ),
+    _node.password("ssl.truststore.password", "The password of a PKCS#12 truststore."),
+    _node.text(
+        "ssl.truststore.certificates",
+        None,
+        "The trusted certificate authorities as PEM, in place of a file.",
+    ),
+    _node.text("ssl.keystore.type", None, _TYPE, allowed=STORE_TYPES),
+    _node.text("ssl.truststore.type", None, _TYPE, allowed=STORE_TYPES),
+)
+
+SECURITY_KEYS: KeyTable = table(
+    *_MATERIAL,
+    _node.text(
+        "ssl.client.auth",
+        "none",
+        "Whether clients need a certificate. On SASL listeners, the certificate does not "
+        "determine the user.",
+        allowed=CLIENT_AUTH,
+    ),
+    _node.members(
+        "ssl.enabled.protocols",
+        "TLSv1.2,TLSv1.3",
+        "The supported versions of TLS.",
+        allowed=TLS_VERSIONS,
+    ),
+    _node.members(
+        "ssl.cipher.suites", None, "The ciphers for TLS 1.2, with the names of OpenSSL or IANA."
+    ),
+    _node.text(
+        "ssl.endpoint.identification.algorithm",
+        "https",
+        "With https, the certificates of other nodes must have the name of their host. An empty "
+        "value disables this check.",
+    ),
+    _node.text(
+        "ssl.principal.mapping.rules",
+        "DEFAULT",
+        "How the subject of a certificate is converted to a user name: "
+        "RULE:pattern/replacement/[L or U],… The first matching rule applies. DEFAULT is the "
+        "whole subject, such as CN=alice,OU=shop,O=Example.",
+    ),
+    _broker.members(
+        "sasl.enabled.mechanisms",
+        None,
+        "The mechanisms with which clients can authenticate on SASL listeners.",
+        allowed=MECHANISMS,
+    ),
+    _broker.text(
+        "sasl.mechanism.inter.broker.protocol",
+        "PLAIN",
+        "The mechanism with which brokers authenticate to each other, if their listener uses SASL.",
+        allowed=MECHANISMS[:3],
+    ),
+    _broker.password(
+        "sasl.jaas.config",
+        'Users and passwords, as in Kafka. For PLAIN, user_NAME="PASSWORD" defines a user. '
+        "username and password are what this broker uses to authenticate to others.",
+    ),
+    _broker.integer(
+        "sasl.server.max.receive.size",
+        524_288,
+        "The maximum size of a request before the client has authenticated.",
+        low=1,
+    ),
+    _broker.long(
+        "connections.max.reauth.ms",
+        0,
+        "Clients must authenticate again after this time; 0 disables it (KIP-368).",
+    ),
+    _broker.integer(
+        "connection.failed.authentication.delay.ms",
+        100,
+        "The delay of the response to a failed authentication.",
+    ),
+    _node.text(
+        "sasl.oauthbearer.jwks.endpoint.url",
+        None,
+        "The URL of the public keys that verify tokens: https://… or file://….",
+    ),
+    _node.members(
+        "sasl.oauthbearer.expected.audience",
+        None,
+        "The allowed audiences of tokens.",
+    ),
+    _node.text("sasl.oauthbearer.expected.issuer", None, "The allowed issuer of tokens."),
+    _node.integer(
+        "sasl.oauthbearer.clock.skew.seconds", 30, "The allowed difference to the issuer's clock."
+    ),
+    _node.text(
+        "sasl.oauthbearer.sub.claim.name", "sub", "The claim of a token that has the user name."
+    ),
+    _node.long(
+        "sasl.oauthbearer.jwks.endpoint.refresh.ms",
+        3_600_000,
+        "The interval at which the public keys are fetched again.",
+        low=1,
+    ),
+    _node.text(
+        "authorizer.class.name",
+        None,
+        "Enables ACLs: what no ACL allows is forbidden. Unset: everybody may do everything.",
+        allowed=AUTHORIZERS,
+    ),
+    _node.text(
+        "super.users",
+        None,
+        "Users who may do everything, separated by semicolons: User:alice;User:CN=broker.",
+    ),
+    _node.flag(
+        "allow.everyone.if.no.acl.found",
+        False,
+        "Whether everybody may use resources that have no ACLs.",
+    ),
+)

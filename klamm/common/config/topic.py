@@ -1,0 +1,193 @@
+"""The configuration of a topic. Its own keys override the defaults of the nodes. Pure.
+
+    topic's own keys  ▶  broker's static keys (log.retention.ms, …)  ▶  Kafka's defaults
+
+`TopicConfig.effective` returns the result. `violations` checks the keys of a request before any is
+written.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, fields
+from typing import Any
+
+from klamm.common.config.keys import ConfigKey, Value, field_name
+from klamm.common.config.topic_keys import TOPIC_KEYS
+from klamm.common.frozen import replace
+
+TOPIC_CONFIG_VALUE_CHARACTERS_MAX = 32_767
+"""Limit of Kafka's protocol for a config value."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class TopicConfig:
+    """The configuration of a topic. Fields have the names of the keys, with `_` for `.`.
+
+    Without slots, so that copies are cheap (klamm/common/frozen.py): a request may set different
+    keys for a thousand topics.
+    """
+
+    cleanup_policy: tuple[str, ...]
+    compression_type: str
+    compression_gzip_level: int
+    compression_lz4_level: int
+    compression_zstd_level: int
+    delete_retention_ms: int
+    file_delete_delay_ms: int
+    flush_messages: int
+    flush_ms: int
+    index_interval_bytes: int
+    max_compaction_lag_ms: int
+    max_message_bytes: int
+    message_timestamp_type: str
+    message_timestamp_before_max_ms: int
+    message_timestamp_after_max_ms: int
+    min_cleanable_dirty_ratio: float
+    min_compaction_lag_ms: int
+    min_insync_replicas: int
+    preallocate: bool
+    retention_bytes: int
+    retention_ms: int
+    segment_bytes: int
+    internal_segment_bytes: int | None
+    segment_index_bytes: int
+    segment_jitter_ms: int
+    segment_ms: int
+    unclean_leader_election_enable: bool
+    leader_replication_throttled_replicas: tuple[str, ...]
+    follower_replication_throttled_replicas: tuple[str, ...]
+    max_decompressed_message_bytes: int
+    errors_deadletterqueue_group_enable: bool
+    remote_storage_enable: bool
+    remote_log_copy_disable: bool
+    remote_log_delete_on_disable: bool
+    remote_copy_lag_ms: int
+    remote_copy_lag_bytes: int
+    local_retention_ms: int
+    local_retention_bytes: int
+
+    @staticmethod
+    def effective(own: Mapping[str, str], defaults: "TopicConfig | None" = None) -> "TopicConfig":
+        """The configuration of a topic with its `own` keys, on nodes with these `defaults`.
+
+        Unknown keys and values are ignored. They were checked when they were set, perhaps by a
+        newer node, and the topic must remain available.
+        """
+        values: dict[str, Any] = {}
+        for name, text in own.items():
+            key = TOPIC_KEYS.get(name)
+            if key is not None:
+                with suppress(ValueError):
+                    values[field_name(name)] = key.parse(text)
+        return replace(KAFKA_DEFAULTS if defaults is None else defaults, **values)
+
+    @property
+    def segment_size(self) -> int:
+        """The maximum size of a segment."""
+        return self.internal_segment_bytes or self.segment_bytes
+
+    def text_of(self, key: str) -> str | None:
+        """The value of a key as text; None if it is unset and has no default."""
+        value = getattr(self, field_name(key))
+        return None if value is None else value_text(value)
+
+
+def value_text(value: Value) -> str:
+    """A value in Kafka's format: booleans in lower case, lists with commas."""
+    match value:
+        case bool():
+            return str(value).lower()
+        case tuple():
+            return ",".join(value)
+    return str(value)
+
+
+def violations(own: Mapping[str, str | None]) -> dict[str, str]:
+    """The invalid keys of a request to configure a topic, with a message for each.
+
+    A value of None is Kafka's null, which is invalid for all topic keys.
+    """
+    found: dict[str, str] = {}
+    for name, value in own.items():
+        if sentence := _violation(name, value):
+            found[name] = sentence
+    lags = ("min.compaction.lag.ms", "max.compaction.lag.ms")
+    if not found and own.keys() >= set(lags):
+        least_ms, most_ms = (int(own[name] or 0) for name in lags)
+        if least_ms > most_ms:
+            conflict = f"{lags[0]} ({least_ms}) > {lags[1]} ({most_ms})"
+            found |= dict.fromkeys(lags, f"conflict topic config setting {conflict}")
+    return found
+
+
+def _violation(name: str, value: str | None) -> str | None:
+    key = TOPIC_KEYS.get(name)
+    if key is None:
+        return f"Unknown topic config name: {name}"
+    if value is None:
+        return f"Null value not supported for : {name}"
+    if len(value) > TOPIC_CONFIG_VALUE_CHARACTERS_MAX:
+        return (
+            f"{name} may have {TOPIC_CONFIG_VALUE_CHARACTERS_MAX} characters, but has {len(value)}"
+        )
+    return value_violation(key, value)
+
+
+def value_violation(key: ConfigKey, text: str) -> str | None:
+    """Why a request cannot set a key of topics, or the key with its default for all, to this value;
+    None if it can."""
+    if (why := key.violation(text)) is not None:
+        return why
+    value = key.parse(text)
+    if key.name == "remote.storage.enable" and value:
+        return _NO_TIERED_STORAGE
+    is_valid, allowed = _RULES.get(key.name, (_is_any, ""))
+    if is_valid(value):
+        return None
+    return f"Invalid value {text} for configuration {key.name}: {allowed}"
+
+
+_NO_TIERED_STORAGE = (
+    "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with "
+    "remote log storage."
+)
+
+
+def _is_any(_: Value) -> bool:
+    return True
+
+
+def _are_throttled_replicas(parsed: Value) -> bool:
+    assert isinstance(parsed, tuple), "the key is a list"
+    pairs = [pair.split(":") for pair in parsed]
+    return parsed == ("*",) or all(
+        len(pair) == 2 and all(number.isdecimal() for number in pair) for pair in pairs
+    )
+
+
+_FORMAT = "[partitionId]:[brokerId],[partitionId]:[brokerId],..."
+_REPLICAS = (
+    _are_throttled_replicas,
+    f"must be the literal '*' or a list of replicas in the following format: {_FORMAT}",
+)
+_RULES: Mapping[str, tuple[Callable[[Value], bool], str]] = {
+    "compression.gzip.level": (
+        lambda level: level != 0,
+        "Value must be between 1 and 9 or equal to -1",
+    ),
+    "leader.replication.throttled.replicas": _REPLICAS,
+    "follower.replication.throttled.replicas": _REPLICAS,
+}
+"""Rules beyond type and range: whether a value is valid, and what is allowed, in Kafka's words."""
+
+
+def _kafka_defaults() -> TopicConfig:
+    values: dict[str, Any] = {}
+    for name, key in TOPIC_KEYS.items():
+        values[field_name(name)] = None if key.default is None else key.parse(key.default)
+    assert set(values) == {field.name for field in fields(TopicConfig)}, "table and fields differ"
+    return TopicConfig(**values)
+
+
+KAFKA_DEFAULTS = _kafka_defaults()
+"""Kafka's defaults."""

@@ -1,0 +1,540 @@
+"""ControllerClient: finds the active controller, and retries calls if that is safe.
+
+Requests and responses are the messages of proto/klamm/v1. `timeout_ms` limits the whole call: the
+search for the leader, retries, and the wait for the commit. A call that fails raises
+
+    ApiError, BadRequestError   the controller refused the request; a retry would not help
+    UnreachableError            there was no leader in time; nothing was sent
+    CommitUnknownError          it was sent; the change may have happened, or may still happen
+    HandshakeError              TLS failed; nothing was sent, and a retry would not help
+
+Long because there is a method for each call, which says whether it may be repeated.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, TypeVar
+
+import grpc.aio
+from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_random
+
+from klamm.common.clock import Clock, SystemClock
+from klamm.common.controller_client.controllers import Controllers, Leader
+from klamm.common.controller_client.node_channel import Node
+from klamm.common.errors import (
+    CommitUnknownError,
+    HandshakeError,
+    IndefiniteError,
+    KlammError,
+    NotControllerError,
+    OverloadedError,
+    UnreachableError,
+)
+from klamm.common.ids import Epoch, NodeId, Offset
+from klamm.common.rpc.status import ConnectionLostError, from_call
+from klamm.common.rpc.stream import MessageStream
+from klamm.common.rpc.transport import Transport
+from klamm.v1 import admin_pb2 as admin
+from klamm.v1 import controller_pb2 as control
+from klamm.v1 import metadata_pb2 as metadata
+
+Response = TypeVar("Response")
+
+TIMEOUT_MS = 30_000
+"""The default for a call; the default of Kafka's `request.timeout.ms`."""
+
+READ_ATTEMPT_MS_MAX = 2_000
+"""The longest wait for one controller's response to a query, before another one is asked."""
+
+BACKUP_SILENCE_MS_MAX = 10_000
+"""The longest pause between the chunks of a backup, before another controller is asked."""
+
+REPLACED_GRACE_MS = 200
+"""After a new leader is known, a call to the former one may still complete within this time."""
+
+RETRY_PAUSE_MS = (5, 20)
+
+FIRST_PAUSE_MS = (1, 3)
+"""The pause before the first retry if a controller was overloaded. A leader that hands over its
+leadership refuses calls for a moment, so that one is short."""
+
+RETRIES_AT_ONCE = 3
+"""The first retries after a change of the leader are made without a pause, because the search for
+the new leader already waits until there is one."""
+
+SessionStream = MessageStream[control.SessionRequest, control.SessionResponse]
+
+if TYPE_CHECKING:
+    BackupCall = grpc.aio.UnaryStreamCall[metadata.BackupRequest, metadata.BackupResponse]
+
+
+class ControllerClient:
+    """Calls the controllers' services. Finds the active controller through any of them."""
+
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        clock: Clock | None = None,
+        transport: Transport | None = None,
+    ) -> None:
+        """
+        Args:
+            addresses: `host:port` of at least one controller.
+            clock: For deadlines.
+            transport: How to connect; by default in plain text.
+        """
+        self.controllers = Controllers(addresses, transport or Transport())
+        self._clock = clock if clock is not None else SystemClock()
+
+    async def close(self) -> None:
+        await self.controllers.close()
+
+    # ── Changes: the response comes after the commit ──────────────────────────────────────────
+
+    async def create_topics(
+        self, request: admin.CreateTopicsRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.CreateTopicsResponse:
+        return await self._change(
+            lambda node, timeout: node.admin.CreateTopics(request, timeout=timeout),
+            timeout_ms,
+            idempotent=request.validate_only,
+        )
+
+    async def create_partitions(
+        self, request: admin.CreatePartitionsRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.CreatePartitionsResponse:
+        """Not idempotent: a repeated request is refused, because the topic already has the
+        partitions."""
+        return await self._change(
+            lambda node, timeout: node.admin.CreatePartitions(request, timeout=timeout),
+            timeout_ms,
+            idempotent=request.validate_only,
+        )
+
+    async def delete_topics(
+        self, request: admin.DeleteTopicsRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.DeleteTopicsResponse:
+        return await self._change(
+            lambda node, timeout: node.admin.DeleteTopics(request, timeout=timeout),
+            timeout_ms,
+            idempotent=False,
+        )
+
+    async def incremental_alter_configs(
+        self, request: admin.IncrementalAlterConfigsRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.IncrementalAlterConfigsResponse:
+        """SET and DELETE are idempotent, APPEND and SUBTRACT are not."""
+        absolute = (admin.ALTER_CONFIG_OPERATION_SET, admin.ALTER_CONFIG_OPERATION_DELETE)
+        return await self._change(
+            lambda node, timeout: node.admin.IncrementalAlterConfigs(request, timeout=timeout),
+            timeout_ms,
+            idempotent=request.validate_only
+            or all(
+                alteration.operation in absolute
+                for resource in request.resources
+                for alteration in resource.alterations
+            ),
+        )
+
+    async def alter_client_quotas(
+        self, request: admin.AlterClientQuotasRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.AlterClientQuotasResponse:
+        """Idempotent: the request has the new values."""
+        return await self._change(
+            lambda node, timeout: node.admin.AlterClientQuotas(request, timeout=timeout),
+            timeout_ms,
+            idempotent=True,
+        )
+
+    async def change_voters(
+        self, request: admin.ChangeVotersRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.ChangeVotersResponse:
+        """Not idempotent: a repeated request is refused if the first one succeeded."""
+        answer = await self._change(
+            lambda node, timeout: node.admin.ChangeVoters(request, timeout=timeout),
+            timeout_ms,
+            idempotent=request.dry_run,
+        )
+        assert isinstance(answer, admin.ChangeVotersResponse)
+        return answer
+
+    async def unregister_broker(
+        self, request: admin.UnregisterBrokerRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.UnregisterBrokerResponse:
+        """Not idempotent: a repeated request finds no broker, or its next registration."""
+        return await self._change(
+            lambda node, timeout: node.admin.UnregisterBroker(request, timeout=timeout),
+            timeout_ms,
+            idempotent=False,
+        )
+
+    async def update_features(
+        self, request: admin.UpdateFeaturesRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.UpdateFeaturesResponse:
+        """Idempotent: setting a feature to its current level changes nothing."""
+        return await self._change(
+            lambda node, timeout: node.admin.UpdateFeatures(request, timeout=timeout),
+            timeout_ms,
+            idempotent=True,
+        )
+
+    async def alter_acls(
+        self, request: admin.AlterAclsRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.AlterAclsResponse:
+        """Not idempotent: the response to a repeated request would lack the deleted ACLs."""
+        return await self._change(
+            lambda node, timeout: node.admin.AlterAcls(request, timeout=timeout),
+            timeout_ms,
+            idempotent=not request.deleted,
+        )
+
+    async def alter_user_scram_credentials(
+        self, request: admin.AlterUserScramCredentialsRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.AlterUserScramCredentialsResponse:
+        """Idempotent, except for removals: a repeated one finds no credentials."""
+        return await self._change(
+            lambda node, timeout: node.admin.AlterUserScramCredentials(request, timeout=timeout),
+            timeout_ms,
+            idempotent=all(credential.iterations for credential in request.credentials),
+        )
+
+    async def elect_leaders(
+        self, request: admin.ElectLeadersRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.ElectLeadersResponse:
+        """Not idempotent: a repeated request is refused, because no election is needed."""
+        return await self._change(
+            lambda node, timeout: node.admin.ElectLeaders(request, timeout=timeout),
+            timeout_ms,
+            idempotent=False,
+        )
+
+    async def alter_partition_reassignments(
+        self, request: admin.AlterPartitionReassignmentsRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.AlterPartitionReassignmentsResponse:
+        """Idempotent if it sets replicas. A repeated cancellation is refused, because there is no
+        reassignment any more."""
+        return await self._change(
+            lambda node, timeout: node.admin.AlterPartitionReassignments(request, timeout=timeout),
+            timeout_ms,
+            idempotent=all(partition.HasField("replicas") for partition in request.partitions),
+        )
+
+    async def transfer_leadership(
+        self, request: admin.TransferLeadershipRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.TransferLeadershipResponse:
+        """Idempotent: the request names the new leader."""
+        answer = await self._change(
+            lambda node, timeout: node.admin.TransferLeadership(request, timeout=timeout),
+            timeout_ms,
+            idempotent=True,
+        )
+        self.controllers.learn_leader(NodeId(answer.leader_id), Epoch(answer.leader_epoch))
+        return answer
+
+    # ── Calls of brokers ──────────────────────────────────────────────────────────────────────
+
+    async def register_broker(
+        self, request: control.RegisterBrokerRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> control.RegisterBrokerResponse:
+        """Idempotent: each incarnation of a broker is registered once."""
+        return await self._change(
+            lambda node, timeout: node.controller.RegisterBroker(request, timeout=timeout),
+            timeout_ms,
+            idempotent=True,
+        )
+
+    async def open_session(self, timeout_ms: int = TIMEOUT_MS) -> SessionStream:
+        """Open a stream of heartbeats to the active controller. Call `on_session_ended` when it
+        ends.
+
+        Opening it sends nothing yet. A controller that is not the leader says so in its first
+        response.
+        """
+        leader = await self.controllers.find(timeout_ms)
+        call = self.controllers.node(leader.address).controller.Session()
+        return MessageStream(call, leader.address)
+
+    def on_session_ended(self, stream: SessionStream, error: KlammError) -> None:
+        """Report that a session's stream has ended with `error`, so that the leader is searched
+        again."""
+        leader = self.controllers.leader
+        if leader is not None and leader.address == stream.address:
+            self._note(leader, error)
+
+    async def alter_partition(
+        self, request: control.AlterPartitionRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> control.AlterPartitionResponse:
+        """Idempotent: the partition epoch prevents a second change."""
+        return await self._change(
+            lambda node, timeout: node.controller.AlterPartition(request, timeout=timeout),
+            timeout_ms,
+            idempotent=True,
+        )
+
+    async def report_lost_replicas(
+        self, request: control.ReportLostReplicasRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> control.ReportLostReplicasResponse:
+        """Idempotent: reporting a replica again changes nothing."""
+        return await self._change(
+            lambda node, timeout: node.controller.ReportLostReplicas(request, timeout=timeout),
+            timeout_ms,
+            idempotent=True,
+        )
+
+    async def allocate_producer_ids(
+        self, request: control.AllocateProducerIdsRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> control.AllocateProducerIdsResponse:
+        """Safe to repeat: at worst, a block of ids remains unused."""
+        return await self._change(
+            lambda node, timeout: node.controller.AllocateProducerIds(request, timeout=timeout),
+            timeout_ms,
+            idempotent=True,
+        )
+
+    # ── Queries: any controller ───────────────────────────────────────────────────────────────
+
+    async def describe_cluster(
+        self, request: metadata.DescribeClusterRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> metadata.DescribeClusterResponse:
+        return await self._query(
+            lambda node, timeout: node.metadata.DescribeCluster(request, timeout=timeout),
+            timeout_ms,
+        )
+
+    async def describe_features(
+        self, request: metadata.DescribeFeaturesRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> metadata.DescribeFeaturesResponse:
+        return await self._query(
+            lambda node, timeout: node.metadata.DescribeFeatures(request, timeout=timeout),
+            timeout_ms,
+        )
+
+    async def describe_quorum(
+        self, timeout_ms: int = TIMEOUT_MS
+    ) -> metadata.MetadataServiceDescribeQuorumResponse:
+        request = metadata.MetadataServiceDescribeQuorumRequest()
+        return await self._query(
+            lambda node, timeout: node.metadata.DescribeQuorum(request, timeout=timeout),
+            timeout_ms,
+        )
+
+    async def list_brokers(
+        self, request: metadata.ListBrokersRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> metadata.ListBrokersResponse:
+        return await self._query(
+            lambda node, timeout: node.metadata.ListBrokers(request, timeout=timeout), timeout_ms
+        )
+
+    async def list_topics(
+        self, request: metadata.ListTopicsRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> metadata.ListTopicsResponse:
+        return await self._query(
+            lambda node, timeout: node.metadata.ListTopics(request, timeout=timeout), timeout_ms
+        )
+
+    async def describe_topics(
+        self, request: metadata.DescribeTopicsRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> metadata.DescribeTopicsResponse:
+        return await self._query(
+            lambda node, timeout: node.metadata.DescribeTopics(request, timeout=timeout),
+            timeout_ms,
+        )
+
+    async def watch(
+        self,
+        from_offset: Offset,
+        progress_interval_ms: int = 1_000,
+        timeout_ms: int = TIMEOUT_MS,
+        kinds: Sequence[str] = (),
+    ) -> AsyncIterator[metadata.WatchResponse]:
+        """Committed records from `from_offset` on (-1: from now on), each once, until closed; only
+        those of these kinds, if there are any.
+
+        If the controller fails, the watch continues at another one.
+
+        Raises:
+            UnreachableError: No controller has responded for `timeout_ms`.
+        """
+        deadline_ms = self._clock.monotonic_ms() + timeout_ms
+        while True:
+            node = self.controllers.any()
+            request = metadata.WatchRequest(
+                from_offset=from_offset, progress_interval_ms=progress_interval_ms, kinds=kinds
+            )
+            try:
+                async for response in node.metadata.Watch(request):
+                    yield response
+                    from_offset = Offset(response.header.offset)
+                    deadline_ms = self._clock.monotonic_ms() + timeout_ms
+            except grpc.aio.AioRpcError as error:
+                failure = from_call(error)
+                if not _is_retriable(failure):
+                    raise failure from None
+            if self._clock.monotonic_ms() >= deadline_ms:
+                raise UnreachableError(f"no controller has sent metadata for {timeout_ms} ms")
+            self.controllers.try_another()
+            await asyncio.sleep(RETRY_PAUSE_MS[1] / 1_000)
+
+    async def backup(self, timeout_ms: int = TIMEOUT_MS) -> AsyncIterator[metadata.BackupResponse]:
+        """The chunks of a backup that has all records committed before the call.
+
+        If the controller fails before the last chunk, another one starts again: a chunk with offset
+        0 begins a new file.
+
+        Raises:
+            UnreachableError: No controller has sent a chunk for `timeout_ms`.
+        """
+        deadline_ms = self._clock.monotonic_ms() + timeout_ms
+        while True:
+            call = self.controllers.any().metadata.Backup(metadata.BackupRequest())
+            try:
+                last = False
+                while not last:
+                    response = await _chunk(call)
+                    yield response
+                    last = response.last
+                    deadline_ms = self._clock.monotonic_ms() + timeout_ms
+                return
+            except KlammError as error:
+                if not _is_retriable(error):
+                    raise
+                if self._clock.monotonic_ms() >= deadline_ms:
+                    raise UnreachableError(f"no controller could send a backup: {error}") from error
+            finally:
+                call.cancel()
+            self.controllers.try_another()
+            await asyncio.sleep(RETRY_PAUSE_MS[1] / 1_000)
+
+    # ── Retries ───────────────────────────────────────────────────────────────────────────────
+
+    async def _change(
+        self,
+        call: Callable[[Node, float], Awaitable[Response]],
+        timeout_ms: int,
+        *,
+        idempotent: bool,
+    ) -> Response:
+        """Send a change to the leader, and retry it as long as that is safe and there is time."""
+        deadline_ms = self._clock.monotonic_ms() + timeout_ms
+
+        async def attempt() -> Response:
+            leader = await self.controllers.find(self._left(deadline_ms))
+            node = self.controllers.node(leader.address)
+            try:
+                return await self._while_leading(
+                    leader, call(node, self._left(deadline_ms) / 1_000)
+                )
+            except grpc.aio.AioRpcError as error:
+                failure = from_call(error)
+                self._note(leader, failure)
+                raise failure from None
+
+        try:
+            return await self._retrying(deadline_ms, idempotent=idempotent)(attempt)
+        except ConnectionLostError as error:
+            raise CommitUnknownError(
+                f"the response was lost; the change may have happened ({error})"
+            ) from error
+
+    async def _while_leading(self, leader: Leader, call: Awaitable[Response]) -> Response:
+        """The response to a call. Stops waiting soon after another controller has become the
+        leader, because a node that was paused keeps its connections and may never respond."""
+        answer = asyncio.ensure_future(call)
+        replaced = asyncio.ensure_future(self.controllers.wait_other_leader(leader.address))
+        successor = asyncio.ensure_future(self.controllers.wait_successor(leader))
+        try:
+            await asyncio.wait((answer, replaced), return_when=asyncio.FIRST_COMPLETED)
+            if not answer.done():
+                await asyncio.wait((answer,), timeout=REPLACED_GRACE_MS / 1_000)
+            if not answer.done():
+                raise ConnectionLostError(f"{leader.address} was replaced before it responded")
+            return answer.result()
+        finally:
+            for task in (answer, replaced, successor):
+                task.cancel()
+
+    async def _query(
+        self, call: Callable[[Node, float], Awaitable[Response]], timeout_ms: int
+    ) -> Response:
+        """Send a query to any controller, and to another one if that fails."""
+        deadline_ms = self._clock.monotonic_ms() + timeout_ms
+
+        async def attempt() -> Response:
+            timeout = min(self._left(deadline_ms), READ_ATTEMPT_MS_MAX) / 1_000
+            node = self.controllers.any()
+            try:
+                answer = await call(node, timeout)
+            except grpc.aio.AioRpcError as error:
+                self.controllers.try_another()
+                failure = from_call(error)
+                if isinstance(failure, UnreachableError):
+                    self.controllers.mark_unreachable(node.address)
+                    self.controllers.check_tls_errors()
+                raise failure from None
+            self.controllers.mark_reachable(node.address)
+            return answer
+
+        try:
+            return await self._retrying(deadline_ms, idempotent=True)(attempt)
+        except (ConnectionLostError, CommitUnknownError) as error:
+            raise UnreachableError(
+                f"no controller answered within {timeout_ms} ms: {error}"
+            ) from error
+
+    def _retrying(self, deadline_ms: int, *, idempotent: bool) -> AsyncRetrying:
+        def out_of_time(_: RetryCallState) -> bool:
+            return self._clock.monotonic_ms() + RETRY_PAUSE_MS[1] >= deadline_ms
+
+        def may_retry(error: BaseException) -> bool:
+            return _is_retriable(error) and (idempotent or not isinstance(error, IndefiniteError))
+
+        return AsyncRetrying(
+            retry=retry_if_exception(may_retry),
+            stop=out_of_time,
+            wait=_pause_s,
+            reraise=True,
+        )
+
+    def _note(self, leader: Leader, error: KlammError) -> None:
+        match error:
+            case NotControllerError():
+                self.controllers.on_leader_refused(leader, error)
+            case UnreachableError() | ConnectionLostError():
+                self.controllers.leader_lost(leader)
+
+    def _left(self, deadline_ms: int) -> int:
+        return max(1, deadline_ms - self._clock.monotonic_ms())
+
+
+def _pause_s(attempts: RetryCallState) -> float:
+    error = None if attempts.outcome is None else attempts.outcome.exception()
+    moved = isinstance(error, NotControllerError | UnreachableError | ConnectionLostError)
+    if moved and attempts.attempt_number <= RETRIES_AT_ONCE:
+        return 0
+    if isinstance(error, OverloadedError) and attempts.attempt_number == 1:
+        return _first_pause_s(attempts)
+    return _usual_pause_s(attempts)
+
+
+_first_pause_s = wait_random(*(ms / 1_000 for ms in FIRST_PAUSE_MS))
+_usual_pause_s = wait_random(*(ms / 1_000 for ms in RETRY_PAUSE_MS))
+
+
+async def _chunk(call: "BackupCall") -> metadata.BackupResponse:
+    """The next chunk. Raises: KlammError: The stream ended, failed, or was silent for too long."""
+    try:
+        async with asyncio.timeout(BACKUP_SILENCE_MS_MAX / 1_000):
+            response = await call.read()
+    except TimeoutError:
+        raise ConnectionLostError(f"no response for {BACKUP_SILENCE_MS_MAX} ms") from None
+    except grpc.aio.AioRpcError as error:
+        raise from_call(error) from None
+    if not isinstance(response, metadata.BackupResponse):
+        raise ConnectionLostError("the stream ended before its last chunk")
+    return response
+
+
+def _is_retriable(error: BaseException) -> bool:
+    """Whether a retry, possibly at another controller, may succeed."""
+    passing = (NotControllerError, OverloadedError, UnreachableError, IndefiniteError)
+    return isinstance(error, passing) and not isinstance(error, HandshakeError)

@@ -1,0 +1,339 @@
+"""Finds the leader of the quorum by asking all controllers, and remembers it.
+
+unknown ──search──▶ Leader(id, epoch, address)
+   ▲                        │ its connection broke, or it refused without naming another
+   └────────────────────────┘ (the next search asks for a later epoch than `lost`)
+
+Controllers may be replaced while a client runs. Long-running clients therefore refresh their list
+of addresses now and then (`keep_refreshing`).
+"""
+
+import asyncio
+import random
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+import grpc.aio
+from tenacity import AsyncRetrying, retry_if_result, wait_random_exponential
+
+from klamm.common.controller_client.node_channel import Node
+from klamm.common.errors import HandshakeError, NotControllerError, UnreachableError
+from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
+from klamm.common.rpc.status import HintedNotControllerError
+from klamm.common.rpc.transport import Transport
+from klamm.common.telemetry import logs
+from klamm.v1 import metadata_pb2 as pb
+
+_log = logs.logger("klamm.common.controller_client")
+
+NODES_MAX = 64
+"""Limit for the known addresses. Beyond it, the oldest address is dropped. A quorum has three or
+five controllers."""
+
+LEARN_INTERVAL_S = 5.0
+
+ASK_WAIT_MS = 1_000
+"""A controller that knows no leader may delay its response for this time; then it is asked
+again."""
+
+ASK_GRACE_MS = 500
+"""A controller that has not responded this long after ASK_WAIT_MS counts as unreachable."""
+
+SLOW_CALL_MS = 500
+"""If a call to the leader takes longer, the leader may be paused, and the others are asked."""
+
+LEARNED_ADDRESS_WAIT_MS = 200
+"""How long to wait for the leader's own response, if its address is only known from other
+controllers. Outside of a container network such addresses may be unreachable."""
+
+ROUND_PAUSE_MS = (5, 100)
+"""The pause between searches that found no leader: random, from 0 to the first value, which is
+doubled each time up to the second."""
+
+
+@dataclass(frozen=True, slots=True)
+class Leader:
+    node_id: NodeId
+    epoch: Epoch
+    address: str
+
+
+class Controllers:
+    """The addresses and connections of the controllers, and the current leader as far as is
+    known."""
+
+    def __init__(self, addresses: Sequence[str], transport: Transport) -> None:
+        """
+        Args:
+            addresses: `host:port` of at least one controller. Others are learned from responses.
+            transport: How to connect.
+        """
+        self._transport = transport
+        assert addresses, "a client needs the address of at least one controller"
+        self._initial = frozenset(addresses[:NODES_MAX])
+        self._nodes = {address: self._new_node(address) for address in addresses[:NODES_MAX]}
+        self._answered: set[str] = set()
+        """Addresses that have responded to a search. Used for membership tests only."""
+        self._tls_errors: dict[str, str] = {}
+        """For each address that does not respond, why TLS fails there; empty if TLS is not the
+        reason."""
+        self._checks: set[asyncio.Task[None]] = set()
+        self._closing: set[asyncio.Task[None]] = set()
+        self._leader: Leader | None = None
+        self._by_id: dict[NodeId, str] = {}
+        self._changed = asyncio.Event()
+        self._outdated = asyncio.Event()
+        self._lost = Leader(NO_NODE, NO_EPOCH, "")
+        self._search: asyncio.Task[Leader] | None = None
+        self._next_any = random.randrange(len(self._nodes))
+
+    @property
+    def leader(self) -> Leader | None:
+        """The last known leader; None while a search is running."""
+        return self._leader
+
+    @leader.setter
+    def leader(self, leader: Leader | None) -> None:
+        self._leader = leader
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        return tuple(self._nodes)
+
+    def node(self, address: str) -> Node:
+        node = self._nodes[address]
+        if self._transport.is_outdated(node.channel):
+            self._close(node)
+            node = self._nodes[address] = self._new_node(address)
+        return node
+
+    def any(self) -> Node:
+        """The current controller for queries. At first a random one, so that clients are
+        distributed."""
+        addresses = list(self._nodes)
+        return self.node(addresses[self._next_any % len(addresses)])
+
+    def try_another(self) -> None:
+        """Use the next controller for queries, because this one failed or lags behind."""
+        self._next_any += 1
+
+    def leader_lost(self, leader: Leader) -> None:
+        """The connection to `leader` broke: search again, unless another leader is known
+        already."""
+        if self.leader == leader:
+            self.leader = None
+        if leader.epoch > self._lost.epoch:
+            self._lost = leader
+
+    def on_leader_refused(self, leader: Leader, error: NotControllerError) -> None:
+        """`leader` has said that it is not the leader. Follow its hint if there is one."""
+        address = error.address if isinstance(error, HintedNotControllerError) else ""
+        if error.leader != NO_NODE and error.epoch >= leader.epoch and address:
+            self._add(address, error.leader)
+            self.leader = Leader(error.leader, error.epoch, address)
+        else:
+            self.leader_lost(leader)
+
+    def learn_leader(self, node_id: NodeId, epoch: Epoch) -> None:
+        """A response named the leader. Ignored unless its epoch is later than the known one."""
+        known = self._lost.epoch if self._leader is None else self._leader.epoch
+        address = self._by_id.get(node_id)
+        if address is not None and epoch > known:
+            self.leader = Leader(node_id, epoch, address)
+
+    def id_of(self, address: str) -> NodeId:
+        """The id of the controller at `address`, or NO_NODE if it is unknown."""
+        return next((node for node, at in self._by_id.items() if at == address), NO_NODE)
+
+    def mark_reachable(self, address: str) -> None:
+        """The controller at this address has responded."""
+        self._tls_errors.pop(address, None)
+
+    def mark_unreachable(self, address: str) -> None:
+        """A call to this address has failed: find out in the background whether TLS is the
+        reason."""
+        if address not in self._tls_errors:
+            self._tls_errors[address] = ""
+            check = asyncio.create_task(self._explain(address), name=f"check TLS of {address}")
+            self._checks.add(check)
+            check.add_done_callback(self._checks.discard)
+
+    async def _explain(self, address: str) -> None:
+        why = await self._transport.explain(address)
+        if why and address in self._tls_errors:
+            self._tls_errors[address] = why
+        elif not why:  # The next failure may have another reason.
+            self._tls_errors.pop(address, None)
+
+    def check_tls_errors(self) -> None:
+        """Raises: HandshakeError: TLS fails with every controller."""
+        if all(self._tls_errors.get(node) for node in self._nodes):
+            raise HandshakeError("; ".join(self._tls_errors.values()))
+
+    async def wait_other_leader(self, address: str) -> Leader:
+        """Wait until the leader is known to be a controller with another address."""
+        while self._leader is None or self._leader.address == address:
+            await self._changed.wait()
+        return self._leader
+
+    async def wait_successor(self, leader: Leader) -> None:
+        """Ask the others for a later leader than `leader` until there is one.
+
+        A paused node keeps its connections, so only the election of another leader shows that it is
+        gone. Cancel this when `leader` has responded.
+        """
+        await asyncio.sleep(SLOW_CALL_MS / 1_000)
+        later = await self._search_later_leader(replace(leader, address=""))
+        self.learn_leader(later.node_id, later.epoch)
+
+    async def find(self, timeout_ms: int) -> Leader:
+        """The known leader, or the result of a search.
+
+        Raises:
+            UnreachableError: No controller responded, or there was no leader in time.
+            HandshakeError: TLS fails with every controller.
+        """
+        if self.leader is not None:
+            return self.leader
+        if self._search is None or self._search.done():
+            self._search = asyncio.create_task(self._run_search(), name="find controller")
+        try:
+            async with asyncio.timeout(timeout_ms / 1_000):
+                return await asyncio.shield(self._search)
+        except TimeoutError:
+            tried = ", ".join(self._nodes)
+            raise UnreachableError(
+                f"no active controller within {timeout_ms} ms; asked {tried}"
+            ) from None
+
+    async def keep_refreshing(self) -> None:
+        """Refresh the addresses every LEARN_INTERVAL_S and after `refresh_soon`, until
+        cancelled."""
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LEARN_INTERVAL_S):
+                    await self._outdated.wait()
+            self._outdated.clear()
+            await self.refresh()
+
+    def refresh_soon(self) -> None:
+        """The voters may have changed. Those that are known now may be gone in a moment."""
+        self._outdated.set()
+
+    async def refresh(self) -> None:
+        """Ask a controller for the addresses of all. If it fails, the next call asks another
+        one."""
+        node = self.any() if self._leader is None else self.node(self._leader.address)
+        self.try_another()
+        request = pb.FindControllerRequest(after_epoch=NO_EPOCH)
+        try:
+            response = await node.metadata.FindController(request, timeout=ASK_WAIT_MS / 1_000)
+        except grpc.aio.AioRpcError:
+            return
+        for controller in response.controllers:
+            self._add(controller.grpc, NodeId(controller.node_id))
+
+    async def close(self) -> None:
+        for check in (*self._checks, *filter(None, [self._search])):
+            check.cancel()
+        await asyncio.gather(*self._closing, *(node.close() for node in self._nodes.values()))
+
+    async def _run_search(self) -> Leader:
+        leader = await self._search_later_leader(None)
+        self.leader = leader
+        return leader
+
+    async def _search_later_leader(self, lost: Leader | None) -> Leader:
+        """Ask all controllers repeatedly until one knows a leader with a later epoch than `lost`.
+
+        None stands for the leader that was lost last.
+        """
+        first_ms, max_ms = ROUND_PAUSE_MS
+        pause = wait_random_exponential(multiplier=first_ms / 1_000, max=max_ms / 1_000)
+        retrying = AsyncRetrying(wait=pause, retry=retry_if_result(lambda leader: leader is None))
+        leader: Leader | None = await retrying(self._ask_all, lost)
+        assert leader is not None, "retried until there is a leader"
+        return leader
+
+    async def _ask_all(self, lost: Leader | None) -> Leader | None:
+        """Ask all controllers once. See `_search_later_leader` for `lost`."""
+        asks: list[Coroutine[object, object, Leader | None]]
+        asks = [self._ask(self.node(node), lost or self._lost) for node in list(self._nodes)]
+        asked = {asyncio.create_task(request) for request in asks}
+        named: Leader | None = None
+        try:
+            while asked:
+                wait_s = None if named is None else LEARNED_ADDRESS_WAIT_MS / 1_000
+                done, asked = await asyncio.wait(
+                    asked, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED
+                )
+                found = [leader for task in done if (leader := task.result()) is not None]
+                for leader in found:
+                    if leader.address in self._initial or leader.address in self._answered:
+                        return leader
+                named = named or next(iter(found), None)
+                if not done:
+                    break
+        finally:
+            for task in asked:
+                task.cancel()
+        if lost is None:
+            self.check_tls_errors()
+        return named
+
+    async def _ask(self, node: Node, lost: Leader) -> Leader | None:
+        """The leader that `node` knows, if its epoch is later than that of `lost`; else None."""
+        # If only the connection broke, the lost leader may still lead in the same epoch.
+        after = lost.epoch - 1 if node.address == lost.address else lost.epoch
+        request = pb.FindControllerRequest(after_epoch=after, max_wait_ms=ASK_WAIT_MS)
+        try:
+            response = await node.metadata.FindController(
+                request, timeout=(ASK_WAIT_MS + ASK_GRACE_MS) / 1_000
+            )
+        except grpc.aio.AioRpcError:
+            self.mark_unreachable(node.address)
+            return None
+        self.mark_reachable(node.address)
+        header = response.header
+        if header.leader_id == NO_NODE or header.epoch <= after:
+            return None
+        for controller in response.controllers:
+            self._add(controller.grpc, NodeId(controller.node_id))
+        self._answered.add(node.address)
+        if header.responder_id == header.leader_id:
+            return Leader(NodeId(header.leader_id), Epoch(header.epoch), node.address)
+        for controller in response.controllers:
+            if controller.node_id == header.leader_id:
+                return Leader(NodeId(header.leader_id), Epoch(header.epoch), controller.grpc)
+        return None
+
+    def _add(self, address: str, node_id: NodeId) -> None:
+        self._by_id[node_id] = address
+        if address in self._nodes:
+            return
+        if len(self._nodes) >= NODES_MAX:
+            self._drop_one()
+        self._nodes[address] = self._new_node(address)
+        _log.info("learned the address of a controller", node=node_id, address=address)
+
+    def _drop_one(self) -> None:
+        """Drop the oldest learned address; one of those given at the start only if there is no
+        other."""
+        kept = {self._leader.address} if self._leader is not None else set()
+        others = [node for node in self._nodes if node not in kept]
+        learned = (other for other in others if other not in self._initial)
+        node = self._nodes.pop(next(learned, others[0]))
+        self._answered.discard(node.address)
+        self.mark_reachable(node.address)
+        self._close(node)
+
+    def _new_node(self, address: str) -> Node:
+        return Node(address, self._transport.open_channel(address))
+
+    def _close(self, node: Node) -> None:
+        closing = asyncio.create_task(node.close(), name=f"close {node.address}")
+        self._closing.add(closing)
+        closing.add_done_callback(self._closing.discard)

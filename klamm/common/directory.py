@@ -1,0 +1,321 @@
+"""A node's data directory: meta.properties, and a lock so that only one process uses it.
+
+    DIR/.lock             locked with flock until the process ends
+    DIR/meta.properties   version=1, cluster.id, node.id, directory.id: as in Kafka, with a checksum
+
+An empty directory is formatted as soon as the cluster's id is known. A directory of another cluster
+or node is refused and not changed. `directory.id` is a random id from the formatting, by which the
+quorum recognises that a node has a new disk (KIP-853).
+"""
+
+import fcntl
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from uuid import UUID
+
+from klamm.common.errors import StartError
+from klamm.common.ids import DirectoryId, NodeId, format_uuid, parse_uuid, random_uuid
+from klamm.common.log.checkpoint import (
+    TMP_SUFFIX,
+    CorruptCheckpointError,
+    read_whole,
+    write_atomically,
+)
+from klamm.common.log.checksummed_text import decode_lines, encode_lines
+from klamm.common.log.files import Files, SystemFiles
+
+META_PROPERTIES = "meta.properties"
+LOCK = ".lock"
+
+_VERSION = "1"
+"""Covers all files of the directory. Before a later version of Klamm writes batches that this one
+cannot read, it must raise this number. A version in the batch itself proves nothing, because the
+byte may be damaged."""
+_NODE_ID_DIGITS_MAX = 10
+_KEYS = ("version", "cluster.id", "node.id", "directory.id")
+QUORUM_BOUNDS = "quorum-bounds"
+"""A file that a controller with a new disk writes first: see controller/first_start.py."""
+_IGNORED = frozenset(
+    {LOCK, META_PROPERTIES + TMP_SUFFIX, QUORUM_BOUNDS, QUORUM_BOUNDS + TMP_SUFFIX, "lost+found"}
+)
+"""Files in a directory that still counts as empty."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MetaProperties:
+    """The content of `meta.properties`."""
+
+    cluster_id: str
+    node_id: NodeId
+    directory_id: DirectoryId
+
+    def encode(self) -> bytes:
+        values = (_VERSION, self.cluster_id, str(self.node_id), format_uuid(self.directory_id))
+        text = "".join(f"{key}={value}\n" for key, value in zip(_KEYS, values, strict=True))
+        return encode_lines(text.encode())
+
+
+class DataDirectory:
+    """An open data directory, locked by this process until `close`."""
+
+    def __init__(self, path: Path, lock_fd: int, meta: MetaProperties, files: Files) -> None:
+        self.path = path
+        self.cluster_id = meta.cluster_id
+        self.node_id = meta.node_id
+        self.directory_id = meta.directory_id
+        self._lock_fd = lock_fd
+        self._files = files
+
+    @classmethod
+    def open(
+        cls,
+        path: Path,
+        cluster_id: str | None,
+        node_id: NodeId,
+        new_directory_id: UUID | None = None,
+        *,
+        files: Files | None = None,
+    ) -> "DataDirectory":
+        """Lock the directory and check its owner. Format it if it is new.
+
+        Args:
+            path: It is created if it does not exist.
+            cluster_id: The cluster that the node belongs to; None to take it from the directory.
+            node_id: The node's own id.
+            new_directory_id: For an empty directory; None stands for a random one.
+            files: The file system.
+
+        Raises:
+            StartError: The directory cannot be used.
+        """
+        files = files or SystemFiles()
+        try:
+            files.make_directory(path)
+        except OSError as error:
+            raise StartError(
+                f"The data directory {path} cannot be created: {_reason(error)}. Choose another or "
+                "give the user that runs the node write access."
+            ) from error
+        lock_fd = _lock(path)
+        try:
+            meta = identify(files, path, cluster_id, node_id, new_directory_id or random_uuid())
+        except BaseException:
+            os.close(lock_fd)
+            raise
+        return cls(path, lock_fd, meta, files)
+
+    @property
+    def copy_id(self) -> str:
+        """Differs between copies of the directory. It is the time at which the inode of the lock
+        file was changed last, which `cp` and similar tools cannot set."""
+        return str(os.fstat(self._lock_fd).st_ctime_ns)
+
+    def close(self) -> None:
+        """Release the lock. Idempotent."""
+        lock_fd, self._lock_fd = self._lock_fd, -1
+        if lock_fd >= 0:
+            os.close(lock_fd)
+
+
+def is_formatted(path: Path) -> bool:
+    """Whether the directory has ever been formatted."""
+    return (path / META_PROPERTIES).exists()
+
+
+def is_new(files: Files, path: Path) -> bool:
+    """Whether the directory is missing, or has no files of a node. Raises: OSError."""
+    return not files.exists(path) or not {*files.list(path)} - _IGNORED
+
+
+@contextmanager
+def held(path: Path) -> Iterator[bool]:
+    """Lock the directory for the block, without creating or changing any file.
+
+    Yields False if there is no lock file, because no process has used the directory yet. It is not
+    locked then.
+
+    Raises:
+        StartError: Another process uses the directory, or it cannot be read.
+    """
+    try:
+        lock_fd = os.open(path / LOCK, os.O_RDONLY)
+    except FileNotFoundError:
+        yield False
+        return
+    except OSError as error:
+        raise StartError(f"{path / LOCK} cannot be read: {_reason(error)}.") from error
+    _take(path, lock_fd)
+    try:
+        yield True
+    finally:
+        os.close(lock_fd)
+
+
+def _lock(path: Path) -> int:
+    try:
+        lock_fd = os.open(path / LOCK, os.O_RDWR | os.O_CREAT, 0o644)
+    except OSError as error:
+        raise StartError(
+            f"The data directory {path} cannot be written: {_reason(error)}. Give the user "
+            "that runs the node write access, or choose another."
+        ) from error
+    _take(path, lock_fd)
+    return lock_fd
+
+
+def _take(path: Path, lock_fd: int) -> None:
+    """Lock the file, or close it and raise StartError if another process has locked it."""
+    try:
+        fcntl.flock(lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        os.close(lock_fd)
+        raise StartError(
+            f"The data directory {path} is in use by another process. Stop that process, or "
+            "choose another directory."
+        ) from error
+
+
+def identify(
+    files: Files, path: Path, cluster_id: str | None, node_id: NodeId, new_directory_id: UUID
+) -> MetaProperties:
+    """The directory's meta.properties, which is written if the directory is new. See
+    `DataDirectory.open`."""
+    known = _load(files, path, cluster_id, node_id)
+    return known or _format(files, path, cluster_id, node_id, new_directory_id)
+
+
+def _load(
+    files: Files, path: Path, cluster_id: str | None, node_id: NodeId
+) -> MetaProperties | None:
+    """The content of meta.properties; None if the directory is empty."""
+    meta_path = path / META_PROPERTIES
+    try:
+        data = read_whole(files, meta_path)
+        names = files.list(path)
+    except OSError as error:
+        raise StartError(
+            f"{meta_path} cannot be read: {_reason(error)}. Give the user that runs the "
+            "node read access."
+        ) from error
+    except CorruptCheckpointError as error:
+        raise _damaged(meta_path, str(error)) from error
+    if data is not None:
+        meta = parse_meta(meta_path, data)
+        _check_owner(path, meta, cluster_id, node_id)
+        if decode_lines(data) == data:  # Written before the file had a checksum.
+            _write(files, path, meta)
+        return meta
+    others = [name for name in names if name not in _IGNORED]
+    if others:
+        raise StartError(
+            f"The data directory {path} holds {_list_names(others)} but no {META_PROPERTIES}, so "
+            "its cluster is unknown. Choose another directory, empty it, or restore its "
+            f"{META_PROPERTIES}."
+        )
+    return None
+
+
+def _format(
+    files: Files,
+    path: Path,
+    cluster_id: str | None,
+    node_id: NodeId,
+    directory_id: UUID,
+) -> MetaProperties:
+    if cluster_id is None:
+        raise StartError(
+            f"The data directory {path} is empty, and there is no cluster id to format it with. "
+            "Set cluster.id, as on the other nodes."
+        )
+    meta = MetaProperties(
+        cluster_id=cluster_id, node_id=node_id, directory_id=DirectoryId(directory_id)
+    )
+    _write(files, path, meta)
+    return meta
+
+
+def _write(files: Files, path: Path, meta: MetaProperties) -> None:
+    try:
+        write_atomically(files, path / META_PROPERTIES, meta.encode())
+        files.sync_directory(path.parent)
+    except OSError as error:
+        raise StartError(
+            f"The data directory {path} cannot be formatted: {_reason(error)}. Free some "
+            "space or give the user that runs the node write access, and start again."
+        ) from error
+
+
+def parse_meta(meta_path: Path, data: bytes) -> MetaProperties:
+    """Parse the content of `meta_path`.
+
+    Raises:
+        StartError: It is damaged, or has another version.
+    """
+    try:
+        text = decode_lines(data).decode()
+    except UnicodeDecodeError as error:
+        raise _damaged(meta_path, "it is not text") from error
+    except ValueError as error:
+        raise _damaged(meta_path, str(error)) from error
+    values: dict[str, str] = {}
+    for line in text.splitlines():
+        if not line.strip() or line.startswith(("#", "!")):
+            continue
+        key, equals, value = line.partition("=")
+        if not equals:
+            raise _damaged(meta_path, f"{line!r} is not key=value")
+        if key.strip() in values:
+            raise _damaged(meta_path, f"{key.strip()} is set twice")
+        values[key.strip()] = value.strip()
+    missing = [key for key in _KEYS if not values.get(key)]
+    if missing:
+        raise _damaged(meta_path, f"{', '.join(missing)} is not set")
+    if values["version"] != _VERSION:
+        raise StartError(
+            f"{meta_path} has version {values['version']!r}, but this program supports only "
+            f"{_VERSION}. Start the version that wrote it, or choose another directory."
+        )
+    number = values["node.id"]
+    if not (number.isdigit() and number.isascii() and len(number) <= _NODE_ID_DIGITS_MAX):
+        raise _damaged(meta_path, f"node.id is {number[:40]!r}, not a number")
+    try:
+        directory_id = parse_uuid(values["directory.id"])
+    except ValueError as error:
+        raise _damaged(meta_path, f"directory.id: {error}") from error
+    return MetaProperties(
+        cluster_id=values["cluster.id"],
+        node_id=NodeId(int(number)),
+        directory_id=DirectoryId(directory_id),
+    )
+
+
+def _check_owner(path: Path, meta: MetaProperties, cluster_id: str | None, node_id: NodeId) -> None:
+    if cluster_id is not None and meta.cluster_id != cluster_id:
+        raise StartError(
+            f"The data directory {path} belongs to cluster {meta.cluster_id}, but this node "
+            f"to cluster {cluster_id}. Correct the cluster id, or choose another directory."
+        )
+    if meta.node_id != node_id:
+        raise StartError(
+            f"The data directory {path} belongs to node {meta.node_id}, not to {node_id}. "
+            "Correct node.id, or choose another directory."
+        )
+
+
+def _damaged(meta_path: Path, reason: str) -> StartError:
+    return StartError(
+        f"{meta_path} is damaged: {reason}. Restore it from a backup; or, if the other nodes "
+        "have all the data, move the whole directory away and start with an empty one."
+    )
+
+
+def _list_names(names: list[str]) -> str:
+    shown = ", ".join(names[:3])
+    return shown if len(names) <= 3 else f"{shown} and {len(names) - 3} more"
+
+
+def _reason(error: OSError) -> str:
+    return error.strerror or str(error)

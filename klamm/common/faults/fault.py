@@ -1,0 +1,175 @@
+"""Which requests of clients fail, and how. Pure.
+
+Fault(api="Produce", topic="orders", then="response lost", times=1)
+      which requests ───────────────┘       │              how often
+                                            └ what happens to them
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, fields
+from typing import Any, ClassVar
+
+from klamm.common.errors import ErrorCode, KlammError
+from klamm.common.faults.matching import SELECTORS, selectors
+from klamm.common.protocol.api import ApiKey
+
+REQUEST_LOST, RESPONSE_LOST = "request lost", "response lost"
+REQUEST_HELD, RESPONSE_HELD = "request held", "response held"
+REQUEST_LATE, RESPONSE_LATE = "request late", "response late"
+
+LINE_BYTES_MAX = 8 * 1024 * 1024
+"""The longest line between a broker and the fault service. All faults in force fit into it."""
+
+BROKER_KILLED = "broker killed"
+
+OUTCOMES = (
+    *(REQUEST_LOST, RESPONSE_LOST, REQUEST_HELD, RESPONSE_HELD, REQUEST_LATE, RESPONSE_LATE),
+    BROKER_KILLED,
+)
+"""What can happen to a request, besides an error."""
+
+OBSERVER = "klamm-observer"
+"""The client id with which a test, or the web page, looks at the cluster. Faults do not affect its
+requests: otherwise these would use them up."""
+
+TEST_PRODUCER = "klamm-test"
+"""The client id with which a test itself produces records. A sweep tries no faults of these
+requests: they are not sent by the code under test."""
+
+TEXT_CHARACTERS_MAX = 1_000
+COUNT_MAX = 1_000_000_000
+DELAY_MS_MAX = 3_600_000
+
+_APIS = {api.title: api for api in ApiKey}
+_ERRORS = [code.name for code in ErrorCode if code is not ErrorCode.NONE]
+_NUMBERS = {
+    "partition": (0, COUNT_MAX),
+    "delay_ms": (1, DELAY_MS_MAX),
+    "after": (0, COUNT_MAX),
+    "times": (1, COUNT_MAX),
+}
+"""The limits of numbers."""
+
+
+class InvalidFaultError(KlammError, ValueError):
+    """A field of a fault has an invalid value. The message has its name and what is allowed."""
+
+    def __init__(self, field: str, why: str) -> None:
+        super().__init__(f"{field}: {why}")
+        self.field = field
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fault:
+    """Affects the requests of clients that have all the given properties; None stands for any.
+
+    Raises:
+        InvalidFaultError: A field is invalid.
+    """
+
+    __pydantic_config__: ClassVar = {"extra": "forbid"}
+    """The HTTP API refuses unknown fields, too: a fault without them would affect other
+    requests."""
+    api: str | None = None
+    """Kafka's name of the API: "Produce", "JoinGroup", …"""
+    topic: str | None = None
+    partition: int | None = None
+    group: str | None = None
+    transactional_id: str | None = None
+    client_id: str | None = None
+    node: str | None = None
+    """The name of a broker."""
+    then: str
+    """One of OUTCOMES, or Kafka's name of an error."""
+    delay_ms: int | None = None
+    """For "request late" and "response late"."""
+    after: int = 0
+    """How many matching requests are handled as usual before."""
+    times: int | None = 1
+    """How many requests are affected, in the whole cluster; None for all."""
+
+    def __post_init__(self) -> None:
+        for field in fields(self):
+            value = getattr(self, field.name)
+            if value is None and (field.default is None or field.name == "times"):
+                continue
+            if field.name in _NUMBERS:
+                _check_number(field.name, value, *_NUMBERS[field.name])
+            elif not isinstance(value, str) or not 0 < len(value) <= TEXT_CHARACTERS_MAX:
+                limit = f"must be text of 1 to {TEXT_CHARACTERS_MAX:,} characters"
+                raise InvalidFaultError(field.name, f"{limit}, is {value!r}")
+        if self.api is not None:
+            check_known("api", self.api, _APIS)
+            named = selectors(_APIS[self.api])
+            for name in SELECTORS:
+                if getattr(self, name) is not None and name not in named:
+                    has = f"they have {', '.join(sorted(named))}" if named else "nor anything else"
+                    raise InvalidFaultError(name, f"{self.api} requests have none; {has}")
+        check_known("then", self.then, (*OUTCOMES, *_ERRORS))
+        if (self.delay_ms is not None) != self.is_late:
+            late = f"{REQUEST_LATE!r} and {RESPONSE_LATE!r}"
+            raise InvalidFaultError("delay_ms", f"is needed for {late}, and only for these")
+
+    @classmethod
+    def from_dict(cls, values: Mapping[str, object]) -> "Fault":
+        """The inverse of `to_dict`. Raises: InvalidFaultError: A field is invalid or unknown."""
+        known = [field.name for field in fields(cls)]
+        for name in values:
+            check_known(name, name, known)
+        if "then" not in values:
+            raise InvalidFaultError("then", f"is missing: {', '.join(OUTCOMES)}, or an error")
+        given: dict[str, Any] = dict(values)
+        return cls(**given)
+
+    def to_dict(self) -> dict[str, object]:
+        """The fields without those that have their defaults, for JSON."""
+        values = {field.name: getattr(self, field.name) for field in fields(self)}
+        defaults = {field.name: field.default for field in fields(self)}
+        return {name: value for name, value in values.items() if value != defaults[name]}
+
+    @property
+    def error(self) -> ErrorCode | None:
+        """The error for the client, if `then` is one."""
+        return None if self.then in OUTCOMES else ErrorCode[self.then]
+
+    @property
+    def is_late(self) -> bool:
+        return self.then in (REQUEST_LATE, RESPONSE_LATE)
+
+    @property
+    def is_held(self) -> bool:
+        return self.then in (REQUEST_HELD, RESPONSE_HELD)
+
+    @property
+    def is_of_response(self) -> bool:
+        """Whether it happens after the request was carried out."""
+        return self.then in (RESPONSE_LOST, RESPONSE_HELD, RESPONSE_LATE, BROKER_KILLED)
+
+    def fires(self, matches: int) -> bool:
+        """Whether it affects a request before which `matches` others have matched."""
+        return matches >= self.after and not self.is_used_up(matches)
+
+    def is_used_up(self, matches: int) -> bool:
+        """Whether it affects no more requests after `matches` of them."""
+        return self.times is not None and matches >= self.after + self.times
+
+    def __str__(self) -> str:
+        """For example: Produce, topic orders, partition 0: response lost."""
+        values = {name: getattr(self, name) for name in (*SELECTORS, "client_id", "node")}
+        named = [
+            f"{key.replace('_', ' ')} {value}" for key, value in values.items() if value is not None
+        ]
+        delay = "" if self.delay_ms is None else f" by {self.delay_ms} ms"
+        return f"{', '.join([self.api or 'any request', *named])}: {self.then}{delay}"
+
+
+def check_known(field: str, value: object, known: Collection[object]) -> None:
+    """Raises: InvalidFaultError: `value` is not one of `known`."""
+    if value not in known:
+        there_are = ", ".join(map(str, known)) or "none"
+        raise InvalidFaultError(field, f"there is no {value}; there are {there_are}")
+
+
+def _check_number(field: str, value: object, low: int, high: int) -> None:
+    if type(value) is not int or not low <= value <= high:
+        raise InvalidFaultError(field, f"must be a number from {low} to {high:,}, is {value!r}")

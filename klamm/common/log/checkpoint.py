@@ -1,0 +1,181 @@
+"""Small files that are replaced atomically: after a crash, there is either the old file or the new
+one.
+
+    write NAME.tmp ─▶ sync it ─▶ rename it to NAME ─▶ sync the directory
+
+Formats are Kafka's: text, with one entry per line.
+
+    leader-epoch-checkpoint            0 / count / "epoch start_offset"…
+    cleaner-offset-checkpoint          the same, with one epoch and an offset in it
+    replication-offset-checkpoint,     0 / count / "topic partition offset"…
+    recovery-point-offset-checkpoint,
+    log-start-offset-checkpoint
+    .kafka_cleanshutdown               one line of JSON, written by the broker
+"""
+
+from collections.abc import Iterable, Mapping
+from itertools import pairwise
+from pathlib import Path
+
+from klamm.common.errors import KlammError
+from klamm.common.ids import Epoch, Offset, TopicPartition
+from klamm.common.log.files import Files
+
+LEADER_EPOCH_CHECKPOINT = "leader-epoch-checkpoint"
+CLEANER_CHECKPOINT = "cleaner-offset-checkpoint"
+REPLICATION_OFFSET_CHECKPOINT = "replication-offset-checkpoint"
+RECOVERY_POINT_CHECKPOINT = "recovery-point-offset-checkpoint"
+CLEAN_SHUTDOWN = ".kafka_cleanshutdown"
+TMP_SUFFIX = ".tmp"
+CHECKPOINT_BYTES_MAX = 64 * 1024 * 1024
+
+_VERSION = "0"
+_DIGITS_MAX = 19
+"""Limit for an offset, which has 63 bits."""
+
+EpochStart = tuple[Epoch, Offset]
+
+
+class CorruptCheckpointError(KlammError):
+    """A checkpoint file is damaged."""
+
+
+def write_atomically(files: Files, path: Path, data: bytes, *, durably: bool = True) -> None:
+    """Replace `path` with a file that has this content.
+
+    Args:
+        durably: The new content survives a power failure once this returns. If False, the file may
+            be damaged or missing after one.
+
+    Raises:
+        OSError: `path` is either the old file or the new one, and complete.
+    """
+    write_beside(files, path, data, durably=durably)
+    put_in_place(files, path, durably=durably)
+
+
+def write_beside(files: Files, path: Path, data: bytes, *, durably: bool = True) -> None:
+    """Write the new content to NAME.tmp. `path` itself is not changed. See `write_atomically`.
+
+    Raises:
+        OSError: The disk failed.
+    """
+    file = files.open(path.with_name(path.name + TMP_SUFFIX))
+    try:
+        file.truncate(0)
+        file.append(data)
+        if durably:
+            file.sync()
+    finally:
+        file.close()
+
+
+def put_in_place(files: Files, path: Path, *, durably: bool = True) -> None:
+    """Replace `path` with the file that `write_beside` has written. See `write_atomically`."""
+    files.rename(path.with_name(path.name + TMP_SUFFIX), path)
+    if durably:
+        files.sync_directory(path.parent)
+
+
+def read_whole(files: Files, path: Path) -> bytes | None:
+    """Returns the content of a small file; None if it does not exist.
+
+    Raises:
+        CorruptCheckpointError: It is too large for a checkpoint.
+        OSError: The disk failed.
+    """
+    if not files.exists(path):
+        return None
+    file = files.open(path)
+    try:
+        if file.size > CHECKPOINT_BYTES_MAX:
+            raise CorruptCheckpointError(
+                f"{path} has {file.size} bytes, more than {CHECKPOINT_BYTES_MAX}"
+            )
+        return file.read_at(0, file.size)
+    finally:
+        file.close()
+
+
+def write_epochs(
+    files: Files,
+    directory: Path,
+    starts: Iterable[EpochStart],
+    name: str = LEADER_EPOCH_CHECKPOINT,
+    *,
+    durably: bool = True,
+) -> None:
+    """Write a checkpoint of epochs and offsets: the log's leader-epoch-checkpoint, or another
+    one."""
+    lines = [f"{epoch} {offset}" for epoch, offset in starts]
+    write_atomically(files, directory / name, _encode(lines), durably=durably)
+
+
+def read_epochs(
+    files: Files, directory: Path, name: str = LEADER_EPOCH_CHECKPOINT
+) -> tuple[EpochStart, ...] | None:
+    """Read what `write_epochs` has written. None if the file does not exist.
+
+    Raises:
+        CorruptCheckpointError: The file is damaged, or its epochs or offsets are not in order.
+    """
+    path = directory / name
+    rows = _rows(files, path, 2)
+    if rows is None:
+        return None
+    starts = tuple((Epoch(_number(path, a)), Offset(_number(path, b))) for a, b in rows)
+    for (epoch, offset), (next_epoch, next_offset) in pairwise(starts):
+        if epoch >= next_epoch or offset >= next_offset:
+            raise CorruptCheckpointError(f"{path}: epochs do not ascend at {next_epoch}")
+    return starts
+
+
+def write_offsets(files: Files, path: Path, offsets: Mapping[TopicPartition, Offset]) -> None:
+    """Write a checkpoint with an offset for each partition."""
+    lines = [f"{at.topic} {at.partition} {offset}" for at, offset in sorted(offsets.items())]
+    write_atomically(files, path, _encode(lines))
+
+
+def read_offsets(files: Files, path: Path) -> dict[TopicPartition, Offset]:
+    """Read what `write_offsets` has written. Empty if the file does not exist.
+
+    Raises:
+        CorruptCheckpointError: The file is damaged. Kafka's format has no checksum, so a changed
+            digit is not detected: callers must check offsets against the log.
+    """
+    return {
+        TopicPartition(topic, _number(path, partition)): Offset(_number(path, offset))
+        for topic, partition, offset in _rows(files, path, 3) or ()
+    }
+
+
+def _encode(lines: list[str]) -> bytes:
+    return "".join(f"{line}\n" for line in (_VERSION, len(lines), *lines)).encode()
+
+
+def _rows(files: Files, path: Path, columns: int) -> list[list[str]] | None:
+    data = read_whole(files, path)
+    if data is None:
+        return None
+    try:
+        lines = data.decode("ascii").split("\n")
+    except UnicodeDecodeError as error:
+        raise CorruptCheckpointError(f"{path} is not text") from error
+    if lines[-1] != "" or lines[0] != _VERSION or len(lines) < 3:
+        raise CorruptCheckpointError(f"{path} is truncated, or does not have version {_VERSION}")
+    rows = [line.split(" ") for line in lines[2:-1]]
+    if _number(path, lines[1]) != len(rows):
+        raise CorruptCheckpointError(f"{path} has {len(rows)} entries, not {lines[1]!r}")
+    for row in rows:
+        if len(row) != columns:
+            raise CorruptCheckpointError(
+                f"{path}: {' '.join(row)!r} does not have {columns} columns"
+            )
+    return rows
+
+
+def _number(path: Path, text: str) -> int:
+    # int() alone also accepts "1_0", "+1" and other scripts' digits, but fails for 5,000 digits.
+    if not (text.isdigit() and text.isascii() and len(text) <= _DIGITS_MAX):
+        raise CorruptCheckpointError(f"{path}: {text[:40]!r} is not a number")
+    return int(text)

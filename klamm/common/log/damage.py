@@ -1,0 +1,104 @@
+"""Damaged batches in a segment: where they begin and end, and what the file gets in their place.
+
+The checksum of a batch does not cover where it begins. So a damaged header can make it seem that
+another batch is damaged, or missing. What is right follows from the index, and from the batches
+around it. For the rules, see `damaged_batch`.
+"""
+
+from contextlib import suppress
+
+from klamm.common.errors import CorruptLogError
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.damaged_batch import (
+    WINDOW_BYTES,
+    Extent,
+    extent_of,
+    header_at,
+    header_to_skip,
+)
+from klamm.common.log.record_batch import HEADER_BYTES, BatchHeader, peek_header, verify_checksum
+from klamm.common.log.segment import Segment
+
+
+def find_damaged(segment: Segment, position: int) -> tuple[int, Offset]:
+    """Where the damaged batch begins because of which a read has failed at `position`, and its base
+    offset. It is an earlier one if that one's offsets are damaged. Raises: CorruptLogError: As
+    `Segment.walk`."""
+    start, expected = _batch_in_order(segment, position)
+    before: tuple[int, BatchHeader] | None = None
+    for at, header in segment.walk(start) if position else ():
+        if header.base_offset != expected:
+            return at, expected
+        before, expected = (at, header), header.next_offset
+        if at + header.size_bytes >= position:
+            break
+    behind = header_at(segment.read_some(position, HEADER_BYTES), 0)
+    if before is not None and behind is not None and behind.base_offset != expected:
+        at, header = before
+        if not verify_checksum(segment.read(at, at + header.size_bytes)):
+            return at, Offset(header.base_offset)
+    return position, expected
+
+
+def end_before(segment: Segment, position: int) -> Offset | None:
+    """The end offset of the batch before `position`: there the next one has to begin. None if
+    damage before it hides that."""
+    start, end = _batch_in_order(segment, position)
+    with suppress(CorruptLogError):
+        for at, header in segment.walk(start) if position else ():
+            if at >= position:
+                break
+            end = Offset(end + header.last_offset_delta + 1)
+        return end
+    return None
+
+
+def _batch_in_order(segment: Segment, position: int) -> tuple[int, Offset]:
+    """The position and offset of a batch before `position` that agrees with the index, or of the
+    first one."""
+    # What is damaged may keep the indexes from loading.
+    with suppress(CorruptLogError, StopIteration):
+        entry = segment.entry_before(position)
+        if entry is not None:
+            _, header = next(segment.walk(entry.position))
+            if header.last_offset == entry.last_offset:
+                return entry.position, Offset(header.base_offset)
+    return 0, segment.base_offset
+
+
+def find_extent(
+    segment: Segment, position: int, base_offset: Offset, end_offset: Offset | None
+) -> Extent | None:
+    """See `extent_of`. `end_offset` is that of the segment, if it is known."""
+    data = segment.read_some(position, WINDOW_BYTES)
+    is_all = position + len(data) == segment.size_bytes
+    return extent_of(data, base_offset, end_offset if is_all else None)
+
+
+def let_readers_skip(
+    segment: Segment,
+    position: int,
+    extent: Extent,
+    base_offset: Offset,
+    epochs: tuple[Epoch, Epoch],
+) -> tuple[BatchHeader, bool]:
+    """Give a damaged batch a header with which readers can step over it; see `header_to_skip`.
+    Durable after the next `sync`.
+
+    Returns:
+        The header, and whether the batch is whole with it.
+    """
+    data = segment.read_some(position, extent.size_bytes)
+    header = header_to_skip(data, extent, base_offset, epochs)
+    if header != data[:HEADER_BYTES]:
+        segment.overwrite(position, header)
+    return peek_header(header), verify_checksum(header + data[HEADER_BYTES:])
+
+
+def append_damaged(segment: Segment, batch: bytes) -> BatchHeader:
+    """Append a batch that does not verify; returns its header. Durable after the next `sync`."""
+    position, header = segment.size_bytes, peek_header(batch)
+    segment.append(batch, [header])
+    segment.verified.cut(position)
+    segment.end_unsynced = True
+    return header

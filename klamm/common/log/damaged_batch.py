@@ -1,0 +1,178 @@
+"""Damaged batches in the log of a partition, and how readers get past them. Pure.
+
+    ── batch ──┬── damaged ──┬── batch ──
+               │             │
+          base offset    next offset: known from the whole batches around it
+
+A damaged batch stays in the log until the log is fetched again from a complete replica. It gets a
+header with which readers can step over it, and its checksum stays wrong.
+
+If no replica is complete, followers get a *lost* batch in its place, which has no records. Its
+checksum has all bits inverted: so replicas can tell that it is as the leader has sent it, and for
+all others it is damaged.
+"""
+
+import re
+from typing import NamedTuple
+
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.record_batch import (
+    HEADER_BYTES,
+    LENGTH_END,
+    MAGIC,
+    MAGIC_AT,
+    BatchHeader,
+    changed_header,
+    empty_batch,
+    peek_header,
+    read_raw_header,
+    verify_checksum,
+)
+from klamm.common.log.records import CorruptBatchError
+
+WINDOW_BYTES = 8 * 1024 * 1024
+"""Within this distance from the start of a damaged batch, another one must follow."""
+SEARCH_PASSES_MAX = 16
+"""A search for whole batches after damage reads at most this many times the length of the data.
+Clients can store bytes that look like batch headers, for which the time would otherwise be
+quadratic."""
+SEARCH_OFFSETS_MAX = 2**31
+"""If the offset of a batch exceeds the expected one by more than this, it does not belong to this
+log."""
+
+_ALL_BITS = 0xFFFF_FFFF
+
+
+class Extent(NamedTuple):
+    """Where a damaged batch ends."""
+
+    size_bytes: int
+    next_offset: Offset
+
+
+def extent_of(data: bytes, base_offset: Offset, end_offset: Offset | None = None) -> Extent | None:
+    """Where the damaged batch ends with which `data` begins; None if nobody can tell.
+
+    Args:
+        data: The file from the start of the batch on, with at least the next batch's header.
+        base_offset: The end offset of the batch before it.
+        end_offset: The end offset of the segment, if it is known and `data` reaches up to there.
+    """
+    header = header_at(data, 0)
+    if header is not None:
+        # Its base offset may be damaged.
+        size, following = header.size_bytes, Offset(base_offset + header.last_offset_delta + 1)
+        behind = header_at(data, size)
+        is_last = size == len(data) and following == end_offset
+        if is_last or (behind is not None and behind.base_offset == following):
+            return Extent(size, following)
+        after = None if behind is None else header_at(data, size + behind.size_bytes)
+        if behind and after and after.base_offset == following + behind.last_offset_delta + 1:
+            # The base offset of the batch behind it is damaged; no checksum covers that.
+            return Extent(size, following)
+    found = whole_batch_in(data, base_offset)
+    if found is None and end_offset is not None:
+        found = len(data), end_offset
+    if found is None or found[0] < HEADER_BYTES or found[1] <= base_offset:
+        return None
+    return Extent(*found)
+
+
+def header_to_skip(
+    data: bytes, extent: Extent, base_offset: Offset, epochs: tuple[Epoch, Epoch]
+) -> bytes:
+    """The header with which readers can step over a damaged batch.
+
+    If only fields were damaged that follow from the batches around it, the batch is whole with this
+    header. Otherwise the header has nothing from the old one, such as timestamps.
+
+    Args:
+        data: As for `extent_of`, which returned `extent`.
+        base_offset: The offset at which the batch begins.
+        epochs: The leader epochs of the batches before and behind it.
+    """
+    size_bytes, next_offset = extent
+    before, behind = epochs
+    epoch = Epoch(min(max(read_raw_header(data).leader_epoch, before), behind))
+    header = changed_header(
+        data,
+        base_offset=base_offset,
+        batch_length=size_bytes - LENGTH_END,
+        leader_epoch=epoch,
+        magic=MAGIC,
+        last_offset_delta=next_offset - base_offset - 1,
+    )
+    if verify_checksum(header + data[HEADER_BYTES:size_bytes]):
+        return header
+    missing = missing_batch(base_offset, next_offset, epoch)
+    return changed_header(missing, batch_length=size_bytes - LENGTH_END)
+
+
+def missing_batch(base_offset: Offset, next_offset: Offset, leader_epoch: Epoch) -> bytes:
+    """A damaged batch that stands for missing ones."""
+    return _without_records(base_offset, next_offset, leader_epoch, wrong_bits=1)
+
+
+def lost_batch(base_offset: Offset, next_offset: Offset, leader_epoch: Epoch) -> bytes:
+    """What followers get in place of records that are damaged on the only complete replica."""
+    return _without_records(base_offset, next_offset, leader_epoch, wrong_bits=_ALL_BITS)
+
+
+def is_lost(data: bytes | memoryview) -> bool:
+    """Whether `data` begins with a batch from `lost_batch`, unchanged."""
+    header = header_at(data, 0)
+    if header is None or header.size_bytes != HEADER_BYTES:
+        return False
+    batch = bytes(data[:HEADER_BYTES])
+    return verify_checksum(changed_header(batch, crc=header.crc ^ _ALL_BITS))
+
+
+def _without_records(
+    base_offset: Offset, next_offset: Offset, leader_epoch: Epoch, wrong_bits: int
+) -> bytes:
+    batch = empty_batch(base_offset, Offset(next_offset - 1), leader_epoch)
+    return changed_header(batch, crc=peek_header(batch).crc ^ wrong_bits)
+
+
+def whole_batch_in(raw: bytes, expected: Offset) -> tuple[int, Offset] | None:
+    """Find the first valid batch in damaged data. Returns its position and base offset; None: it is
+    a torn tail.
+
+    A batch at position 0 is valid, but does not continue the log: the epoch before it is wrong, or
+    batches are missing. A torn write cannot explain that.
+
+    Since a damaged length cannot be used, the search tries every position that has the upper half
+    of a possible base offset, and the magic. After SEARCH_PASSES_MAX, the next one that looks like
+    a batch counts as one.
+    """
+    data = memoryview(raw)
+    budget_bytes = SEARCH_PASSES_MAX * len(raw)
+    halves = {expected >> 32, (expected + SEARCH_OFFSETS_MAX) >> 32}
+    either = b"|".join(re.escape(half.to_bytes(4)) for half in sorted(halves))
+    looks_like = re.compile(b"(?:%b).{%d}\x02" % (either, MAGIC_AT - 4), re.DOTALL)
+    match = looks_like.search(raw)
+    while match is not None:
+        start = match.start()
+        match = looks_like.search(raw, start + 1)
+        if len(raw) - start < HEADER_BYTES:
+            return None
+        try:
+            header = peek_header(raw, start)
+        except CorruptBatchError:
+            continue
+        if not expected <= header.base_offset < expected + SEARCH_OFFSETS_MAX:
+            continue
+        if start + header.size_bytes > len(raw):
+            continue
+        budget_bytes -= header.size_bytes
+        if budget_bytes < 0 or verify_checksum(data[start : start + header.size_bytes]):
+            return start, Offset(header.base_offset)
+    return None
+
+
+def header_at(data: bytes | memoryview, at: int) -> BatchHeader | None:
+    """The header at a position; None if it is damaged or incomplete."""
+    try:
+        return peek_header(data, at) if len(data) >= at + HEADER_BYTES else None
+    except CorruptBatchError:
+        return None

@@ -1,0 +1,73 @@
+"""The state of a log that was flushed, which saves the next start from reading the log."""
+
+from collections.abc import Iterable
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+from klamm.common.ids import Offset
+from klamm.common.log.checkpoint import EpochStart
+from klamm.common.log.epochs import EpochChain
+from klamm.common.log.files import Files
+from klamm.common.log.log_config import LogConfig
+from klamm.common.log.recovery import Recovered, Recovery
+from klamm.common.log.segment import Segment, log_path
+
+
+class FlushedSegment(NamedTuple):
+    base_offset: Offset
+    size_bytes: int
+    modified_ns: int
+    max_timestamp_ms: int | None
+    """None if it is not known."""
+
+
+class FlushedLog(NamedTuple):
+    """A log whose segments, indexes and checkpoint were all flushed. It still has this state if its
+    directory and its segments have the same sizes and modification times."""
+
+    modified_ns: int
+    """Of the directory. It changes when a file is created, renamed or removed there."""
+    segments: tuple[FlushedSegment, ...]
+    """The oldest first."""
+    epochs: tuple[EpochStart, ...]
+    end_offset: Offset
+
+
+def describe(
+    files: Files, directory: Path, segments: Iterable[Segment], epochs: EpochChain
+) -> FlushedLog | None:
+    """The state of a log that is flushed. None: a file is missing, or another process has changed
+    it. Raises: OSError."""
+    found, states = files.stat(directory), list[FlushedSegment]()
+    for segment in segments:
+        state = files.stat(segment.path)
+        if state is None or state[0] != segment.size_bytes:
+            return None
+        states.append(FlushedSegment(segment.base_offset, *state, segment.known_timestamp_ms))
+    if found is None:
+        return None
+    return FlushedLog(found[1], tuple(states), epochs.entries, epochs.end_offset)
+
+
+def reopen(
+    files: Files, directory: Path, config: LogConfig, flushed: FlushedLog
+) -> Recovered | None:
+    """Open the segments of a log without reading them. None: its files have changed since. Raises:
+    OSError."""
+    found, segments = files.stat(directory), list[Segment]()
+    if found is None or found[1] != flushed.modified_ns:
+        return None
+    for base, size_bytes, modified_ns, timestamp_ms in flushed.segments:
+        if files.stat(log_path(directory, base)) != (size_bytes, modified_ns):
+            return None
+        segment = Segment(
+            files, directory, base, config.index_interval_bytes, size_bytes=size_bytes
+        )
+        segment.flushed_timestamp_ms = timestamp_ms
+        segments.append(segment)
+    for segment, following in pairwise(segments):
+        segment.end_offset = following.base_offset
+    start, end = segments[0].base_offset, flushed.end_offset
+    segments[-1].end_offset = end
+    return Recovered(segments, EpochChain.from_entries(start, flushed.epochs, end), Recovery())

@@ -1,0 +1,550 @@
+"""A log of record batches: appends, reads, truncates, and recovers after a crash.
+
+    00000000000000000000.log ┐
+    00000000000000000170.log ┤ segments, named by their base offsets    leader-epoch-checkpoint
+    00000000000000000340.log ┘ the last one is the active segment
+
+    log_start_offset ────────────────────────────────▶ end_offset (exclusive)
+
+`Segments` has the files, `SegmentReader` reads them, and `Log` keeps offsets, epochs and files in
+agreement.
+
+A log belongs to one thread or event loop. Only `flush` and `checkpoint` may be called in another
+thread during appends and reads; a truncation waits for them.
+
+After a failed write or sync, all calls raise StorageError until the log is opened again, because
+the contents of the disk are unknown. See `failure`.
+
+Long because every change of the files also changes the state that is kept of them.
+"""
+
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from klamm.common.errors import (
+    NO_DESCRIPTOR,
+    ApiError,
+    CorruptLogError,
+    ErrorCode,
+    NoSpaceError,
+    StorageError,
+)
+from klamm.common.ids import LOG_START, NO_EPOCH, Epoch, Offset, OffsetAndEpoch
+from klamm.common.log import checkpoint
+from klamm.common.log.checkpoint import EpochStart
+from klamm.common.log.epochs import EpochChain
+from klamm.common.log.failure import Failure
+from klamm.common.log.files import NO_ROOM, Buffer, Files, FileSlice
+from klamm.common.log.flushed import FlushedLog, describe, reopen
+from klamm.common.log.log_config import LogConfig as LogConfig
+from klamm.common.log.log_config import OnCorruption
+from klamm.common.log.record_batch import BatchHeader, headers_in_order
+from klamm.common.log.recovery import Recovered, Recoverer
+from klamm.common.log.segment import Segment, reading
+from klamm.common.log.segment_reader import SegmentReader
+from klamm.common.log.segments import Segments
+
+Version = tuple[int, Offset]
+
+SLICE_BYTES_MIN = 64 * 1024
+"""Smaller slices are read into memory: that is faster than sending them from the file."""
+
+
+class Log:
+    """One log. Created by `Log.open` or `Log.reopen`."""
+
+    def __init__(
+        self, files: Files, directory: Path, config: LogConfig, recovered: Recovered
+    ) -> None:
+        self.directory = directory
+        self.config = config
+        self.recovery = recovered.report
+        """What recovery has done."""
+        self._files = files
+        self._segments = Segments(files, directory, recovered.segments)
+        self.epochs = recovered.epochs
+        """The start offsets of leader epochs, and the end offset."""
+        self._failure = Failure(lambda: self._segments.active.path)
+        self._closed = False
+        self._disk = threading.Lock()
+        """Held while files are synced, closed or removed, but not by `append` and `read`."""
+        self._starts_written: tuple[EpochStart, ...] | None = None
+        """The contents of leader-epoch-checkpoint, if this process has written it."""
+        self._changes = 0
+        """Counts changes of files, and truncations: after these, the same end offset may belong to
+        other records."""
+        self.saved_version: Version | None = None
+        """The last version for which everything is on the disk, including the owner's files, so
+        that it does not have to be written again. The owner sets it."""
+
+    @classmethod
+    def open(
+        cls,
+        files: Files,
+        directory: Path,
+        config: LogConfig | None = None,
+        *,
+        recovery_point: Offset = LOG_START,
+        clean_shutdown: bool = False,
+        known_durable: Offset | None = None,
+        on_checked: Callable[[int], None] = lambda _: None,
+    ) -> "Log":
+        """Open the log in `directory`, and recover it after a crash. The directory is created if it
+        does not exist.
+
+        The records may be only in the page cache; they are durable after the next `flush`.
+
+        Args:
+            files: The file system.
+            directory: Has only this log.
+            config: Kafka's defaults if not given.
+            recovery_point: The last result of `checkpoint`: earlier batches are not checked again,
+                as far as the indexes are intact. 0 checks every batch.
+            clean_shutdown: The log was closed by `close`, and not opened since. Only the ends of
+                segments are checked.
+            known_durable: Batches before this offset were durable. Later ones may have any gaps
+                after a power failure.
+            on_checked: Called now and then with the number of bytes that were checked since.
+
+        Raises:
+            CorruptLogError: There is damage other than a torn tail, and the log is configured with
+                OnCorruption.REFUSE.
+            NoSpaceError: The disk is full, or too many files are open.
+            StorageError: The disk failed.
+        """
+        config = config or LogConfig()
+        try:
+            files.make_directory(directory)
+            recoverer = Recoverer(
+                files, directory, config, recovery_point, known_durable, on_checked
+            )
+            return cls(files, directory, config, recoverer.run(clean_shutdown=clean_shutdown))
+        except OSError as error:
+            if error.errno in NO_ROOM:
+                raise NoSpaceError(str(directory), 0, error) from error
+            raise StorageError(f"cannot open the log in {directory}: {error}") from error
+
+    @classmethod
+    def reopen(
+        cls, files: Files, directory: Path, config: LogConfig, flushed: FlushedLog
+    ) -> "Log | None":
+        """Open a log without reading it.
+
+        Args:
+            flushed: The result of `flushed` when the log was flushed last.
+
+        Returns:
+            None: The files have changed since. Use `open`.
+
+        Raises:
+            OSError: The disk failed.
+        """
+        recovered = reopen(files, directory, config, flushed)
+        if recovered is None:
+            return None
+        log = cls(files, directory, config, recovered)
+        log._segments.take_as_synced(log.end_offset)
+        log._starts_written = flushed.epochs
+        log.saved_version = log.version
+        return log
+
+    def flushed(self) -> FlushedLog | None:
+        """The argument for `reopen`, if everything is flushed now. None: a file is missing, or
+        another process has changed it. Raises: OSError."""
+        return describe(self._files, self.directory, self._segments, self.epochs)
+
+    @property
+    def end_offset(self) -> Offset:
+        """The log end offset: the offset of the next record."""
+        return self.epochs.end_offset
+
+    @property
+    def log_start_offset(self) -> Offset:
+        return self._segments.start_offset
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether a write or a sync has failed, so that the contents of the disk are unknown."""
+        return self._failure.reason is not None
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(segment.size_bytes for segment in self._segments)
+
+    @property
+    def version(self) -> Version:
+        """Changes whenever there is something new to flush or checkpoint."""
+        return self._changes, self.end_offset
+
+    # Appends.
+
+    def append(self, batches: Buffer, headers: list[BatchHeader] | None = None) -> Offset:
+        """Append whole batches, which already have their offsets and epochs. Returns the new end
+        offset.
+
+        They are durable after the next `flush`. Checksums are not verified. This is a single write,
+        unless a new segment begins within the batches. `headers` are the batches' headers, if the
+        caller has them.
+
+        Raises:
+            CorruptBatchError: The batches are incomplete or do not continue the log; nothing was
+                written.
+            NoSpaceError: The disk is full, or too many files are open; nothing was written.
+            StorageError: The disk has failed, now or before.
+        """
+        self._check()
+        if headers is None:
+            headers = headers_in_order(batches, self.end_offset, self.epochs.last_epoch)
+        assert not headers or headers[0].base_offset == self.end_offset, "they come next"
+        active = self._segments.active
+        size_bytes = active.size_bytes
+        try:
+            if active.has_room(headers, len(batches), self.config):
+                active.append(batches, headers)
+            else:
+                self._append_with_rolls(memoryview(batches), headers)
+        except OSError as error:
+            if error.errno not in NO_ROOM:
+                raise self._failure.record("append to", error) from error
+            self._take_back(active, size_bytes)
+            raise NoSpaceError(str(active.path), len(batches), error) from error
+        self.epochs = self.epochs.extend(headers)
+        return self.end_offset
+
+    def append_lost(self, batch: Buffer) -> None:
+        """As `append`, for a batch that no replica has; see `damaged_batch.lost_batch`."""
+        self.append(batch)
+        active = self._segments.active
+        active.verified.cut(active.size_bytes - len(batch))
+
+    def roll(self) -> None:
+        """Begin a new segment, unless the active one is empty. Raises: As `append`."""
+        self._check()
+        if self._segments.active.size_bytes:
+            with self._failure.attempting("roll", NO_ROOM):
+                self._roll()
+
+    def _append_with_rolls(self, batches: memoryview, headers: list[BatchHeader]) -> None:
+        """Append batch by batch, and begin a new segment whenever one is full."""
+        position = 0
+        for header in headers:
+            batch = batches[position : position + header.size_bytes]
+            if not self._segments.active.has_room([header], len(batch), self.config):
+                self._roll()
+            self._segments.active.append(batch, [header])
+            position += header.size_bytes
+
+    def _roll(self) -> None:
+        """Begin a new segment after the active one."""
+        active, durably = self._segments.active, self.config.on_corruption is OnCorruption.REFUSE
+        with suppress(CorruptLogError):
+            active.write_indexes()
+        if durably:
+            # A full disk is a failure here: what this sync has lost, the next one would not write.
+            with self._disk, self._failure.writing("sync", unless=NO_DESCRIPTOR):
+                self._segments.sync(active.end_offset)
+        self._segments.begin(active.end_offset, self.config.index_interval_bytes)
+        self._changes += 1
+        if durably:
+            with self._failure.writing("sync", unless=NO_DESCRIPTOR):
+                self._files.sync_directory(self.directory)
+
+    def _take_back(self, active: Segment, size_bytes: int) -> None:
+        """Undo an append for which there was not enough disk space, including new segments."""
+        segments, end = self._segments, self.end_offset
+        with self._disk, self._failure.writing("take back a part of an append to"):
+            segments.remove_after(active)
+            segments.durable_end = min(segments.durable_end, end)
+            if active.end_offset == end:
+                active.rollback_append(size_bytes)
+            else:
+                active.truncate(size_bytes, end)
+
+    # Reads.
+
+    def read(
+        self,
+        start: Offset,
+        max_bytes: int,
+        up_to: Offset | None = None,
+        min_one_batch: bool = True,
+    ) -> bytes:
+        """Read whole batches of one segment, beginning with the one that contains `start`.
+
+        Their checksums, offsets and epochs are verified when they are first read after `open`. The
+        log of a partition returns those before the first damaged batch; the metadata log, none.
+
+        Args:
+            start: The first batch may begin earlier; the caller has to skip those records.
+            max_bytes: Limit for the result, except for the first batch.
+            up_to: Batches that end after this offset are omitted. None: the end of the log.
+            min_one_batch: Return the first batch even if it exceeds `max_bytes`.
+
+        Raises:
+            ApiError: OFFSET_OUT_OF_RANGE: `start` is not in the log.
+            CorruptLogError: A batch is damaged.
+            StorageError: The disk failed.
+        """
+        return self._reader_at(start).read(start, max_bytes, up_to, min_one_batch)
+
+    def read_verified(self, start: Offset, max_bytes: int, up_to: Offset | None = None) -> bytes:
+        """As `read`, but always verifies the batches."""
+        return self._reader_at(start).read(start, max_bytes, up_to, verify=True)
+
+    def slice(
+        self,
+        start: Offset,
+        max_bytes: int,
+        up_to: Offset | None = None,
+        min_one_batch: bool = True,
+        bytes_min: int = SLICE_BYTES_MIN,
+    ) -> bytes | FileSlice:
+        """As `read`, but results of at least `bytes_min` bytes are not read until they are sent.
+
+        If reading fails then, the segment's batches are verified again by the next `read` or
+        `slice`, which reports the damage.
+        """
+        return self._reader_at(start).slice(start, max_bytes, up_to, min_one_batch, bytes_min)
+
+    def _reader_at(self, start: Offset) -> SegmentReader:
+        """For the segment that contains `start`. Raises: As `read`."""
+        self._check()
+        if not self.log_start_offset <= start <= self.end_offset:
+            where = f"{self.log_start_offset} to {self.end_offset}"
+            raise ApiError(ErrorCode.OFFSET_OUT_OF_RANGE, f"offset {start} is not in {where}")
+        return SegmentReader(self._segments.find(start), self.epochs, self.config)
+
+    def readers(self) -> tuple[SegmentReader, ...]:
+        """For all segments, the oldest first."""
+        self._check()
+        return tuple(SegmentReader(segment, self.epochs, self.config) for segment in self._segments)
+
+    def end_of_slice(self, start: Offset, size_bytes: int) -> Offset:
+        """The end offset of the batches that `slice` has returned for `start`, with this size."""
+        segment = self._segments.find(start)
+        with reading(segment):
+            return segment.offset_at(segment.position_of(start) + size_bytes)
+
+    def skip_damage(self, offset: Offset) -> Offset:
+        """The end offset of the damaged batch that contains `offset`; or `offset`, if the batch is
+        whole. Afterwards, the batch has a header with which readers can step over it.
+
+        Raises:
+            CorruptLogError: Nobody can tell where it ends.
+            StorageError: The disk failed.
+        """
+        self._changes += 1
+        return self._reader_at(offset).skip_damage(offset)
+
+    # Flushes and checkpoints.
+
+    def flush(self) -> Offset:
+        """Make all appended batches durable. May be called in another thread.
+
+        Returns:
+            The offset up to which the log is durable: its end offset when the flush began. If the
+            log was closed before, nothing is flushed.
+
+        Raises:
+            NoSpaceError: Too many files are open to sync the directory; the next flush repeats
+                that.
+            StorageError: The disk has failed, now or before. It is unknown what is durable.
+        """
+        with self._disk:
+            if self._closed:
+                return self._segments.durable_end
+            self._check()
+            end = self.end_offset
+            if not self._segments.is_synced(end):
+                with self._failure.attempting("sync", NO_DESCRIPTOR):
+                    self._segments.sync(end)
+            return end
+
+    def rewrite_end(self, durable_end: Offset) -> None:
+        """Write the end of the active segment again, from `durable_end` on, after `open`.
+
+        If an fsync has failed in an earlier process, data may be only in the page cache, marked as
+        written. After this, the next `flush` really makes it durable.
+
+        Raises:
+            StorageError: The disk failed.
+        """
+        self._check()
+        active = self._segments.active
+        start = max(durable_end, active.base_offset)
+        with self._failure.writing("write again"):
+            if start < active.end_offset:
+                active.rewrite(active.position_of(start))
+
+    def write_indexes(self) -> None:
+        """Write the indexes of the active segment, so that recovery does not have to begin with its
+        first batch. To be called on the event loop, before `checkpoint`. Raises: As `flush`."""
+        self._check()
+        active = self._segments.active
+        if active.size_bytes:
+            with self._failure.attempting("write the indexes of", NO_ROOM):
+                active.write_indexes()
+
+    def checkpoint(self) -> Offset:
+        """Flush, and write leader-epoch-checkpoint. Returns the recovery point for `open`. Raises:
+        As `flush`."""
+        end = self.flush()
+        with self._disk:
+            if self._closed:  # Meanwhile, by the deletion of a topic.
+                return end
+            self._check()
+            with self._failure.attempting("write a checkpoint of", NO_ROOM):
+                self._write_epochs()  # If the disk is full, the old one stays.
+        return end
+
+    def _write_epochs(self, *, durably: bool = True) -> None:
+        starts = self.epochs.entries
+        if starts != self._starts_written:
+            checkpoint.write_epochs(self._files, self.directory, starts, durably=durably)
+            self._starts_written = starts
+
+    # Truncations and deletions.
+
+    def truncate_to(self, offset: Offset) -> Offset:
+        """Delete all records from `offset` on. Durable once it returns.
+
+        Returns:
+            The new end offset. It is less than `offset` if that is within a batch, which is deleted
+            as a whole.
+        """
+        self._check()
+        if offset >= self.end_offset:
+            return self.end_offset
+        if offset <= self.log_start_offset:
+            self.truncate_fully_and_start_at(self.log_start_offset)
+            return self.end_offset
+        segment = self._segments.find(Offset(offset - 1))
+        with self._disk, self._failure.writing("truncate"):
+            with reading(segment):
+                position = segment.position_of(offset)
+                for _, header in segment.walk(position):
+                    offset = Offset(header.base_offset)
+                    break
+            self._segments.remove_replaced()
+            self._segments.remove_after(segment)
+            segment.truncate(position, offset)
+            self._on_truncated(self.epochs.truncate(offset))
+        return offset
+
+    def truncate_fully_and_start_at(self, offset: Offset, epoch: Epoch = NO_EPOCH) -> None:
+        """Delete all records, and continue at `offset`. Durable once it returns.
+
+        A crash in the meantime leaves a part of the old log, or an empty one that starts at 0.
+
+        Args:
+            epoch: The epoch of the record before `offset`, if it is known, for instance from a
+                snapshot's id.
+        """
+        self._check()
+        with self._disk, self._failure.writing("truncate"):
+            self._segments.remove_replaced()
+            self._segments.remove_after(None)
+            self._segments.begin(offset, self.config.index_interval_bytes)
+            self._files.sync_directory(self.directory)
+            self._on_truncated(EpochChain().begin_at(OffsetAndEpoch(epoch=epoch, offset=offset)))
+
+    def _on_truncated(self, epochs: EpochChain) -> None:
+        self.epochs = epochs
+        self._segments.durable_end = min(self._segments.durable_end, epochs.end_offset)
+        self._changes += 1
+
+    def delete_before(self, offset: Offset) -> None:
+        """Delete the segments whose records are all before `offset`, except for the active one."""
+        expired = self.detach_before(offset)
+        with self._disk, self._failure.writing("remove segments of"):
+            for segment in expired:
+                segment.remove()
+
+    def detach_before(self, offset: Offset) -> tuple[Segment, ...]:
+        """As `delete_before`, but only removes the segments from the log. The caller deletes their
+        files, in any thread.
+
+        The oldest has to be deleted first, so that a crash leaves the newer ones. No sync is
+        needed: a segment that exists again after a crash does no harm.
+        """
+        self._check()
+        expired = self._segments.before(offset)
+        if expired:
+            with self._disk:
+                start = expired[-1].end_offset
+                epoch = self.epochs.epoch_at(Offset(start - 1))
+                self._segments.detach(expired)
+                self.epochs = self.epochs.start_at(OffsetAndEpoch(epoch=epoch, offset=start))
+                self._changes += 1
+        return expired
+
+    # Compaction.
+
+    def closed_segments(self, up_to: Offset) -> tuple[Segment, ...]:
+        """Segments other than the active one that end at or before `up_to`."""
+        self._check()
+        return self._segments.before(up_to)
+
+    def replace(self, old: Sequence[Segment], new: Segment) -> bool:
+        """Replace consecutive segments by a durable one with the same offsets.
+
+        Afterwards, `remove_replaced` has to be called, in a thread.
+
+        Returns:
+            False: The old segments were changed or deleted in the meantime; nothing was done.
+
+        Raises:
+            OSError: The disk failed.
+        """
+        self._check()
+        with self._disk:
+            is_replaced = self._segments.replace(old, new)
+            self._changes += is_replaced
+        return is_replaced
+
+    def remove_replaced(self) -> None:
+        """Delete the files of segments that were replaced. Raises: As `flush`."""
+        with self._disk, self._failure.writing("replace segments of", unless=NO_DESCRIPTOR):
+            self._segments.remove_replaced()
+
+    # The end.
+
+    def close(self, *, durably: bool = True) -> None:
+        """Flush, write indexes and the checkpoint, and close the files.
+
+        If the log has failed or is empty, the files are only closed.
+
+        Args:
+            durably: If False, only the records are synced. After a power failure, `open` then has
+                to read them to rebuild the rest.
+
+        Raises:
+            StorageError: This is not a clean shutdown.
+        """
+        if self._closed:
+            return
+        try:
+            if self._failure.reason is None and self.end_offset > self.log_start_offset:
+                if not durably:
+                    self.flush()
+                with self._failure.writing("write the indexes of"):
+                    self._segments.active.write_indexes()
+                    if not durably:
+                        self._write_epochs(durably=False)
+                if durably:
+                    self.checkpoint()
+        finally:
+            self.abandon()
+
+    def abandon(self) -> None:
+        """Close the files without writing anything, because the log will be deleted. May be called
+        repeatedly."""
+        with self._disk:
+            self._closed = True
+            self._segments.close()
+
+    def _check(self) -> None:
+        self._failure.check()
+        assert not self._closed, "the log is closed"

@@ -1,0 +1,56 @@
+"""Tells sectors that were not written before a power failure from other damage.
+
+    ── batch ──┬────── batch ──────┬── batch ──        one or several writes to the page cache
+               │     ┆▒▒▒▒▒▒▒┆     │                   ▒ did not reach the disk, and reads as zeros
+               └─ position                             later data did
+
+File systems write unsynced pages in any order, and so do disks with their sectors. So after lost
+data at the unsynced end of a log, there may be whole batches. What distinguishes it from other
+damage are zeros: an unwritten range begins at a sector or with the batch, ends with a sector, and
+has only zeros, unlike flipped bits. A batch that really has such zeros could be mistaken for a lost
+one. So this is used only for data that is not known to have been durable.
+
+Source: Pillai et al., All File Systems Are Not Created Equal (OSDI 2014); Alagappan et al.,
+Protocol-Aware Recovery for Consensus-Based Storage (FAST 2018), section 3.3.
+"""
+
+from klamm.common.ids import Offset
+from klamm.common.log.record_batch import HEADER_BYTES, LENGTH_END, peek_header
+from klamm.common.log.records import CorruptBatchError
+
+SECTOR_BYTES = 512
+"""The smallest unit that a disk writes; sectors begin at multiples of it."""
+
+
+def was_not_written(damaged: bytes, position: int, expected: Offset) -> bool:
+    """Whether some sectors of a batch have zeros that the batch cannot have had.
+
+    Args:
+        damaged: The bytes from the start of the batch up to the next whole batch.
+        position: The position of the first byte in the file.
+        expected: The batch's base offset.
+    """
+    end = min(_size_bytes(damaged, expected), len(damaged))
+    start = 0
+    while start < end:
+        stop = start + SECTOR_BYTES - (position + start) % SECTOR_BYTES
+        if not any(damaged[start:stop]) and (start or _had_more(stop, expected)):
+            return True
+        start = stop
+    return False
+
+
+def _size_bytes(damaged: bytes, expected: Offset) -> int:
+    """The size of the batch. If its header is unusable, the header counts as the damaged part."""
+    try:
+        header = peek_header(damaged) if len(damaged) >= HEADER_BYTES else None
+    except CorruptBatchError:
+        header = None
+    whole = header is not None and header.base_offset == expected
+    return header.size_bytes if header is not None and whole else HEADER_BYTES
+
+
+def _had_more(size: int, expected: Offset) -> bool:
+    """Whether the first `size` bytes of a batch must have other values than zeros. The length
+    always has."""
+    return size >= LENGTH_END or any(expected.to_bytes(8)[:size])

@@ -1,0 +1,492 @@
+"""Encodes and decodes record batches with magic 2. Pure.
+
+Batches are the unit of all transfers: a producer sends whole batches, the leader appends them with
+only two fields changed, followers copy them, and consumers receive them as a whole. Brokers check
+the header and the checksum. They decode records only if they need their contents.
+
+    offset  size  field                  note
+         0     8  base_offset            the leader writes it; not under the checksum
+         8     4  batch_length           bytes after this field, so 49 at the least
+        12     4  partition_leader_epoch the leader writes it; not under the checksum
+        16     1  magic                  2
+        17     4  crc                    CRC-32C of all bytes after it
+        21     2  attributes             bits 0-2 compression, 3 time type, 4 txn, 5 control,
+                                         6 delete horizon
+        23     4  last_offset_delta      last offset in the batch, less base_offset
+        27     8  base_timestamp         ms since 1970; with bit 6, the time at which tombstones
+                                     may be deleted (KIP-534)
+        35     8  max_timestamp          ms since the Unix epoch
+        43     8  producer_id            -1 without idempotence
+        51     2  producer_epoch
+        53     4  base_sequence
+        57     4  records_count
+        61     -  records
+
+Integers are big-endian and signed, except `crc`.
+
+Source: https://kafka.apache.org/documentation/#recordbatch, and KIP-98 for the producer fields.
+Compared with kafka-python in tests/unit/log/.
+"""
+
+import struct
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from crc32c import crc32c
+
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.compression import (
+    DECOMPRESSED_BYTES_MAX,
+    Compression,
+    CompressionError,
+    compress,
+    decompress,
+)
+from klamm.common.log.records import (
+    RECORD_BYTES_MIN,
+    CorruptBatchError,
+    NewRecord,
+    Record,
+    encode_records,
+    iter_records,
+)
+
+HEADER_BYTES = 61
+LENGTH_END = 12
+"""The end of the field `batch_length`, which counts the bytes from here on."""
+MAGIC = 2
+"""The version of the format. A batch with another one counts as damaged: nodes that write it must
+raise the version in `meta.properties` first (see `klamm.common.directory`)."""
+MAGIC_AT = 16
+"""The position of this byte in a batch."""
+NO_PRODUCER_ID = -1
+NO_PRODUCER_EPOCH = -1
+NO_SEQUENCE = -1
+
+COMPRESSION_BITS = 0x07
+LOG_APPEND_TIME_BIT = 0x08
+TRANSACTIONAL_BIT = 0x10
+CONTROL_BIT = 0x20
+DELETE_HORIZON_BIT = 0x40
+
+_HEADER = struct.Struct(">qiibIhiqqqhii")
+_BASE_OFFSET = struct.Struct(">q")
+_LEADER_EPOCH = struct.Struct(">i")
+_UNDER_CHECKSUM = struct.Struct(">hiqqqhii")
+_CHECKSUM_START = 21
+OFFSET_MAX = 2**63 - 1
+"""The largest offset is not used for a record, because the end offset has to be larger."""
+_LENGTH_MIN = HEADER_BYTES - LENGTH_END
+
+_tuple = tuple.__new__
+"""The same as the `_make` method of a NamedTuple, but faster."""
+
+assert _HEADER.size == HEADER_BYTES
+
+
+class BatchHeader(NamedTuple):
+    """The fields of the header, in the order of the format.
+
+    A NamedTuple, because it is created for each batch, in a fifth of the time of a dataclass.
+    """
+
+    base_offset: int
+    batch_length: int
+    leader_epoch: int
+    magic: int
+    crc: int
+    attributes: int
+    last_offset_delta: int
+    base_timestamp_ms: int
+    max_timestamp_ms: int
+    producer_id: int
+    producer_epoch: int
+    base_sequence: int
+    records_count: int
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the whole batch, including the header."""
+        return LENGTH_END + self.batch_length
+
+    @property
+    def last_offset(self) -> Offset:
+        return Offset(self.base_offset + self.last_offset_delta)
+
+    @property
+    def next_offset(self) -> Offset:
+        return Offset(self.base_offset + self.last_offset_delta + 1)
+
+    @property
+    def compression_bits(self) -> int:
+        """0 to 7; see `Compression` for the valid ones."""
+        return self.attributes & COMPRESSION_BITS
+
+    @property
+    def is_control(self) -> bool:
+        return self.attributes & CONTROL_BIT != 0
+
+    @property
+    def delete_horizon_ms(self) -> int | None:
+        """The time from which on tombstones of this batch may be deleted; None if it was not
+        compacted."""
+        return self.base_timestamp_ms if self.attributes & DELETE_HORIZON_BIT else None
+
+    @property
+    def is_transactional(self) -> bool:
+        return self.attributes & TRANSACTIONAL_BIT != 0
+
+    @property
+    def is_log_append_time(self) -> bool:
+        """Whether all records have the timestamp `max_timestamp_ms`, set by the broker."""
+        return self.attributes & LOG_APPEND_TIME_BIT != 0
+
+
+def read_header(data: bytes | bytearray | memoryview, start: int = 0) -> BatchHeader | None:
+    """Decode the header of the batch at `start`.
+
+    Args:
+        data: Consecutive batches; the last one may be truncated, as in a fetch response.
+        start: The position of the batch in `data`.
+
+    Returns:
+        The header, or None if the batch is truncated.
+
+    Raises:
+        CorruptBatchError: There is no batch with magic 2. The checksum is not verified; see
+            `verify_checksum`.
+    """
+    if len(data) - start < HEADER_BYTES:
+        return None
+    header = peek_header(data, start)
+    return None if len(data) - start < LENGTH_END + header.batch_length else header
+
+
+def peek_header(data: bytes | bytearray | memoryview, start: int = 0) -> BatchHeader:
+    """As `read_header`, but `data` does not need to have all records of the batch.
+
+    Args:
+        data: Has at least HEADER_BYTES from `start` on.
+        start: The position of the batch in `data`.
+    """
+    header = _tuple(BatchHeader, _HEADER.unpack_from(data, start))
+    offset, more = header.base_offset, header.last_offset_delta
+    wrong_offsets = offset < 0 or more < 0 or offset + more >= OFFSET_MAX
+    if wrong_offsets or header.magic != MAGIC or header.batch_length < _LENGTH_MIN:
+        raise CorruptBatchError(_why_none(header))
+    return header
+
+
+def read_raw_header(data: bytes) -> BatchHeader:
+    """The header at the start of `data`, which may be damaged."""
+    return BatchHeader(*_HEADER.unpack_from(data))
+
+
+def changed_header(data: bytes, **fields: int) -> bytes:
+    """The header at the start of `data`, with other values for these fields."""
+    return _HEADER.pack(*read_raw_header(data)._replace(**fields))
+
+
+def _why_none(header: BatchHeader) -> str:
+    if header.magic != MAGIC:
+        return f"magic {header.magic}, only {MAGIC} is known"
+    if header.batch_length < _LENGTH_MIN:
+        return f"a batch length of {header.batch_length}, below {_LENGTH_MIN}"
+    return f"offsets {header.base_offset} and {header.last_offset_delta} more"
+
+
+def verify_checksum(
+    batch: bytes | bytearray | memoryview, start: int = 0, header: BatchHeader | None = None
+) -> bool:
+    """Whether the checksum of the whole batch at `start` is correct.
+
+    Takes some tens of microseconds per megabyte. `header` is the batch's, if the caller has decoded
+    it.
+    """
+    if header is None:
+        header = peek_header(batch, start)
+    end = start + header.size_bytes
+    assert end <= len(batch), "a batch cut short has no checksum"
+    crc: int = crc32c(memoryview(batch)[start + _CHECKSUM_START : end])
+    return crc == header.crc
+
+
+def is_epoch_intact(header: BatchHeader) -> bool:
+    """Whether the epoch of a batch of the metadata log is undamaged.
+
+    The checksum does not cover the epoch, since leaders of partitions write it into their
+    producers' batches. Batches of the metadata log have no producer, and repeat the epoch in
+    base_sequence, which the checksum covers. Batches without that field always pass.
+    """
+    has_epoch_copy = header.producer_id == NO_PRODUCER_ID and header.base_sequence != NO_SEQUENCE
+    return not has_epoch_copy or header.base_sequence == header.leader_epoch
+
+
+def records_fit(header: BatchHeader) -> bool:
+    """Whether a batch of this size can have so many records. Always True for compressed batches."""
+    room = header.size_bytes - HEADER_BYTES
+    return header.compression_bits != 0 or header.records_count * RECORD_BYTES_MIN <= room
+
+
+def iter_batches(
+    data: bytes | bytearray | memoryview,
+) -> Iterator[tuple[BatchHeader, memoryview]]:
+    """Each whole batch in `data`, as a view. A truncated batch at the end is omitted.
+
+    Raises:
+        CorruptBatchError: There is something else than a batch with magic 2.
+    """
+    view = memoryview(data)
+    start, size = 0, len(view)
+    while size - start >= HEADER_BYTES:
+        header = peek_header(view, start)
+        end = start + LENGTH_END + header.batch_length
+        if end > size:
+            return
+        yield header, view[start:end]
+        start = end
+
+
+def headers_in_order(
+    batches: bytes | bytearray | memoryview, offset: int, epoch: int
+) -> list[BatchHeader]:
+    """The headers of batches that continue a log at `offset`, after a record of `epoch`.
+
+    Raises:
+        CorruptBatchError: The batches are truncated or do not continue it.
+    """
+    headers: list[BatchHeader] = []
+    position, size = 0, len(batches)
+    while position < size:
+        header = read_header(batches, position)
+        if header is None:
+            raise CorruptBatchError(f"a batch is truncated after {position} bytes")
+        if header.base_offset != offset:
+            raise CorruptBatchError(
+                f"a batch begins at offset {header.base_offset}, expected {offset}"
+            )
+        if header.leader_epoch < epoch:
+            raise CorruptBatchError(
+                f"a batch of epoch {header.leader_epoch} follows one of epoch {epoch}"
+            )
+        headers.append(header)
+        offset += header.last_offset_delta + 1
+        epoch = header.leader_epoch
+        position += header.size_bytes
+    return headers
+
+
+def assign_offsets(
+    buffer: bytearray | memoryview, base_offset: Offset, leader_epoch: Epoch
+) -> list[BatchHeader]:
+    """Write offsets and the leader epoch into whole batches, as a leader does, in place.
+
+    Args:
+        buffer: Consecutive whole batches, writable. Bytes 0-7 and 12-15 of each are changed, which
+            the checksum does not cover.
+        base_offset: The offset of the first record.
+        leader_epoch: The epoch for all batches.
+
+    Returns:
+        The new headers.
+    """
+    start, size = 0, len(buffer)
+    offset: int = base_offset
+    headers = []
+    while start < size:
+        _BASE_OFFSET.pack_into(buffer, start, offset)
+        _LEADER_EPOCH.pack_into(buffer, start + LENGTH_END, leader_epoch)
+        header = peek_header(buffer, start)
+        headers.append(header)
+        offset += header.last_offset_delta + 1
+        start += LENGTH_END + header.batch_length
+    assert start == size, "a batch cut short gets no offsets"
+    return headers
+
+
+def build_batch(
+    records: Sequence[NewRecord],
+    *,
+    base_offset: Offset,
+    leader_epoch: Epoch,
+    timestamp_ms: int,
+    control: bool = False,
+    transactional: bool = False,
+    producer_id: int = NO_PRODUCER_ID,
+    producer_epoch: int = NO_PRODUCER_EPOCH,
+    base_sequence: int = NO_SEQUENCE,
+    compression: Compression = Compression.NONE,
+) -> bytes:
+    """Encode a batch with at least one record.
+
+    Args:
+        records: They get consecutive offsets.
+        base_offset: The offset of the first record.
+        leader_epoch: The epoch of the leader that writes the batch.
+        timestamp_ms: For the batch, and for records without a timestamp.
+        control: The records are control records; see `control_key`.
+        transactional: They belong to the producer's open transaction.
+        producer_id: For idempotent producers and transactions.
+        producer_epoch: As above.
+        base_sequence: The sequence number of the first record.
+        compression: The codec for the records.
+    """
+    assert records, "a batch holds a record at least"
+    body = compress(encode_records(records, timestamp_ms), compression)
+    max_timestamp_ms = max(
+        timestamp_ms if record.timestamp_ms is None else record.timestamp_ms for record in records
+    )
+    attributes = int(compression)
+    attributes |= CONTROL_BIT if control else 0
+    attributes |= TRANSACTIONAL_BIT if transactional else 0
+    fields = _UNDER_CHECKSUM.pack(
+        attributes,
+        len(records) - 1,
+        timestamp_ms,
+        max_timestamp_ms,
+        producer_id,
+        producer_epoch,
+        base_sequence,
+        len(records),
+    )
+    return _encode(base_offset, leader_epoch, fields, body)
+
+
+def _encode(base_offset: int, leader_epoch: int, fields: bytes, body: bytes | memoryview) -> bytes:
+    crc = crc32c(body, crc32c(fields))
+    length = _LENGTH_MIN + len(body)
+    head = struct.pack(">qiibI", base_offset, length, leader_epoch, MAGIC, crc)
+    return b"".join((head, fields, body))
+
+
+def empty_batch(base_offset: Offset, last_offset: Offset, leader_epoch: Epoch) -> bytes:
+    """An empty batch, by which compaction replaces batches without records, so that offsets have no
+    gap."""
+    producer = NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE
+    fields = _UNDER_CHECKSUM.pack(0, last_offset - base_offset, -1, -1, *producer, 0)
+    return _encode(base_offset, leader_epoch, fields, b"")
+
+
+def with_records(
+    header: BatchHeader, records: Sequence[Record], delete_horizon_ms: int | None = None
+) -> bytes:
+    """A copy of a batch with only some of its records. Offsets, producer and codec stay the same.
+
+    Args:
+        header: The batch's header.
+        records: The records that stay, in order; may be empty.
+        delete_horizon_ms: See `BatchHeader`.
+    """
+    attributes = header.attributes & ~DELETE_HORIZON_BIT
+    base_ms, max_ms = header.base_timestamp_ms, header.max_timestamp_ms
+    if delete_horizon_ms is not None:
+        attributes, base_ms = attributes | DELETE_HORIZON_BIT, delete_horizon_ms
+    if not header.is_log_append_time:
+        max_ms = max((record.timestamp_ms for record in records), default=-1)
+    body: bytes | memoryview = b""
+    if records:
+        new = [
+            NewRecord(record.value, record.key, record.headers, record.timestamp_ms)
+            for record in records
+        ]
+        body = encode_records(
+            new, base_ms, [record.offset - header.base_offset for record in records]
+        )
+        body = compress(body, Compression(header.compression_bits))
+    else:
+        attributes &= ~COMPRESSION_BITS
+    producer = header.producer_id, header.producer_epoch, header.base_sequence
+    fields = _UNDER_CHECKSUM.pack(
+        attributes, header.last_offset_delta, base_ms, max_ms, *producer, len(records)
+    )
+    return _encode(header.base_offset, header.leader_epoch, fields, body)
+
+
+def recompress(batch: memoryview, codec: Compression, level: int | None, limit: int) -> bytearray:
+    """A copy of a batch with another codec. The caller has to verify the checksum.
+
+    Args:
+        batch: One whole batch.
+        codec: The new codec.
+        level: See `compress`.
+        limit: Limit for the decompressed records, in bytes.
+
+    Raises:
+        CorruptBatchError: The records cannot be decompressed, or exceed `limit`.
+    """
+    header = peek_header(batch)
+    plain = decompressed(batch, header, limit)
+    body = compress(plain, codec, level)
+    attributes = header.attributes & ~COMPRESSION_BITS | codec
+    fields = _UNDER_CHECKSUM.pack(attributes, *header[6:])
+    head = header[0], _LENGTH_MIN + len(body), header.leader_epoch, MAGIC
+    made = bytearray(struct.pack(">qiibI", *head, crc32c(body, crc32c(fields))))
+    made += fields
+    made += body
+    return made
+
+
+def read_records(
+    batch: bytes | bytearray | memoryview,
+    limit: int = DECOMPRESSED_BYTES_MAX,
+    header: BatchHeader | None = None,
+) -> list[Record]:
+    """Decode all records of a batch. The caller has to verify the checksum.
+
+    Only for batches that Klamm has written. A record may take seven bytes in a batch, and a hundred
+    times as much in memory: use `walk_records` for batches of clients.
+
+    Args:
+        batch: One whole batch, and nothing after it.
+        limit: Limit for the decompressed records, in bytes.
+        header: The batch's header, if the caller has decoded it.
+
+    Raises:
+        CorruptBatchError: The records do not match the header, or exceed `limit`.
+    """
+    header, records = _opened(batch, limit, header)
+    return list(_at_append_time(records, header) if header.is_log_append_time else records)
+
+
+def walk_records(
+    batch: bytes | bytearray | memoryview, limit: int = DECOMPRESSED_BYTES_MAX
+) -> Iterator[Record]:
+    """As `read_records`, but decodes one record at a time.
+
+    Raises:
+        CorruptBatchError: As `read_records`, but only when the invalid record is reached.
+    """
+    header, records = _opened(batch, limit)
+    yield from _at_append_time(records, header) if header.is_log_append_time else records
+
+
+def _opened(
+    batch: bytes | bytearray | memoryview, limit: int, header: BatchHeader | None = None
+) -> tuple[BatchHeader, Iterator[Record]]:
+    header = header or read_header(batch)
+    if header is None or header.size_bytes != len(batch):
+        raise CorruptBatchError(f"{len(batch)} bytes are not exactly one batch")
+    return header, iter_records(
+        decompressed(memoryview(batch), header, limit),
+        count=header.records_count,
+        base_offset=Offset(header.base_offset),
+        last_offset_delta=header.last_offset_delta,
+        base_timestamp_ms=header.base_timestamp_ms,
+    )
+
+
+def decompressed(batch: memoryview, header: BatchHeader, limit: int) -> memoryview:
+    """The records of a whole batch, encoded. Raises: CorruptBatchError: They cannot be
+    decompressed, or have more than `limit` bytes then."""
+    body, codec = batch[HEADER_BYTES:], header.compression_bits
+    if not codec:
+        return body
+    try:
+        return memoryview(decompress(body, Compression(codec), limit))
+    except (ValueError, CompressionError) as error:
+        raise CorruptBatchError(f"cannot decompress: {error}") from error
+
+
+def _at_append_time(records: Iterator[Record], header: BatchHeader) -> Iterator[Record]:
+    for record in records:
+        yield record._replace(timestamp_ms=header.max_timestamp_ms)

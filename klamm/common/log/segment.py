@@ -1,0 +1,607 @@
+"""One segment of a log: a file of batches, named by its base offset, and its two indexes.
+
+    00000000000000000170.log        consecutive batches
+    00000000000000000170.index      offset index, written when the segment is rolled or closed
+    00000000000000000170.timeindex  time index, written at the same time
+
+The log makes sure that batches are consecutive. Methods raise OSError if the disk fails, and
+CorruptLogError if data is damaged.
+
+Long because finding a batch takes the file and both indexes.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from itertools import chain
+from pathlib import Path
+
+from klamm.common.errors import NO_DESCRIPTOR, CorruptLogError, NoSpaceError, StorageError
+from klamm.common.ids import Offset
+from klamm.common.log.files import Buffer, File, Files, FileSlice
+from klamm.common.log.index import (
+    NO_TIMESTAMP,
+    OFFSET_ENTRY_BYTES,
+    POSITION_MAX,
+    RELATIVE_OFFSET_MAX,
+    CorruptIndexError,
+    OffsetEntry,
+    OffsetIndex,
+    TimeEntry,
+    TimeIndex,
+)
+from klamm.common.log.log_config import SEGMENT_MS_MAX, LogConfig
+from klamm.common.log.ranges import Ranges
+from klamm.common.log.record_batch import (
+    HEADER_BYTES,
+    BatchHeader,
+    peek_header,
+    verify_checksum,
+)
+from klamm.common.log.records import CorruptBatchError
+
+WALK_BYTES = 4_096 + HEADER_BYTES
+"""Bytes that are read at a time from an index entry on; about the distance of two entries."""
+REBUILD_WALK_BYTES = 256 * 1024
+"""Bytes that are read at a time to check for zeros."""
+MEMO_MAX = 16
+"""Limit for cached positions, for readers that continue where they stopped."""
+
+CLEANED_SUFFIX = ".cleaned"
+"""Suffix of files that compaction is writing."""
+
+
+def log_path(directory: Path, base_offset: Offset) -> Path:
+    return directory / f"{base_offset:020d}.log"
+
+
+class Segment:
+    """A file of batches that starts at `base_offset` and ends before `end_offset`."""
+
+    def __init__(
+        self,
+        files: Files,
+        directory: Path,
+        base_offset: Offset,
+        index_interval_bytes: int,
+        suffix: str = "",
+        size_bytes: int | None = None,
+    ) -> None:
+        """
+        Args:
+            suffix: Added to the names of the files, until `take_place` removes it.
+            size_bytes: If given, the file exists with this size, and is opened when it is needed.
+        """
+        self.base_offset = base_offset
+        self.end_offset = base_offset
+        """The end offset; set by recovery and by `append`."""
+        self.path = directory / f"{base_offset:020d}.log{suffix}"
+        self.indexes_unsynced = False
+        """The index files were written, but not synced."""
+        self.end_unsynced = False
+        """The file was truncated, and that was not synced."""
+        self._files = files
+        self._file = (
+            files.open(self.path) if size_bytes is None else files.open_later(self.path, size_bytes)
+        )
+        self._interval_bytes = index_interval_bytes
+        self._bytes_since_entry = 0
+        self._youngest = TimeEntry(NO_TIMESTAMP, base_offset)
+        self._indexes: tuple[OffsetIndex, TimeIndex] | None = None
+        """None after a start, until they are needed."""
+        self.flushed_timestamp_ms: int | None = None
+        """The largest timestamp according to `FlushedLog`, until the indexes are loaded."""
+        self._first_timestamp_ms: int | None = None
+        self._memo: dict[Offset, int] = {}
+        """Cached positions of batches, by an offset in the batch."""
+        self.added_ms = 0
+        """A test has made the segment older by this."""
+        self.verified = Ranges()
+        """Positions of batches that this process has verified or written."""
+
+    @property
+    def index_path(self) -> Path:
+        return self.path.with_name(self.path.name.replace(".log", ".index"))
+
+    @property
+    def time_index_path(self) -> Path:
+        return self.path.with_name(self.path.name.replace(".log", ".timeindex"))
+
+    @property
+    def first_timestamp_ms(self) -> int:
+        """The timestamp of the first batch; NO_TIMESTAMP if there is none."""
+        if self._first_timestamp_ms is None and self.size_bytes:
+            _, header = next(self.walk(0))
+            self._first_timestamp_ms = header.max_timestamp_ms
+        return NO_TIMESTAMP if self._first_timestamp_ms is None else self._first_timestamp_ms
+
+    @property
+    def size_bytes(self) -> int:
+        return self._file.size
+
+    @property
+    def modified_ms(self) -> int:
+        """When the segment was written last. Raises: OSError."""
+        found = self._files.stat(self.path)
+        return NO_TIMESTAMP if found is None else found[1] // 1_000_000
+
+    @property
+    def max_timestamp_ms(self) -> int:
+        """NO_TIMESTAMP if there are no batches, or none with a timestamp."""
+        known = self.known_timestamp_ms
+        return self._youngest_entry().timestamp_ms if known is None else known
+
+    @property
+    def known_timestamp_ms(self) -> int | None:
+        """`max_timestamp_ms` if it is known without reading the indexes, otherwise None."""
+        return self.flushed_timestamp_ms if self._indexes is None else self._youngest.timestamp_ms
+
+    @property
+    def _offset_index(self) -> OffsetIndex:
+        return (self._indexes or self._load_indexes())[0]
+
+    @property
+    def _time_index(self) -> TimeIndex:
+        return (self._indexes or self._load_indexes())[1]
+
+    def append(self, data: Buffer, headers: Sequence[BatchHeader]) -> None:
+        """Append whole batches with these headers, in a single write."""
+        if self._indexes is None:
+            self._load_indexes()
+        position = self._file.size
+        self._file.append(data)
+        self.verified.add(position, position + len(data))
+        for header in headers:
+            self.note_batch(header, position)
+            position += header.size_bytes
+
+    def overwrite(self, position: int, header: bytes) -> None:
+        """Give the batch at `position` another header. Durable after the next `sync`."""
+        self._file.overwrite(position, header)
+        self.end_unsynced = True
+        self._memo.clear()
+
+    def note_batch(self, header: BatchHeader, position: int) -> None:
+        """Update the indexes with a batch at this position. To be called once for each batch, in
+        order."""
+        last_offset = header.last_offset
+        if header.max_timestamp_ms > self._youngest.timestamp_ms:
+            self._youngest = TimeEntry(header.max_timestamp_ms, last_offset)
+        if self._bytes_since_entry > self._interval_bytes:
+            self._offset_index.add(OffsetEntry(last_offset, position))
+            self._time_index.add(self._youngest)
+            self._bytes_since_entry = 0
+        self._bytes_since_entry += header.size_bytes
+        self.end_offset = Offset(last_offset + 1)
+
+    def begin_indexes(self) -> None:
+        """Clear the indexes and the end offset. `note_batch` then builds them again."""
+        self._indexes = (OffsetIndex(self.base_offset), TimeIndex(self.base_offset))
+        self._bytes_since_entry = 0
+        self._youngest = TimeEntry(NO_TIMESTAMP, self.base_offset)
+        self.end_offset = self.base_offset
+        self._memo.clear()
+
+    def position_of(self, offset: Offset) -> int:
+        """The position of the batch that contains `offset`; the segment's size if it ends
+        before."""
+        if offset >= self.end_offset:
+            return self.size_bytes
+        known = self._memo.get(offset)
+        if known is not None:
+            return known
+        for position, header in self._walk_from(self._offset_index.at_or_before(offset)):
+            if header.last_offset >= offset:
+                self.remember(offset, position)
+                return position
+        raise CorruptLogError(str(self.path), self.size_bytes, f"no batch holds offset {offset}")
+
+    def whole_batches_end(self, start: int, limit: int) -> int:
+        """The end of the last batch that ends at or before `limit`, from the batch at `start` on.
+
+        Returns `start` if that batch is longer.
+        """
+        entry = self._offset_index.at_or_before_position(limit)
+        end, next_offset = start, None
+        walk = self._walk_from(entry) if entry and entry.position > start else self.walk(start)
+        for position, header in walk:
+            if position < start:
+                continue
+            end, next_offset = position, Offset(header.base_offset)
+            if position + header.size_bytes > limit:
+                break
+            end, next_offset = position + header.size_bytes, header.next_offset
+        if next_offset is not None:
+            self.remember(next_offset, end)
+        return end
+
+    def offset_at(self, position: int) -> Offset:
+        """The offset of the batch at `position`, or the segment's end."""
+        if position < self.size_bytes:
+            for at, header in self._walk_from(self._offset_index.at_or_before_position(position)):
+                if at >= position:
+                    return Offset(header.base_offset)
+        return self.end_offset
+
+    def entry_before(self, position: int) -> OffsetEntry | None:
+        """The last index entry for a batch that begins before `position`."""
+        return self._offset_index.at_or_before_position(position - 1) if position else None
+
+    def batch_end(self, position: int) -> int:
+        """The position after the batch at `position`."""
+        for _, header in self.walk(position):
+            return position + header.size_bytes
+        return position
+
+    def read(self, start: int, end: int) -> bytes:
+        """Bytes of the file between two positions."""
+        data = self._file.read_at(start, end - start)
+        if len(data) != end - start:
+            raise CorruptLogError(
+                str(self.path), start + len(data), f"the file ends before byte {end}"
+            )
+        return data
+
+    def read_batches(self, start: int, end: int, offset: Offset) -> bytes:
+        """As `read`, for batches of which the first contains `offset`. That is checked, since an
+        index entry may be wrong, or a header damaged since.
+        """
+        data = self.read(start, end)
+        self._check_first(data, start, end, offset)
+        return data
+
+    def slice_batches(self, start: int, end: int, offset: Offset) -> bytes | FileSlice:
+        """As `read_batches`, for a socket; see `File.slice`."""
+        self._check_first(self.read(start, start + HEADER_BYTES), start, end, offset)
+        return self._file.slice(start, end - start, self.verified.clear)
+
+    def read_some(self, start: int, size: int) -> bytes:
+        """Up to `size` bytes from `start`; fewer only at the end of the file."""
+        return self._file.read_at(start, size)
+
+    def remember(self, offset: Offset, position: int) -> None:
+        """Cache the position of the batch that contains `offset`, because a reader will need it
+        next."""
+        if len(self._memo) >= MEMO_MAX:
+            del self._memo[next(iter(self._memo))]
+        self._memo[offset] = position
+
+    def forget_positions(self) -> None:
+        """Clear the cached positions, which may come from a damaged header."""
+        self._memo.clear()
+
+    def position_before(self, timestamp_ms: int) -> int:
+        """A position before which all batches are older than `timestamp_ms`."""
+        entry = self._time_index.at_or_before(timestamp_ms)
+        if entry is not None and not self._is_true(entry):
+            self.rebuild_indexes()
+            entry = self._time_index.at_or_before(timestamp_ms)
+        return 0 if entry is None else self.position_of(entry.last_offset)
+
+    def youngest_batch(self) -> int | None:
+        """The position of the first batch with the largest timestamp; None if there is none."""
+        youngest = self._youngest_entry()
+        if youngest.timestamp_ms == NO_TIMESTAMP:
+            return None
+        return self.position_of(youngest.last_offset)
+
+    def walk(
+        self, position: int, window_bytes: int = WALK_BYTES
+    ) -> Iterator[tuple[int, BatchHeader]]:
+        """Yield the position and header of each batch from `position` on. Records are not read.
+
+        Raises:
+            CorruptLogError: A batch is truncated or damaged.
+        """
+        end = self.size_bytes
+        window, window_start = b"", position
+        while position < end:
+            at = position - window_start
+            if len(window) < at + HEADER_BYTES:
+                window, window_start, at = self._file.read_at(position, window_bytes), position, 0
+            if len(window) < HEADER_BYTES:
+                raise CorruptLogError(str(self.path), position, "a truncated header")
+            try:
+                header = peek_header(window, at)
+            except CorruptBatchError as error:
+                raise CorruptLogError(str(self.path), position, str(error)) from error
+            if position + header.size_bytes > end:
+                raise CorruptLogError(
+                    str(self.path),
+                    position,
+                    f"only a part of the batch's {header.size_bytes} bytes is in the file",
+                )
+            if not 0 <= header.last_offset - self.base_offset <= RELATIVE_OFFSET_MAX:
+                raise CorruptLogError(
+                    str(self.path), position, f"unexpected offset {header.last_offset}"
+                )
+            yield position, header
+            position += header.size_bytes
+
+    def truncate(self, position: int, to: Offset) -> None:
+        """Truncate the file at `position`, where the batch with offset `to` begins. Durable
+        afterwards."""
+        offset_index, time_index = self._indexes or self._load_indexes()
+        self._file.truncate(position)
+        self._file.sync()
+        self._memo.clear()
+        self._first_timestamp_ms = None
+        self.verified.cut(position)
+        self.end_offset = to
+        offset_index.truncate(position)
+        time_index.truncate(to)
+        # The time index has the largest timestamp up to the last entry of the offset index.
+        self._youngest = time_index.last() or TimeEntry(NO_TIMESTAMP, self.base_offset)
+        entry = offset_index.last()
+        start = 0 if entry is None else entry.position
+        for _, header in self.walk(start):
+            if header.max_timestamp_ms > self._youngest.timestamp_ms:
+                self._youngest = TimeEntry(header.max_timestamp_ms, header.last_offset)
+        self._bytes_since_entry = position - start
+
+    def rollback_append(self, size_bytes: int) -> None:
+        """Delete what a failed `append` has left after `size_bytes`. Durable after the next
+        `sync`."""
+        self._file.truncate(size_bytes)
+        self.verified.cut(size_bytes)
+        self.end_unsynced = True
+
+    def write_indexes(self) -> None:
+        """Write both index files. Durable after `sync_indexes`."""
+        self._time_index.add(self._youngest_entry())
+        for path, data in (
+            (self.index_path, self._offset_index.encode()),
+            (self.time_index_path, self._time_index.encode()),
+        ):
+            file = self._files.open(path)
+            try:
+                file.truncate(0)
+                file.append(data)
+            finally:
+                file.close()
+        self.indexes_unsynced = True
+
+    def rewrite(self, position: int) -> None:
+        """Write all bytes from `position` on again. Durable after the next `sync`."""
+        self._file.rewrite(position, self._file.size - position)
+
+    def has_room(self, headers: list[BatchHeader], size_bytes: int, config: LogConfig) -> bool:
+        """Whether these batches, of `size_bytes` together, belong in this segment, and not in a new
+        one."""
+        if headers and headers[-1].last_offset - self.base_offset > RELATIVE_OFFSET_MAX:
+            return False
+        if not self._file.size:
+            return size_bytes <= config.segment_bytes or len(headers) == 1
+        end = self._file.size + size_bytes
+        if end > min(config.segment_bytes, POSITION_MAX):
+            return False
+        try:
+            if config.segment_ms != SEGMENT_MS_MAX and headers:
+                first_ms, last_ms = self.first_timestamp_ms, headers[-1].max_timestamp_ms
+                if first_ms != NO_TIMESTAMP and last_ms - first_ms > config.segment_ms:
+                    return False
+            return self._offset_index.size_bytes < config.index_bytes_max
+        except CorruptLogError:
+            return False  # Reads report the damage, and no more is written to this segment.
+
+    @property
+    def file(self) -> File:
+        """The .log file, only for syncing it."""
+        return self._file
+
+    def sync(self) -> None:
+        """Make all batches durable that were written so far, and the end of the file."""
+        self.end_unsynced = False
+        self._file.sync()
+
+    def sync_indexes(self) -> None:
+        """Sync the index files. If too many files are open, that is done later: indexes can be
+        rebuilt."""
+        for path in (self.index_path, self.time_index_path):
+            try:
+                file = self._files.open(path)
+            except OSError as error:
+                if error.errno in NO_DESCRIPTOR:
+                    return
+                raise
+            try:
+                file.sync()
+            finally:
+                file.close()
+        self.indexes_unsynced = False
+
+    def close(self) -> None:
+        self._file.close()
+
+    def remove(self) -> None:
+        """Delete the segment's files, the .log file last, because the others belong to it."""
+        self._file.close()
+        for path in (self.index_path, self.time_index_path, self.path):
+            if self._files.exists(path):
+                self._files.remove(path)
+
+    def rebuild_indexes(self) -> None:
+        """Rebuild both indexes from the headers of the batches."""
+        end_offset, position = self.end_offset, 0
+        try:
+            self.begin_indexes()
+            for position, header in self.walk(0, REBUILD_WALK_BYTES):
+                if header.base_offset != self.end_offset:
+                    reason = f"a batch begins at {header.base_offset}, expected {self.end_offset}"
+                    raise CorruptLogError(str(self.path), position, reason)
+                self.note_batch(header, position)
+        except BaseException:
+            self._indexes, self.end_offset = None, end_offset
+            raise
+        if self.end_offset != end_offset:
+            found, self._indexes, self.end_offset = self.end_offset, None, end_offset
+            raise CorruptLogError(
+                str(self.path), position, f"ends at offset {found}, not at {end_offset}"
+            )
+
+    def cut_tail(self, position: int) -> None:
+        """Delete everything from `position` on, which recovery has not accepted. Durable
+        afterwards."""
+        self._file.truncate(position)
+        self._file.sync()
+
+    def last_entry(self) -> OffsetEntry | None:
+        """The last entry of the index file, without reading the others; None if there is none.
+
+        Raises:
+            CorruptIndexError: The entry is invalid.
+        """
+        if not self._files.exists(self.index_path):
+            return None
+        file = self._files.open(self.index_path)
+        try:
+            start = max(0, file.size - OFFSET_ENTRY_BYTES)
+            data = file.read_at(start, OFFSET_ENTRY_BYTES)
+        finally:
+            file.close()
+        return OffsetIndex.decode(self.base_offset, data, self.size_bytes).last()
+
+    def resume_indexes(self, before: Offset) -> tuple[int, BatchHeader] | None:
+        """Load the index files up to the last entry before the offset `before`. Returns the
+        position after that entry's batch, and its header; None if there is no entry or the files
+        are damaged.
+        """
+        try:
+            offset_index, time_index = self._read_indexes()
+            entry = offset_index.at_or_before(Offset(before - 1))
+            if entry is None:
+                return None
+            _, header = next(self.walk(entry.position))
+            position = entry.position + header.size_bytes
+            # With a damaged length, everything behind it would seem to be damaged.
+            is_whole = verify_checksum(self.read(entry.position, position))
+            if header.last_offset != entry.last_offset or not is_whole:
+                return None
+        except (CorruptIndexError, CorruptLogError):
+            return None
+        offset_index.truncate(position)
+        time_index.truncate(header.next_offset)
+        self._indexes = offset_index, time_index
+        self._youngest = time_index.last() or TimeEntry(NO_TIMESTAMP, self.base_offset)
+        self._bytes_since_entry = header.size_bytes
+        self.end_offset = header.next_offset
+        self._memo.clear()
+        return position, header
+
+    def create_cleaned(self) -> "Segment":
+        """Create a segment for what compaction keeps of this one, and perhaps of later ones. It is
+        to be filled, synced, and passed to `Log.replace`."""
+        cleaned = Segment(
+            self._files, self.path.parent, self.base_offset, self._interval_bytes, CLEANED_SUFFIX
+        )
+        cleaned.cut_tail(0)  # A failed attempt may have left data.
+        cleaned.begin_indexes()
+        return cleaned
+
+    def take_place(self) -> None:
+        """Rename the files without their suffix, so that they replace the segment with that name.
+
+        The .log file is renamed last. After a crash in between, the indexes do not belong to it,
+        which is detected when their entries are used.
+        """
+        for path in (self.time_index_path, self.index_path, self.path):
+            self._files.rename(path, path.with_suffix(""))
+        self.path = self.path.with_suffix("")
+
+    def _check_first(self, data: bytes, start: int, end: int, offset: Offset) -> None:
+        """Check that `data`, read from `start` on, begins with the whole batch that contains
+        `offset`."""
+        try:
+            header = peek_header(data) if len(data) >= HEADER_BYTES else None
+        except CorruptBatchError as error:
+            raise CorruptLogError(str(self.path), start, str(error)) from error
+        reason = ""
+        if header is None or start + header.size_bytes > end:
+            reason = f"no complete batch at offset {offset}"
+        elif not header.base_offset <= offset <= header.last_offset:
+            reason = f"a batch begins at offset {header.base_offset}, expected {offset}"
+        if reason:
+            self.forget_positions()
+            raise CorruptLogError(str(self.path), start, reason)
+
+    def _walk_from(self, entry: OffsetEntry | None) -> Iterator[tuple[int, BatchHeader]]:
+        """Yield batches from an index entry on. If the entry is wrong, rebuild the indexes."""
+        if entry is None:
+            return self.walk(0)
+        with suppress(CorruptLogError):
+            walk = self.walk(entry.position)
+            for first in walk:
+                if first[1].last_offset == entry.last_offset:
+                    return chain((first,), walk)
+                break
+        self.rebuild_indexes()
+        entry = self._offset_index.at_or_before(entry.last_offset)
+        return self.walk(0 if entry is None else entry.position)
+
+    def _is_true(self, entry: TimeEntry) -> bool:
+        """Whether there is a batch with this offset and timestamp."""
+        if not self.base_offset <= entry.last_offset < self.end_offset:
+            return False
+        for _, header in self.walk(self.position_of(entry.last_offset)):
+            return (header.last_offset, header.max_timestamp_ms) == (
+                entry.last_offset,
+                entry.timestamp_ms,
+            )
+        return False
+
+    def _has_younger(self, youngest: TimeEntry) -> bool:
+        """Whether a batch after the last entry has a larger timestamp: then the end of the time
+        index is missing."""
+        walk = self._walk_from(self._offset_index.last())
+        return any(header.max_timestamp_ms > youngest.timestamp_ms for _, header in walk)
+
+    def _youngest_entry(self) -> TimeEntry:
+        if self._indexes is None:
+            self._load_indexes()
+        return self._youngest
+
+    def _load_indexes(self) -> tuple[OffsetIndex, TimeIndex]:
+        """Load the index files, or rebuild the indexes if that fails."""
+        try:
+            self._indexes = read = self._read_indexes()
+            youngest = read[1].last()
+            if youngest is None or not self._is_true(youngest) or self._has_younger(youngest):
+                raise CorruptIndexError("the largest timestamp is not that of the log")
+            if self._indexes is read:  # Otherwise they were rebuilt by the check.
+                self._youngest = youngest
+        except CorruptIndexError:
+            self.rebuild_indexes()
+        assert self._indexes is not None
+        entry = self._indexes[0].last()
+        self._bytes_since_entry = self.size_bytes - (0 if entry is None else entry.position)
+        return self._indexes
+
+    def _read_indexes(self) -> tuple[OffsetIndex, TimeIndex]:
+        return (
+            OffsetIndex.decode(self.base_offset, self._read_all(self.index_path), self.size_bytes),
+            TimeIndex.decode(self.base_offset, self._read_all(self.time_index_path)),
+        )
+
+    def _read_all(self, path: Path) -> bytes:
+        if not self._files.exists(path):
+            return b""
+        file = self._files.open(path)
+        try:
+            return file.read_at(0, file.size)
+        finally:
+            file.close()
+
+
+@contextmanager
+def reading(segment: Segment) -> Iterator[None]:
+    """Convert OSError of a read into StorageError. The log does not count as failed, since the read
+    may succeed later.
+
+    Raises:
+        NoSpaceError: Too many files are open: files are opened when they are first needed.
+    """
+    try:
+        yield
+    except OSError as error:
+        if error.errno in NO_DESCRIPTOR:
+            raise NoSpaceError(str(segment.path), 0, error) from error
+        raise StorageError(f"cannot read {segment.path}: {error}") from error

@@ -1,0 +1,192 @@
+"""Reads whole batches of one segment, verifies them, and steps over damaged ones.
+
+    offset ──▶ position, by the indexes ──▶ bytes ──▶ verified? ──▶ batches
+                                                         │ no: when they are first read
+                                                         └──▶ checksums, offsets and epochs
+
+The log of a partition returns the batches before the first damaged one; the metadata log, none.
+"""
+
+from klamm.common.errors import CorruptLogError, LostRecordsError
+from klamm.common.ids import Offset
+from klamm.common.log.damage import end_before, find_damaged, find_extent, let_readers_skip
+from klamm.common.log.damaged_batch import is_lost
+from klamm.common.log.epochs import EpochChain
+from klamm.common.log.files import FileSlice
+from klamm.common.log.log_config import LogConfig, OnCorruption
+from klamm.common.log.record_batch import peek_header
+from klamm.common.log.segment import Segment, reading
+from klamm.common.log.verify import find_damage
+
+
+class SegmentReader:
+    """One segment, as it can be read now. Made for each read.
+
+    All methods raise CorruptLogError for a damaged batch, and StorageError if the disk fails.
+    """
+
+    def __init__(self, segment: Segment, epochs: EpochChain, config: LogConfig) -> None:
+        """`epochs` are those of the log."""
+        self.segment = segment
+        self._epochs = epochs
+        self._config = config
+
+    def read(
+        self,
+        start: Offset,
+        max_bytes: int,
+        up_to: Offset | None = None,
+        min_one_batch: bool = True,
+        *,
+        verify: bool = False,
+    ) -> bytes:
+        """See `Log.read`. `verify`: verify the batches again."""
+        with reading(self.segment):
+            first, end = self._find(start, max_bytes, up_to, min_one_batch)
+            return self._read(first, end, start, verify=verify)
+
+    def slice(
+        self,
+        start: Offset,
+        max_bytes: int,
+        up_to: Offset | None,
+        min_one_batch: bool,
+        bytes_min: int,
+    ) -> bytes | FileSlice:
+        """See `Log.slice`."""
+        segment = self.segment
+        with reading(segment):
+            first, end = self._find(start, max_bytes, up_to, min_one_batch)
+            if end - first < bytes_min or not segment.verified.covers(first, end):
+                data = self._read(first, end, start)
+                if len(data) < bytes_min:
+                    return data
+                end = first + len(data)
+            return segment.slice_batches(first, end, start)
+
+    def read_batch(self, position: int) -> bytes:
+        """The batch that begins at a position in the file."""
+        with reading(self.segment):
+            _, header = next(self.segment.walk(position))
+            end = position + header.size_bytes
+            return self._read(position, end, Offset(header.base_offset))
+
+    def read_youngest_batch(self) -> bytes:
+        """The first batch with the largest timestamp; empty if there is none."""
+        with reading(self.segment):
+            position = self.segment.youngest_batch()
+        return b"" if position is None else self.read_batch(position)
+
+    def skip_damage(self, offset: Offset) -> Offset:
+        """See `Log.skip_damage`."""
+        position = -1
+        while True:
+            try:
+                self.read(offset, 1, verify=True)
+                return offset
+            except CorruptLogError as error:
+                if error.position == position:
+                    raise
+                # It may be another batch, whose header hid where this one begins.
+                position, (start, end) = error.position, self._skip(error)
+                if start <= offset < end:
+                    return end
+
+    def _skip(self, error: CorruptLogError) -> tuple[Offset, Offset]:
+        """The offsets of the damaged batch because of which a read has failed: its base offset, and
+        its end offset. They are equal if only its header was damaged."""
+        segment = self.segment
+        if error.position >= segment.size_bytes:
+            raise error
+        with reading(segment):
+            if isinstance(error, LostRecordsError):
+                _, lost = next(segment.walk(error.position))
+                return Offset(lost.base_offset), lost.next_offset
+            position, base_offset = find_damaged(segment, error.position)
+            extent = find_extent(segment, position, base_offset, segment.end_offset)
+            if extent is None:
+                raise error
+            epochs = (self._epochs.epoch_at(base_offset),) * 2
+            header, is_whole = let_readers_skip(segment, position, extent, base_offset, epochs)
+            return base_offset, base_offset if is_whole else header.next_offset
+
+    def _find(
+        self, start: Offset, max_bytes: int, up_to: Offset | None, min_one_batch: bool
+    ) -> tuple[int, int]:
+        """The positions at which the batches begin and end that a read returns; equal if there are
+        none."""
+        segment = self.segment
+        stop = segment.end_offset if up_to is None else min(up_to, segment.end_offset)
+        if start >= stop:
+            return 0, 0
+        first = segment.position_of(start)
+        try:
+            return first, self._find_end(first, start, stop, max_bytes, min_one_batch)
+        except CorruptLogError:
+            if self._config.on_corruption is OnCorruption.REFUSE:
+                raise
+            segment.forget_positions()
+            # The damage may be further on: return the first batch alone.
+            _, header = next(segment.walk(first))
+            end = first + header.size_bytes
+            if header.next_offset <= stop:
+                return first, end
+            self._verify(first, segment.read_batches(first, end, start), start)
+            return first, first
+
+    def _find_end(
+        self, first: int, start: Offset, stop: Offset, max_bytes: int, min_one_batch: bool
+    ) -> int:
+        """The position at which a read ends that begins at position `first`, and may return offsets
+        before `stop`."""
+        segment = self.segment
+        end = segment.position_of(stop)
+        if end < first:
+            reason = f"a batch before offset {start} claims to contain {stop}"
+            raise CorruptLogError(str(segment.path), end, reason)
+        if end - first > max_bytes:
+            whole = segment.whole_batches_end(first, first + max(max_bytes, 0))
+            return segment.batch_end(first) if whole == first and min_one_batch else whole
+        if end > first:
+            segment.remember(stop, end)
+        else:
+            # This batch ends after `stop`, or its header is damaged.
+            behind = segment.batch_end(first)
+            self._verify(first, segment.read_batches(first, behind, start), start)
+        return end
+
+    def _read(self, first: int, end: int, start: Offset, *, verify: bool = False) -> bytes:
+        """The batches between two positions; of those that have to be verified, the ones before the
+        first damaged one."""
+        if first == end:
+            return b""
+        segment = self.segment
+        data = segment.read_batches(first, end, start)
+        if not verify and segment.verified.covers(first, end):
+            return data
+        try:
+            self._verify(first, data, start)
+        except CorruptLogError as error:
+            size_bytes = error.position - first
+            if size_bytes == 0 or self._config.on_corruption is OnCorruption.REFUSE:
+                raise
+            segment.verified.add(first, error.position)
+            return data[:size_bytes]
+        return data
+
+    def _verify(self, position: int, data: bytes, start: Offset) -> None:
+        """Verify batches that were read from `position` on, of which the first contains
+        `start`."""
+        segment, checksummed = self.segment, self._config.epochs_checksummed
+        epochs = None if checksummed else self._epochs
+        damage = find_damage(data, start, epochs_checksummed=checksummed, epochs=epochs)
+        # No checksum covers where a batch begins. For the others, `find_damage` compares that.
+        begin, expected = peek_header(data).base_offset, end_before(segment, position)
+        if expected not in (None, begin) and (damage is None or damage[0] > 0):
+            damage = 0, f"a batch begins at offset {begin}, expected {expected}"
+        if damage is not None:
+            at, reason = damage
+            segment.forget_positions()
+            kind = LostRecordsError if is_lost(data[at:]) else CorruptLogError
+            raise kind(str(segment.path), position + at, reason)
+        segment.verified.add(position, position + len(data))

@@ -1,0 +1,134 @@
+"""The segments of one log, as files: which one has an offset, and how they come and go.
+
+    00000000000000000000.log   00000000000000000170.log   00000000000000000340.log
+    └ base offset              └ find(offset 200)          └ the active one, for appends
+
+What a crash leaves must be a log without gaps. So new segments are deleted from the end, and
+expired ones from the beginning. Methods raise OSError. The log decides what follows from it, and
+holds a lock while files are synced or removed.
+"""
+
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from klamm.common.ids import Offset
+from klamm.common.log.files import Files
+from klamm.common.log.segment import Segment
+
+
+class Segments:
+    """All segments of a log, the oldest first. There is always one, to which batches are
+    appended."""
+
+    def __init__(self, files: Files, directory: Path, segments: list[Segment]) -> None:
+        self._files = files
+        self._directory = directory
+        self._all = segments
+        self._bases = [segment.base_offset for segment in segments]
+        self.active = segments[-1]
+        self.durable_end = self._bases[0]
+        """Everything before this offset was synced by this process."""
+        self._names_unsynced = True
+        self._replaced: list[Segment] = []
+        """Compacted segments whose files still exist; see `replace`."""
+
+    def __iter__(self) -> Iterator[Segment]:
+        """Those that exist now: another thread may add and remove some meanwhile."""
+        return iter(tuple(self._all))
+
+    def __len__(self) -> int:
+        return len(self._all)
+
+    @property
+    def start_offset(self) -> Offset:
+        return self._bases[0]
+
+    def find(self, offset: Offset) -> Segment:
+        """The segment that contains `offset`; at the end of the log, the active one."""
+        if offset >= self.active.base_offset:
+            return self.active
+        return self._all[bisect_right(self._bases, offset) - 1]
+
+    def begin(self, base_offset: Offset, index_interval_bytes: int) -> None:
+        """Create a segment after the active one, which becomes the active one."""
+        segment = Segment(self._files, self._directory, base_offset, index_interval_bytes)
+        segment.begin_indexes()
+        self._all.append(segment)
+        self._bases.append(base_offset)
+        self.active = segment
+        self._names_unsynced = True
+
+    def remove_after(self, segment: Segment | None) -> None:
+        """Delete the segments after this one; all, if it is None."""
+        first = 0 if segment is None else self._all.index(segment) + 1
+        for newer in reversed(self._all[first:]):
+            newer.remove()
+        if self._all[first:]:
+            self._files.sync_directory(self._directory)
+        del self._all[first:], self._bases[first:]
+        if segment is not None:
+            self.active = segment
+
+    def before(self, offset: Offset) -> tuple[Segment, ...]:
+        """Segments whose records are all before `offset`, except for the active one."""
+        return tuple(self._all[: max(0, bisect_right(self._bases, offset) - 1)])
+
+    def detach(self, expired: Sequence[Segment]) -> None:
+        """Take the oldest segments out of the log. The caller deletes their files."""
+        del self._all[: len(expired)], self._bases[: len(expired)]
+
+    def replace(self, old: Sequence[Segment], new: Segment) -> bool:
+        """Replace consecutive segments by a durable one with the same offsets, and keep the files
+        of the old ones until `remove_replaced`.
+
+        Returns:
+            False: The old segments were changed or deleted in the meantime; nothing was done.
+        """
+        first = bisect_right(self._bases, new.base_offset) - 1
+        behind = first + len(old)
+        if self._all[first:behind] != [*old] or old[-1].end_offset != new.end_offset:
+            return False
+        new.take_place()
+        self._all[first:behind], self._bases[first:behind] = [new], [new.base_offset]
+        old[0].close()
+        self._replaced += old[1:]
+        self._names_unsynced = True
+        return True
+
+    def remove_replaced(self) -> None:
+        """Delete the files of segments that were replaced. Necessary before a truncation: otherwise
+        they would be the log's end after a crash."""
+        if self._replaced:
+            self._files.sync_directory(self._directory)
+        while self._replaced:
+            self._replaced.pop().remove()
+
+    def is_synced(self, end: Offset) -> bool:
+        """Whether everything before `end` is durable."""
+        return end <= self.durable_end and not self._names_unsynced
+
+    def sync(self, end: Offset) -> None:
+        """Make everything before `end` durable."""
+        if self._names_unsynced:
+            self._names_unsynced = False  # A new segment may set it again during the sync.
+            try:
+                self._files.sync_directory(self._directory)
+                self._files.sync_directory(self._directory.parent)
+            except OSError:
+                self._names_unsynced = True
+                raise
+        for segment in self:
+            if segment.end_offset > self.durable_end or segment.end_unsynced:
+                segment.sync()
+            if segment.indexes_unsynced:
+                segment.sync_indexes()
+        self.durable_end = end
+
+    def take_as_synced(self, end: Offset) -> None:
+        """An earlier process has synced everything before `end`."""
+        self.durable_end, self._names_unsynced = end, False
+
+    def close(self) -> None:
+        for segment in (*self._all, *self._replaced):
+            segment.close()

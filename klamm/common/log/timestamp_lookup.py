@@ -1,0 +1,124 @@
+"""Finds records by timestamp: first the batch, by indexes and headers, then the record in it.
+
+Leaders do not check the records of a batch when they store it. So a batch with a valid header and
+checksum may have invalid records. Then the lookup fails, although the log is not damaged.
+
+A compressed batch can have millions of records, which take a minute. So the functions that search
+in a batch return iterators: each step decodes some records, and belongs in a thread, which others
+can use in between. Items are None until a record is found, which is the last one.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from klamm.common.errors import DefiniteError
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.log import Log
+from klamm.common.log.record_batch import peek_header, walk_records
+from klamm.common.log.records import CorruptBatchError, Record
+from klamm.common.log.segment import reading
+
+HEADERS_MAX = 1_000
+"""Batches that one step of a search for a batch examines."""
+LOOKUP_BYTES_MAX = 64 * 1024 * 1024
+"""Limit for the decompressed records of a batch, in bytes."""
+PIECE_RECORDS = 20_000
+"""Records that are decoded in one step, which takes a tenth of a second."""
+
+
+class UnreadableRecordsError(DefiniteError):
+    """The records of a batch cannot be decoded, or have too many bytes, although the log is not
+    damaged."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FoundRecord:
+    """The record that a lookup has found."""
+
+    offset: Offset
+    timestamp_ms: int
+    leader_epoch: Epoch
+
+
+def next_batch(log: Log, timestamp_ms: int, start: Offset) -> tuple[Offset, bytes]:
+    """Find the next batch that, according to its header, has a record with this timestamp or a
+    later one.
+
+    Args:
+        log: The log to search.
+        timestamp_ms: The timestamp to look for.
+        start: The offset at which to begin.
+
+    Returns:
+        The offset at which to continue, and the batch. It is empty if none of the next HEADERS_MAX
+        batches matches; at the end of the log, there is none.
+
+    Raises:
+        CorruptLogError: The log is damaged.
+        StorageError: The disk failed.
+    """
+    at = max(start, log.log_start_offset)
+    for reader in log.readers():
+        segment = reader.segment
+        if segment.end_offset <= at:
+            continue
+        with reading(segment):
+            if segment.max_timestamp_ms >= timestamp_ms:
+                first = max(segment.position_before(timestamp_ms), segment.position_of(at))
+                for seen, (position, header) in enumerate(segment.walk(first)):
+                    if header.max_timestamp_ms >= timestamp_ms:
+                        return header.next_offset, reader.read_batch(position)
+                    if seen == HEADERS_MAX:
+                        return header.next_offset, b""
+        at = segment.end_offset
+    return log.end_offset, b""
+
+
+def youngest_batch(log: Log) -> bytes:
+    """The first batch with the largest timestamp; empty if there is none. Raises as
+    `next_batch`."""
+    readers = log.readers()
+    with reading(readers[-1].segment):
+        youngest = max(readers, key=lambda reader: reader.segment.max_timestamp_ms)
+        return youngest.read_youngest_batch()
+
+
+def first_not_older(batch: bytes, timestamp_ms: int) -> Iterator[FoundRecord | None]:
+    """Find the first record with this timestamp or a later one.
+
+    Raises:
+        UnreadableRecordsError: The producer has sent invalid records, or too many bytes.
+    """
+    for number, record in enumerate(_records(batch), 1):
+        if record.timestamp_ms >= timestamp_ms:
+            yield _found(record, batch)
+            return
+        if number % PIECE_RECORDS == 0:
+            yield None
+
+
+def youngest(batch: bytes) -> Iterator[FoundRecord | None]:
+    """Find the first record with the largest timestamp. Raises as `first_not_older`."""
+    found: Record | None = None
+    for number, record in enumerate(_records(batch), 1):
+        if found is None or record.timestamp_ms > found.timestamp_ms:
+            found = record
+        if number % PIECE_RECORDS == 0:
+            yield None
+    if found is not None:
+        yield _found(found, batch)
+
+
+def _records(batch: bytes) -> Iterator[Record]:
+    header = peek_header(batch)
+    try:
+        yield from walk_records(batch, LOOKUP_BYTES_MAX)
+    except CorruptBatchError as error:
+        raise UnreadableRecordsError(
+            f"the records of the batch at offset {header.base_offset}: {error}"
+        ) from error
+
+
+def _found(record: Record, batch: bytes) -> FoundRecord:
+    epoch = Epoch(peek_header(batch).leader_epoch)
+    return FoundRecord(offset=record.offset, timestamp_ms=record.timestamp_ms, leader_epoch=epoch)

@@ -1,0 +1,49 @@
+"""Verifies batches that were read from the disk."""
+
+from klamm.common.ids import Offset
+from klamm.common.log.epochs import EpochChain
+from klamm.common.log.record_batch import (
+    is_epoch_intact,
+    iter_batches,
+    verify_checksum,
+)
+from klamm.common.log.records import CorruptBatchError
+
+
+def find_damage(
+    data: bytes, start: Offset, *, epochs_checksummed: bool, epochs: EpochChain | None = None
+) -> tuple[int, str] | None:
+    """Find the first damaged batch. Returns its position in `data`, and what is wrong; None if
+    there is none.
+
+    Args:
+        data: Consecutive batches, of which the first contains `start`.
+        start: The offset from which the reader wants to read.
+        epochs_checksummed: See `LogConfig`.
+        epochs: The epochs of the log, if the checksums do not cover them.
+    """
+    position, expected, epoch = 0, None, -1
+    try:
+        for header, batch in iter_batches(data):
+            if not verify_checksum(batch, header=header):
+                return position, "the checksum is not that of the bytes"
+            if expected is None and not header.base_offset <= start < header.next_offset:
+                return position, f"a batch begins at offset {header.base_offset}, expected {start}"
+            if expected is not None and header.base_offset != expected:
+                return (
+                    position,
+                    f"a batch begins at offset {header.base_offset}, expected {expected}",
+                )
+            if header.leader_epoch < epoch or (epochs_checksummed and not is_epoch_intact(header)):
+                return position, f"epoch {header.leader_epoch} is not that of its batch"
+            if epochs is not None and header.next_offset > epochs.end_offset:
+                return position, f"a batch ends at {header.next_offset}, behind the log"
+            if epochs is not None and header.leader_epoch != epochs.epoch_at(
+                Offset(header.last_offset)
+            ):
+                return position, f"epoch {header.leader_epoch} is not that of these offsets"
+            position += header.size_bytes
+            expected, epoch = header.next_offset, header.leader_epoch
+    except CorruptBatchError as error:
+        return position, str(error)
+    return None if position == len(data) else (position, "a batch is truncated")

@@ -1,0 +1,503 @@
+"""Encodes metadata records as `klamm.v1.MetadataRecord`, with their cause in the headers, and
+decodes them.
+
+If this version cannot read a record, that is an error with the record's offset. A node that skipped
+such records would have a different state than its peers. Long because it encodes and decodes every
+record.
+"""
+
+from collections.abc import Iterable
+from functools import lru_cache
+from math import inf
+from typing import assert_never, cast
+from uuid import UUID
+
+from google.protobuf.message import DecodeError, Message
+
+from klamm.common.errors import UnknownRecordError
+from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offset, TopicId
+from klamm.common.log.record_batch import read_records
+from klamm.common.log.records import ControlType, Header, NewRecord, Record, control_type
+from klamm.common.metadata import access_codec
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.features import Supported, SupportedFeature, lacking, supported
+from klamm.common.metadata.records import (
+    AccessControlEntryRecord,
+    BrokerRegistrationChangeRecord,
+    Cause,
+    ClientQuotaRecord,
+    ConfigRecord,
+    Endpoint,
+    FeatureLevelRecord,
+    MetadataRecord,
+    NewPartition,
+    NoOpRecord,
+    PartitionChange,
+    PartitionChangeRecord,
+    PartitionRecord,
+    ProducerIdsRecord,
+    RegisterBrokerRecord,
+    RemoveTopicRecord,
+    ResourceType,
+    TopicRecord,
+    UnregisterBrokerRecord,
+    UserScramCredentialRecord,
+)
+from klamm.v1 import records_pb2 as pb
+
+PRINCIPAL_HEADER = "principal"
+REQUEST_HEADER = "request"
+REQUEST_ID_HEADER = "request-id"
+
+CONTROLS_OF_THE_LOG = frozenset({ControlType.LEADER_CHANGE, ControlType.VOTERS})
+CONTROLS_OF_A_SNAPSHOT = frozenset(
+    {ControlType.SNAPSHOT_HEADER, ControlType.VOTERS, ControlType.SNAPSHOT_FOOTER}
+)
+
+_CAUSES_KEPT = 256
+"""Cached headers, since a few principals send most requests."""
+_TOPIC_IDS_KEPT = 65_536
+"""Cached topic ids: records name the same ones again and again, and making a UUID is slow."""
+_PARTITIONS_KEPT = 4_096
+"""Cached partitions, and changes of them: there may be thousands of topics with one partition, and
+when a broker stops or returns, all change in the same way."""
+_RESOURCE_TYPES: dict[int, ResourceType] = {
+    int(resource_type): resource_type for resource_type in ResourceType
+}
+
+
+def encode(records: tuple[MetadataRecord, ...], cause: Cause) -> tuple[NewRecord, ...]:
+    """Encode the records of a decision. The first one gets the cause in its headers."""
+    if not records:
+        return ()
+    headers = _headers_of(cause.principal, cause.request)
+    if cause.request_id:
+        headers = (*headers, (REQUEST_ID_HEADER, cause.request_id.encode()))
+    first = NewRecord(_serialized(records[0]), None, headers)
+    if len(records) == 1:
+        return (first,)
+    return (first, *(NewRecord(_serialized(record)) for record in records[1:]))
+
+
+@lru_cache(_CAUSES_KEPT)
+def _headers_of(principal: str, request: str) -> tuple[Header, ...]:
+    return (PRINCIPAL_HEADER, principal.encode()), (REQUEST_HEADER, request.encode())
+
+
+def _serialized(record: MetadataRecord) -> bytes:
+    return to_proto(record).SerializeToString(deterministic=True)
+
+
+def cause_of(record: Record) -> Cause | None:
+    """The cause of a decision, if this is its first record."""
+    headers = {name: (value or b"").decode(errors="replace") for name, value in record.headers}
+    if PRINCIPAL_HEADER not in headers:
+        return None
+    return Cause(
+        principal=headers[PRINCIPAL_HEADER],
+        request=headers.get(REQUEST_HEADER, ""),
+        request_id=headers.get(REQUEST_ID_HEADER, ""),
+    )
+
+
+def decode(record: Record) -> MetadataRecord:
+    """
+    Raises:
+        UnknownRecordError: The record is damaged, or of a later version.
+    """
+    try:
+        return from_proto(pb.MetadataRecord.FromString(record.value or b""))
+    except (DecodeError, ValueError) as error:
+        raise UnknownRecordError(
+            f"the metadata record at offset {record.offset} cannot be read: {error}"
+        ) from error
+
+
+def replay_record(delta: MetadataDelta, record: Record) -> None:
+    """Decode a record and replay it into `delta`.
+
+    Raises:
+        UnknownRecordError: It cannot be decoded, contradicts the records before it, or raises a
+            feature to a level that this version does not support.
+    """
+    try:
+        decoded = decode(record)
+        delta.replay(decoded, record.offset)
+    except (KeyError, IndexError, AssertionError) as error:
+        raise UnknownRecordError(
+            f"the metadata record at offset {record.offset} contradicts those before it: "
+            f"{type(error).__name__} {error}"
+        ) from error
+    if isinstance(decoded, FeatureLevelRecord) and decoded.level > 0:
+        why = lacking(supported(), decoded.name, decoded.level)
+        if why is not None:
+            raise UnknownRecordError(
+                f"from offset {record.offset} of the metadata log on, {decoded.name} "
+                f"{decoded.level} is in force, and this version {why}: start the version that "
+                "wrote it"
+            )
+
+
+def check_controls(batch: memoryview, known: frozenset[ControlType]) -> None:
+    """Check that this version knows all control records of a batch. To ignore one could mean to
+    follow other rules than the other nodes.
+
+    Raises:
+        UnknownRecordError: It does not know one.
+        CorruptBatchError: The batch is damaged.
+    """
+    for record in read_records(batch, limit=len(batch)):  # Control batches are not compressed.
+        kind = control_type(record.key)
+        if kind not in known:
+            raise UnknownRecordError(
+                f"the control record at offset {record.offset} is of type {kind}, which this "
+                "version does not know: start a later version"
+            )
+
+
+def to_proto(record: MetadataRecord) -> pb.MetadataRecord:
+    match record:
+        case ConfigRecord():  # First, since one request can have thousands.
+            return pb.MetadataRecord(config=_config(record))
+        case ProducerIdsRecord():  # Second, since it is written most often.
+            return _producer_ids(record)
+        case RegisterBrokerRecord():
+            return pb.MetadataRecord(register_broker=_register_broker(record))
+        case UnregisterBrokerRecord():
+            return pb.MetadataRecord(
+                unregister_broker=pb.UnregisterBrokerRecord(
+                    broker_id=record.broker_id, broker_epoch=record.broker_epoch
+                )
+            )
+        case BrokerRegistrationChangeRecord():
+            return pb.MetadataRecord(
+                broker_registration_change=pb.BrokerRegistrationChangeRecord(
+                    broker_id=record.broker_id,
+                    broker_epoch=record.broker_epoch,
+                    fenced=record.fenced,
+                    in_controlled_shutdown=record.in_controlled_shutdown,
+                )
+            )
+        case TopicRecord():
+            return pb.MetadataRecord(
+                topic=pb.TopicRecord(topic_id=record.topic_id.bytes, name=record.name)
+            )
+        case PartitionRecord():
+            return pb.MetadataRecord(partition=_partitions(record))
+        case PartitionChangeRecord():
+            return pb.MetadataRecord(partition_change=_changes(record))
+        case RemoveTopicRecord():
+            return pb.MetadataRecord(
+                remove_topic=pb.RemoveTopicRecord(topic_id=record.topic_id.bytes)
+            )
+        case _:
+            return _small_to_proto(record)
+
+
+def _small_to_proto(
+    record: FeatureLevelRecord
+    | ClientQuotaRecord
+    | AccessControlEntryRecord
+    | UserScramCredentialRecord
+    | NoOpRecord,
+) -> pb.MetadataRecord:
+    match record:
+        case ClientQuotaRecord():
+            return _client_quota(record)
+        case FeatureLevelRecord():
+            return pb.MetadataRecord(
+                feature_level=pb.FeatureLevelRecord(name=record.name, level=record.level)
+            )
+        case AccessControlEntryRecord():
+            return access_codec.entry_to_proto(record)
+        case UserScramCredentialRecord():
+            return access_codec.credential_to_proto(record)
+        case NoOpRecord():
+            return pb.MetadataRecord(no_op=pb.NoOpRecord())
+        case _:
+            assert_never(record)
+
+
+def from_proto(message: pb.MetadataRecord) -> MetadataRecord:
+    """
+    Raises:
+        ValueError: This version does not know the record, or a field is invalid.
+    """
+    match message.WhichOneof("record"):
+        case "producer_ids":
+            return _read_producer_ids(message.producer_ids)
+        case "config":
+            return _read_config(message.config)
+        case "register_broker":
+            return _read_register_broker(message.register_broker)
+        case "unregister_broker":
+            return UnregisterBrokerRecord(
+                broker_id=NodeId(message.unregister_broker.broker_id),
+                broker_epoch=Offset(message.unregister_broker.broker_epoch),
+            )
+        case "broker_registration_change":
+            return _read_registration_change(message.broker_registration_change)
+        case "topic":
+            return TopicRecord(topic_id=_topic_id(message.topic.topic_id), name=message.topic.name)
+        case "partition":
+            return _read_partitions(message.partition)
+        case "partition_change":
+            return _read_changes(message.partition_change)
+        case "remove_topic":
+            return RemoveTopicRecord(topic_id=_topic_id(message.remove_topic.topic_id))
+        case "client_quota":
+            return _read_client_quota(message.client_quota)
+        case "feature_level":
+            return FeatureLevelRecord(
+                name=message.feature_level.name, level=message.feature_level.level
+            )
+        case "access_control_entry":
+            return access_codec.read_entry(message.access_control_entry)
+        case "user_scram_credential":
+            return access_codec.read_credential(message.user_scram_credential)
+        case "no_op":
+            return NoOpRecord()
+        case _:
+            raise ValueError("this version does not know this kind of record")
+
+
+def endpoint_to_proto(endpoint: Endpoint) -> pb.Endpoint:
+    return pb.Endpoint(
+        name=endpoint.name,
+        host=endpoint.host,
+        port=endpoint.port,
+        security_protocol=endpoint.security_protocol,
+    )
+
+
+def endpoint_from_proto(message: pb.Endpoint) -> Endpoint:
+    return Endpoint(
+        name=message.name,
+        host=message.host,
+        port=message.port,
+        security_protocol=message.security_protocol,
+    )
+
+
+def features_to_proto(features: Supported) -> list[pb.SupportedFeature]:
+    return [
+        pb.SupportedFeature(name=name, min_level=low, max_level=high)
+        for name, low, high in features
+    ]
+
+
+def features_from_proto(messages: Iterable[pb.SupportedFeature]) -> Supported:
+    return tuple(
+        SupportedFeature(message.name, message.min_level, message.max_level) for message in messages
+    )
+
+
+def _register_broker(record: RegisterBrokerRecord) -> pb.RegisterBrokerRecord:
+    return pb.RegisterBrokerRecord(
+        broker_id=record.broker_id,
+        incarnation_id=record.incarnation_id.bytes,
+        endpoints=[endpoint_to_proto(endpoint) for endpoint in record.endpoints],
+        rack=record.rack,
+        log_dirs=[log_dir.bytes for log_dir in record.log_dirs],
+        broker_epoch=record.broker_epoch,
+        features=features_to_proto(record.features),
+    )
+
+
+def _read_register_broker(message: pb.RegisterBrokerRecord) -> RegisterBrokerRecord:
+    return RegisterBrokerRecord(
+        broker_id=NodeId(message.broker_id),
+        incarnation_id=UUID(bytes=message.incarnation_id),
+        endpoints=tuple(endpoint_from_proto(endpoint) for endpoint in message.endpoints),
+        rack=message.rack if message.HasField("rack") else None,
+        log_dirs=tuple(DirectoryId(UUID(bytes=log_dir)) for log_dir in message.log_dirs),
+        broker_epoch=Offset(message.broker_epoch) if message.HasField("broker_epoch") else None,
+        features=features_from_proto(message.features),
+    )
+
+
+def _read_registration_change(
+    message: pb.BrokerRegistrationChangeRecord,
+) -> BrokerRegistrationChangeRecord:
+    shutdown = message.in_controlled_shutdown
+    return BrokerRegistrationChangeRecord(
+        broker_id=NodeId(message.broker_id),
+        broker_epoch=Offset(message.broker_epoch),
+        fenced=message.fenced if message.HasField("fenced") else None,
+        in_controlled_shutdown=shutdown if message.HasField("in_controlled_shutdown") else None,
+    )
+
+
+def _partitions(record: PartitionRecord) -> pb.PartitionRecord:
+    return pb.PartitionRecord(
+        topic_id=record.topic_id.bytes,
+        partitions=[
+            pb.NewPartition(
+                partition=partition.partition,
+                replicas=partition.replicas,
+                isr=partition.isr,
+                leader=partition.leader,
+                leader_epoch=partition.leader_epoch,
+                partition_epoch=partition.partition_epoch,
+                eligible_leader_replicas=partition.elr,
+                last_known_leader=_unless(partition.last_known_leader, NO_NODE),
+                unclean_leader_epoch=_unless(partition.unclean_epoch, NO_EPOCH),
+                lost_replicas=partition.lost,
+                adding_replicas=partition.adding,
+                removing_replicas=partition.removing,
+            )
+            for partition in record.partitions
+        ],
+    )
+
+
+def _unless(value: int, absent: int) -> int | None:
+    return None if value == absent else value
+
+
+def _read_or(message: Message, field: str, absent: int) -> int:
+    return getattr(message, field) if message.HasField(field) else absent
+
+
+def _read_partitions(message: pb.PartitionRecord) -> PartitionRecord:
+    return PartitionRecord(
+        topic_id=_topic_id(message.topic_id),
+        partitions=tuple(
+            _read_partition(partition.SerializeToString()) for partition in message.partitions
+        ),
+    )
+
+
+@lru_cache(_PARTITIONS_KEPT)
+def _read_partition(data: bytes) -> NewPartition:
+    message = pb.NewPartition.FromString(data)
+    return NewPartition(
+        partition=message.partition,
+        replicas=_nodes(message.replicas),
+        isr=_nodes(message.isr),
+        leader=NodeId(message.leader),
+        leader_epoch=Epoch(message.leader_epoch),
+        partition_epoch=message.partition_epoch,
+        elr=_nodes(message.eligible_leader_replicas),
+        last_known_leader=NodeId(_read_or(message, "last_known_leader", NO_NODE)),
+        unclean_epoch=Epoch(_read_or(message, "unclean_leader_epoch", NO_EPOCH)),
+        lost=_nodes(message.lost_replicas),
+        adding=_nodes(message.adding_replicas),
+        removing=_nodes(message.removing_replicas),
+    )
+
+
+def _changes(record: PartitionChangeRecord) -> pb.PartitionChangeRecord:
+    return pb.PartitionChangeRecord(
+        topic_id=record.topic_id.bytes,
+        changes=[
+            pb.PartitionChange(
+                partition=change.partition,
+                isr=_broker_list(change.isr),
+                leader=change.leader,
+                replicas=_broker_list(change.replicas),
+                eligible_leader_replicas=_broker_list(change.elr),
+                unclean=change.unclean,
+                lost_replicas=_broker_list(change.lost),
+                adding_replicas=_broker_list(change.adding),
+                removing_replicas=_broker_list(change.removing),
+            )
+            for change in record.changes
+        ],
+    )
+
+
+def _broker_list(ids: tuple[NodeId, ...] | None) -> pb.BrokerList | None:
+    return None if ids is None else pb.BrokerList(broker_ids=ids)
+
+
+def _read_changes(message: pb.PartitionChangeRecord) -> PartitionChangeRecord:
+    return PartitionChangeRecord(
+        topic_id=_topic_id(message.topic_id),
+        changes=tuple(_read_change(change.SerializeToString()) for change in message.changes),
+    )
+
+
+@lru_cache(_PARTITIONS_KEPT)
+def _read_change(data: bytes) -> PartitionChange:
+    message = pb.PartitionChange.FromString(data)
+    return PartitionChange(
+        partition=message.partition,
+        isr=_read_broker_list(message, "isr"),
+        leader=NodeId(message.leader) if message.HasField("leader") else None,
+        replicas=_read_broker_list(message, "replicas"),
+        elr=_read_broker_list(message, "eligible_leader_replicas"),
+        unclean=message.unclean,
+        lost=_read_broker_list(message, "lost_replicas"),
+        adding=_read_broker_list(message, "adding_replicas"),
+        removing=_read_broker_list(message, "removing_replicas"),
+    )
+
+
+def _read_broker_list(message: Message, field: str) -> tuple[NodeId, ...] | None:
+    return _nodes(getattr(message, field).broker_ids) if message.HasField(field) else None
+
+
+def _config(record: ConfigRecord) -> pb.ConfigRecord:
+    kind, name, key, value = record
+    message = pb.ConfigRecord(resource_name=name, key=key, value=value)
+    message.resource_type = pb.ConfigResourceType.ValueType(kind)
+    return message
+
+
+def _read_config(message: pb.ConfigRecord) -> ConfigRecord:
+    kind = message.resource_type
+    value = message.value
+    return ConfigRecord(
+        _RESOURCE_TYPES.get(kind) or ResourceType(kind),
+        message.resource_name,
+        message.key,
+        value if value or message.HasField("value") else None,
+    )
+
+
+def _client_quota(record: ClientQuotaRecord) -> pb.MetadataRecord:
+    parts = [pb.QuotaEntityPart(type=kind, name=name) for kind, name in record.entity]
+    return pb.MetadataRecord(
+        client_quota=pb.ClientQuotaRecord(entity=parts, key=record.key, value=record.value)
+    )
+
+
+def _read_client_quota(message: pb.ClientQuotaRecord) -> ClientQuotaRecord:
+    if message.HasField("value") and not 0 < message.value < inf:
+        raise ValueError(f"invalid quota: {message.value}")
+    return ClientQuotaRecord(
+        tuple((part.type, part.name) for part in message.entity),
+        message.key,
+        message.value if message.HasField("value") else None,
+    )
+
+
+def _producer_ids(record: ProducerIdsRecord) -> pb.MetadataRecord:
+    """Fill the message in place, which is twice as fast as copying another message into it."""
+    message = pb.MetadataRecord()
+    ids = message.producer_ids
+    ids.SetInParent()
+    ids.broker_id, ids.broker_epoch, ids.next_producer_id = record
+    return message
+
+
+def _read_producer_ids(message: pb.ProducerIdsRecord) -> ProducerIdsRecord:
+    return ProducerIdsRecord(
+        NodeId(message.broker_id), Offset(message.broker_epoch), message.next_producer_id
+    )
+
+
+@lru_cache(_TOPIC_IDS_KEPT)
+def _topic_id(data: bytes) -> TopicId:
+    return TopicId(UUID(bytes=data))
+
+
+def _nodes(ids: Iterable[int]) -> tuple[NodeId, ...]:
+    return _shared(tuple(ids))
+
+
+@lru_cache(_PARTITIONS_KEPT)
+def _shared(ids: tuple[int, ...]) -> tuple[NodeId, ...]:
+    """Returns the same object for the same replicas: a large snapshot has millions."""
+    return cast("tuple[NodeId, ...]", ids)

@@ -1,0 +1,342 @@
+"""Applies metadata records to an image. Only this module defines the effect of each record.
+
+    MetadataDelta(image) ── replay(record, offset) … ──▶ apply(provenance) ──▶ the next image
+
+The original image does not change. Records cannot be refused here, since the controller has checked
+each one against the same state. So a KeyError, IndexError or AssertionError means a damaged log or
+a bug. The loader then reports the offset, and the process stops. Source: KIP-631.
+"""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import TypeVar, assert_never
+
+from klamm.common.frozen import replace as copied
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.metadata.image import (
+    BrokerImage,
+    ConfigResource,
+    MetadataImage,
+    PartitionImage,
+    TopicImage,
+    TopicsImage,
+)
+from klamm.common.metadata.records import (
+    AccessControlEntryRecord,
+    BrokerRegistrationChangeRecord,
+    ClientQuotaRecord,
+    ConfigRecord,
+    FeatureLevelRecord,
+    MetadataRecord,
+    NewPartition,
+    NoOpRecord,
+    PartitionChange,
+    PartitionChangeRecord,
+    PartitionRecord,
+    ProducerIdsRecord,
+    QuotaEntity,
+    RegisterBrokerRecord,
+    RemoveTopicRecord,
+    ResourceType,
+    TopicRecord,
+    UnregisterBrokerRecord,
+    UserScramCredentialRecord,
+)
+from klamm.common.persistent_map import Map
+
+_Key = TypeVar("_Key")
+_Value = TypeVar("_Value")
+
+
+class MetadataDelta:
+    """Changes to `image`, also read by publishers. The dicts keep the order of the records."""
+
+    def __init__(self, image: MetadataImage) -> None:
+        self.image = image
+        """The image before the changes."""
+        self.topics_changed: dict[TopicId, TopicImage] = {}
+        """New and changed topics, with their new state."""
+        self.topics_removed: dict[TopicId, TopicImage] = {}
+        """Removed topics, with their last state."""
+        self.brokers_changed: dict[NodeId, BrokerImage | None] = {}
+        """None if the broker was unregistered."""
+        self.configs_changed: dict[ConfigResource, Map[str, str]] = {}
+        """All configs of the resource after the changes."""
+        self.quotas_changed: dict[QuotaEntity, Map[str, float]] = {}
+        """All quotas of the entity after the changes."""
+        self._names: dict[str, TopicId] = {}
+        self._features: Map[str, int] = image.features
+        self._acls = image.acls
+        self._scram = image.scram
+        self._next_producer_id = image.next_producer_id
+
+    def replay(self, record: MetadataRecord, offset: Offset) -> None:
+        """Apply a record, which is at `offset` in the log."""
+        match record:
+            case ConfigRecord():  # First, since one request can have thousands.
+                self._configure(record)
+            case ProducerIdsRecord():  # Second, since it is written most often.
+                assert record.next_producer_id > self._next_producer_id, (
+                    "the next producer id must increase"
+                )
+                self._next_producer_id = record.next_producer_id
+            case RegisterBrokerRecord():
+                self._register(record, offset)
+            case UnregisterBrokerRecord():
+                self._broker(record.broker_id, record.broker_epoch)
+                self.brokers_changed[record.broker_id] = None
+            case BrokerRegistrationChangeRecord():
+                self._change_registration(record)
+            case TopicRecord():
+                self._add_topic(record)
+            case PartitionRecord():
+                self._add_partitions(record)
+            case PartitionChangeRecord():
+                self._change_partitions(record)
+            case RemoveTopicRecord():
+                self._remove_topic(record)
+            case ClientQuotaRecord():
+                self._set_quota(record)
+            case FeatureLevelRecord():
+                self._set_feature(record)
+            case AccessControlEntryRecord():
+                self._set_acl(record)
+            case UserScramCredentialRecord():
+                self._set_scram(record)
+            case NoOpRecord():
+                pass
+            case _:
+                assert_never(record)
+
+    def set_other_fields(self, image: MetadataImage) -> None:
+        """Take from `image` everything that has no dict of changes."""
+        self._features = image.features
+        self._acls, self._scram = image.acls, image.scram
+        self._next_producer_id = image.next_producer_id
+
+    def apply(self, provenance: OffsetAndEpoch) -> MetadataImage:
+        """Return the next image, which includes the log up to `provenance`. The cost depends on the
+        changes only."""
+        image = copied(
+            self.image,
+            provenance=provenance,
+            features=self._features,
+            acls=self._acls,
+            scram=self._scram,
+            next_producer_id=self._next_producer_id,
+        )
+        if self._maps_unchanged:
+            return image
+        return copied(
+            image,
+            brokers=_merged(self.image.brokers, self.brokers_changed),
+            topics=self._apply_topics(),
+            configs=_merged(self.image.configs, self.configs_changed),
+            quotas=_merged(self.image.quotas, self.quotas_changed),
+        )
+
+    @property
+    def _maps_unchanged(self) -> bool:
+        """Whether brokers, topics, configs and quotas are unchanged."""
+        topics = self.topics_changed or self.topics_removed
+        configs = self.configs_changed or self.quotas_changed
+        return not (topics or self.brokers_changed or configs)
+
+    # ── brokers ──────────────────────────────────────────────────────────────────────────────
+
+    def _register(self, record: RegisterBrokerRecord, offset: Offset) -> None:
+        self.brokers_changed[record.broker_id] = BrokerImage(
+            broker_id=record.broker_id,
+            broker_epoch=offset if record.broker_epoch is None else record.broker_epoch,
+            incarnation_id=record.incarnation_id,
+            endpoints=record.endpoints,
+            rack=record.rack,
+            log_dirs=record.log_dirs,
+            features=record.features,
+        )
+
+    def _change_registration(self, record: BrokerRegistrationChangeRecord) -> None:
+        broker = self._broker(record.broker_id, record.broker_epoch)
+        if record.fenced is not None:
+            broker = replace(broker, fenced=record.fenced)
+        if record.in_controlled_shutdown is not None:
+            broker = replace(broker, in_controlled_shutdown=record.in_controlled_shutdown)
+        self.brokers_changed[record.broker_id] = broker
+
+    def _broker(self, broker_id: NodeId, broker_epoch: Offset) -> BrokerImage:
+        if broker_id in self.brokers_changed:
+            broker = self.brokers_changed[broker_id]
+        else:
+            broker = self.image.brokers.get(broker_id)
+        assert broker is not None, f"broker {broker_id} is not registered"
+        assert broker.broker_epoch == broker_epoch, (
+            f"broker {broker_id} is in epoch {broker.broker_epoch}, not {broker_epoch}"
+        )
+        return broker
+
+    # ── topics ───────────────────────────────────────────────────────────────────────────────
+
+    def _add_topic(self, record: TopicRecord) -> None:
+        assert self._named(record.name) is None, f"topic {record.name} exists already"
+        assert not self._is_known(record.topic_id), f"topic id {record.topic_id} exists already"
+        self.topics_changed[record.topic_id] = TopicImage(
+            topic_id=record.topic_id, name=record.name
+        )
+        self._names[record.name] = record.topic_id
+
+    def _add_partitions(self, record: PartitionRecord) -> None:
+        topic = self._topic(record.topic_id)
+        partitions = list(topic.partitions)
+        for new in record.partitions:
+            assert new.partition == len(partitions), "partitions must be numbered consecutively"
+            partitions.append(_new_partition(new))
+        self.topics_changed[topic.topic_id] = replace(topic, partitions=tuple(partitions))
+
+    def _change_partitions(self, record: PartitionChangeRecord) -> None:
+        topic = self._topic(record.topic_id)
+        partitions = list(topic.partitions)
+        for change in record.changes:
+            assert change.partition >= 0, f"invalid partition {change.partition}"
+            partitions[change.partition] = apply_change(partitions[change.partition], change)
+        self.topics_changed[topic.topic_id] = replace(topic, partitions=tuple(partitions))
+
+    def _remove_topic(self, record: RemoveTopicRecord) -> None:
+        topic = self._topic(record.topic_id)
+        self.topics_changed.pop(record.topic_id, None)
+        self._names.pop(topic.name, None)
+        self.topics_removed[record.topic_id] = topic
+        resource = (ResourceType.TOPIC, topic.name)
+        if self._config(resource):
+            self.configs_changed[resource] = Map()
+
+    def _topic(self, topic_id: TopicId) -> TopicImage:
+        assert topic_id not in self.topics_removed, f"topic {topic_id} is removed"
+        changed = self.topics_changed.get(topic_id)
+        return self.image.topics.by_id[topic_id] if changed is None else changed
+
+    def _is_known(self, topic_id: TopicId) -> bool:
+        """Whether the id is in use, or was used by a topic that is removed."""
+        changed = topic_id in self.topics_changed or topic_id in self.topics_removed
+        return changed or topic_id in self.image.topics.by_id
+
+    def _named(self, name: str) -> TopicId | None:
+        if name in self._names:
+            return self._names[name]
+        topic_id = self.image.topics.by_name.get(name)
+        return None if topic_id in self.topics_removed else topic_id
+
+    def _apply_topics(self) -> TopicsImage:
+        if not self.topics_changed and not self.topics_removed:
+            return self.image.topics
+        before = self.image.topics
+        gone = [topic_id for topic_id in self.topics_removed if topic_id in before.by_id]
+        names = {topic.name: topic_id for topic_id, topic in self.topics_changed.items()}
+        return TopicsImage(
+            before.by_id.update(self.topics_changed, gone),
+            before.by_name.update(names, [self.topics_removed[topic_id].name for topic_id in gone]),
+        )
+
+    # ── configs and the rest ─────────────────────────────────────────────────────────────────
+
+    def _configure(self, record: ConfigRecord) -> None:
+        kind, name, key, value = record
+        resource = (kind, name)
+        config = self._config(resource)
+        if value is not None:
+            config = config.set(key, value)
+        elif key in config:
+            config = config.delete(key)
+        self.configs_changed[resource] = config
+
+    def _config(self, resource: ConfigResource) -> Map[str, str]:
+        changed = self.configs_changed.get(resource)
+        return self.image.config(*resource) if changed is None else changed
+
+    def _set_quota(self, record: ClientQuotaRecord) -> None:
+        entity, key, value = record
+        quotas = self.quotas_changed.get(entity)
+        if quotas is None:
+            quotas = self.image.quotas.get(entity, Map())
+        if value is not None:
+            quotas = quotas.set(key, value)
+        elif key in quotas:
+            quotas = quotas.delete(key)
+        self.quotas_changed[entity] = quotas
+
+    def _set_feature(self, record: FeatureLevelRecord) -> None:
+        if record.level:
+            self._features = self._features.set(record.name, record.level)
+        elif record.name in self._features:
+            self._features = self._features.delete(record.name)
+
+    def _set_acl(self, record: AccessControlEntryRecord) -> None:
+        entry = record.entry
+        if record.removed is (entry in self._acls):
+            acls = self._acls
+            self._acls = acls.delete(entry) if record.removed else acls.set(entry, None)
+
+    def _set_scram(self, record: UserScramCredentialRecord) -> None:
+        user, credential = record
+        if credential is not None:
+            self._scram = self._scram.set(user, credential)
+        elif user in self._scram:
+            self._scram = self._scram.delete(user)
+
+
+def _merged(before: Map[_Key, _Value], changed: Mapping[_Key, _Value | None]) -> Map[_Key, _Value]:
+    """`before` with the changes. Entries without a value are removed."""
+    if not changed:
+        return before
+    kept = {key: value for key, value in changed.items() if value}
+    return before.update(kept, [key for key in changed if key not in kept and key in before])
+
+
+def _new_partition(new: NewPartition) -> PartitionImage:
+    return PartitionImage(
+        partition=new.partition,
+        replicas=new.replicas,
+        isr=new.isr,
+        leader=new.leader,
+        leader_epoch=new.leader_epoch,
+        partition_epoch=new.partition_epoch,
+        elr=new.elr,
+        last_known_leader=new.last_known_leader,
+        unclean_epoch=new.unclean_epoch,
+        lost=new.lost,
+        adding=new.adding,
+        removing=new.removing,
+    )
+
+
+def apply_change(partition: PartitionImage, change: PartitionChange) -> PartitionImage:
+    """Apply a change to a partition. It increments the partition epoch, and also the leader epoch
+    if `change` names a leader, even the same one."""
+    leader, leader_epoch, last = partition.leader, partition.leader_epoch, NO_NODE
+    if change.leader is not None:
+        leader, leader_epoch = change.leader, Epoch(leader_epoch + 1)
+    if leader == NO_NODE:
+        last = partition.last_known_leader if partition.leader == NO_NODE else partition.leader
+    return PartitionImage(
+        partition=partition.partition,
+        replicas=partition.replicas if change.replicas is None else change.replicas,
+        isr=partition.isr if change.isr is None else change.isr,
+        leader=leader,
+        leader_epoch=leader_epoch,
+        partition_epoch=partition.partition_epoch + 1,
+        elr=partition.elr if change.elr is None else change.elr,
+        last_known_leader=last,
+        unclean_epoch=leader_epoch if change.unclean else partition.unclean_epoch,
+        lost=partition.lost if change.lost is None else change.lost,
+        adding=partition.adding if change.adding is None else change.adding,
+        removing=partition.removing if change.removing is None else change.removing,
+    )
+
+
+def replay(
+    image: MetadataImage, records: tuple[MetadataRecord, ...], end: OffsetAndEpoch
+) -> MetadataImage:
+    """The image after `records`, which end at `end`."""
+    delta = MetadataDelta(image)
+    for index, record in enumerate(records):
+        delta.replay(record, Offset(end.offset - len(records) + index))
+    return delta.apply(end)

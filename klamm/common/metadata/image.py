@@ -1,0 +1,161 @@
+"""The cluster's metadata at one offset, as immutable values and persistent maps.
+
+    MetadataImage
+      provenance   end of the included part of the log
+      brokers      NodeId → BrokerImage
+      topics       by id → TopicImage → PartitionImage…; by name → id
+      configs      (type, name) → {key: value}
+      quotas       entity → {key: limit}
+      features     name → level
+      next_producer_id
+      acls         a set of ACLs
+      scram        (user, mechanism) → credential
+
+A changed copy shares most of its data with the original: see `klamm.common.persistent_map`.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+from uuid import UUID
+
+from klamm.common.ids import (
+    LOG_START,
+    NO_EPOCH,
+    NO_NODE,
+    DirectoryId,
+    Epoch,
+    NodeId,
+    Offset,
+    OffsetAndEpoch,
+    TopicId,
+)
+from klamm.common.metadata.access import AccessControlEntry, ScramCredential, ScramUser
+from klamm.common.metadata.features import Supported
+from klamm.common.metadata.records import Endpoint, QuotaEntity, ResourceType
+from klamm.common.persistent_map import Map
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BrokerImage:
+    """A registered broker, in its present incarnation."""
+
+    broker_id: NodeId
+    broker_epoch: Offset
+    """Offset of its RegisterBrokerRecord. All requests of this incarnation contain it."""
+    incarnation_id: UUID
+    endpoints: tuple[Endpoint, ...]
+    rack: str | None = None
+    log_dirs: tuple[DirectoryId, ...] = ()
+    fenced: bool = True
+    in_controlled_shutdown: bool = False
+    features: Supported = ()
+
+    @property
+    def active(self) -> bool:
+        """Whether it may lead partitions and be in an ISR."""
+        return not self.fenced and not self.in_controlled_shutdown
+
+    def endpoint(self, listener: str) -> Endpoint | None:
+        return next((endpoint for endpoint in self.endpoints if endpoint.name == listener), None)
+
+
+class PartitionImage(NamedTuple):
+    partition: int
+    replicas: tuple[NodeId, ...]
+    """The first one is the preferred leader."""
+    isr: tuple[NodeId, ...]
+    leader: NodeId
+    """NO_NODE if there is no leader."""
+    leader_epoch: Epoch
+    partition_epoch: int
+    """Incremented by each change; AlterPartition compares it."""
+    elr: tuple[NodeId, ...] = ()
+    """Eligible leader replicas (KIP-966): not in the ISR, but with all committed records."""
+    last_known_leader: NodeId = NO_NODE
+    """The last leader, if there is none now."""
+    unclean_epoch: Epoch = NO_EPOCH
+    """The last leader epoch that began with an unclean election. Records that a replica has from
+    earlier epochs may be missing in the leader's log, even if they were committed."""
+    lost: tuple[NodeId, ...] = ()
+    """Replicas that have lost committed records, and were not in sync since."""
+    adding: tuple[NodeId, ...] = ()
+    """Replicas that are being added by a reassignment (KIP-455)."""
+    removing: tuple[NodeId, ...] = ()
+    """Replicas that will be removed at the end of a reassignment. A replica in both lists was to be
+    added, until the target changed."""
+
+    @property
+    def moves(self) -> bool:
+        return bool(self.adding or self.removing)
+
+    @property
+    def joining(self) -> tuple[NodeId, ...]:
+        """Replicas that are being added and will stay."""
+        return tuple(node_id for node_id in self.adding if node_id not in self.removing)
+
+    @property
+    def is_under_replicated(self) -> bool:
+        """Whether fewer replicas are in sync than existed before a reassignment began."""
+        return len(self.isr) < len(self.replicas) - len(self.adding)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TopicImage:
+    topic_id: TopicId
+    name: str
+    partitions: tuple[PartitionImage, ...] = ()
+    """Indexed by partition number."""
+
+
+@dataclass(frozen=True, slots=True)
+class TopicsImage:
+    by_id: Map[TopicId, TopicImage] = field(default_factory=Map)
+    by_name: Map[str, TopicId] = field(default_factory=Map)
+
+    def named(self, name: str) -> TopicImage | None:
+        topic_id = self.by_name.get(name)
+        return None if topic_id is None else self.by_id[topic_id]
+
+    def partition(self, topic_id: TopicId, partition: int) -> PartitionImage | None:
+        topic = self.by_id.get(topic_id)
+        if topic is None or not 0 <= partition < len(topic.partitions):
+            return None
+        return topic.partitions[partition]
+
+    def __iter__(self) -> Iterator[TopicImage]:
+        """Iterates by name, so that every node has the same order. O(n log n)."""
+        return (self.by_id[self.by_name[name]] for name in sorted(self.by_name))
+
+
+_NOTHING_READ = OffsetAndEpoch(Epoch(0), LOG_START)
+
+ConfigResource = tuple[ResourceType, str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class MetadataImage:
+    """The metadata at one offset. Without slots, since copies are then cheaper
+    (`klamm/common/frozen.py`), and each commit makes two."""
+
+    provenance: OffsetAndEpoch = _NOTHING_READ
+    """End offset (exclusive) of the included part of the log, and the epoch there."""
+    brokers: Map[NodeId, BrokerImage] = field(default_factory=Map)
+    topics: TopicsImage = field(default_factory=TopicsImage)
+    configs: Map[ConfigResource, Map[str, str]] = field(default_factory=Map)
+    quotas: Map[QuotaEntity, Map[str, float]] = field(default_factory=Map)
+    """Client quotas; no entry is empty."""
+    features: Map[str, int] = field(default_factory=Map)
+    next_producer_id: int = 0
+    acls: Map[AccessControlEntry, None] = field(default_factory=Map)
+    """Replaced by another object with each change."""
+    scram: Map[ScramUser, ScramCredential] = field(default_factory=Map)
+
+    def config(self, resource_type: ResourceType, name: str) -> Map[str, str]:
+        """The configs of the resource itself, without defaults."""
+        return self.configs.get((resource_type, name), NOTHING_SET)
+
+
+NOTHING_SET: Map[str, str] = Map()
+
+EMPTY = MetadataImage()

@@ -1,0 +1,161 @@
+"""Replays committed batches into images, and passes these to publishers.
+
+    batches ──▶ records ──▶ delta ──▶ image ──▶ publishers, in their order
+    snapshot ─▶ new image ─▶ difference as a delta ─┘
+
+If a publisher fails, or a record cannot be read, the node stops. Otherwise it would continue with a
+different state than its peers, or report changes as applied that it has not applied.
+"""
+
+import asyncio
+import heapq
+import itertools
+from collections.abc import Iterable, Sequence
+from typing import Protocol
+
+from klamm.common.errors import KlammError
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.log.record_batch import iter_batches, read_records, verify_checksum
+from klamm.common.log.records import CorruptBatchError
+from klamm.common.metadata.codec import CONTROLS_OF_THE_LOG, check_controls, replay_record
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.image import EMPTY, MetadataImage
+from klamm.common.metadata.snapshot import difference
+from klamm.common.metadata.snapshot_batches import SnapshotReader
+
+
+class Publisher(Protocol):
+    """Gets every change, synchronously and in order. Must be fast."""
+
+    def publish(self, delta: MetadataDelta, image: MetadataImage) -> None: ...
+
+
+class MetadataLoader:
+    """Holds a node's present image. Must get each batch once, in order."""
+
+    def __init__(self, publishers: Sequence[Publisher] = ()) -> None:
+        self.image: MetadataImage = EMPTY
+        self.loaded_bytes = 0
+        """Bytes of the log loaded by this process, without snapshots."""
+        self.snapshots_loaded = 0
+        """Kafka's metric HandleLoadSnapshotCount."""
+        self.last_timestamp_ms = 0
+        """Timestamp of the last included record, by the leader's clock."""
+        self._publishers = tuple(publishers)
+        self._waiting: list[tuple[int, int, asyncio.Future[None]]] = []
+        self._cancelled_count = 0
+        """Upper bound for the entries of `_waiting` that are no longer needed."""
+        self._order = itertools.count()
+
+    @property
+    def end(self) -> OffsetAndEpoch:
+        """End of the included part of the log."""
+        return self.image.provenance
+
+    def load(self, batches: bytes | memoryview, high_watermark: Offset) -> None:
+        """Replay committed batches, and publish the result once.
+
+        Args:
+            batches: Whole batches. Those before `end`, and those at or above `high_watermark`, are
+                ignored.
+            high_watermark: End of the committed records.
+
+        Raises:
+            CorruptBatchError: A batch is damaged, or missing. Nothing was applied.
+            UnknownRecordError: A record cannot be read, or contradicts those before it. Nothing was
+                applied.
+        """
+        delta = MetadataDelta(self.image)
+        end = self.image.provenance
+        for header, batch in iter_batches(batches):
+            if header.last_offset >= high_watermark:
+                break
+            if header.last_offset < end.offset:
+                continue
+            if header.base_offset != end.offset:
+                raise CorruptBatchError(
+                    f"a batch begins at offset {header.base_offset}, expected {end.offset}"
+                )
+            if not verify_checksum(batch, header=header):
+                raise CorruptBatchError(f"the batch at offset {end.offset} has a wrong checksum")
+            if header.is_control:
+                check_controls(batch, CONTROLS_OF_THE_LOG)
+            else:
+                for record in read_records(batch, limit=len(batch)):
+                    replay_record(delta, record)
+            end = OffsetAndEpoch(Epoch(header.leader_epoch), Offset(header.last_offset + 1))
+            self.loaded_bytes += header.size_bytes
+            self.last_timestamp_ms = header.max_timestamp_ms
+        if end != self.image.provenance:
+            self._publish(delta, delta.apply(end))
+
+    async def load_snapshot(
+        self, snapshot_id: OffsetAndEpoch, batches: Iterable[memoryview]
+    ) -> None:
+        """Replace the image by a snapshot, and publish the difference as one delta.
+
+        The old image stays until the end, and also if `batches` raise an error.
+
+        Raises:
+            CorruptSnapshotError: The snapshot is damaged or incomplete.
+            UnknownRecordError: A record cannot be read.
+        """
+        reader = SnapshotReader(snapshot_id)
+        for batch in batches:
+            reader.take(batch)
+            await asyncio.sleep(0)
+        self.adopt(reader)
+
+    def adopt(self, reader: SnapshotReader) -> None:
+        """As `load_snapshot`, for a snapshot that was read already."""
+        after = reader.finish()
+        delta = difference(self.image, after)
+        self.last_timestamp_ms = reader.last_timestamp_ms
+        self.snapshots_loaded += 1
+        self._publish(delta, delta.apply(after.provenance))
+
+    def wake(self) -> None:
+        """Wake the callers of `wait_for` whose offset is included by now."""
+        while self._waiting and self._waiting[0][0] <= self.end.offset:
+            future = heapq.heappop(self._waiting)[2]
+            if not future.done():
+                future.set_result(None)
+
+    async def wait_for(self, offset: Offset, timeout_ms: int) -> None:
+        """Wait until the image includes everything below `offset`.
+
+        Raises:
+            TimeoutError: It does not, after `timeout_ms`.
+        """
+        if self.end.offset >= offset:
+            return
+        future = asyncio.get_running_loop().create_future()
+        heapq.heappush(self._waiting, (offset, next(self._order), future))
+        try:
+            async with asyncio.timeout(timeout_ms / 1_000):
+                await future
+        except BaseException:
+            self._cancelled_count += 1
+            self._remove_cancelled()
+            raise
+
+    def _remove_cancelled(self) -> None:
+        """Remove cancelled entries once they are half of all. Otherwise those for an offset that is
+        never reached would stay for ever."""
+        if 2 * self._cancelled_count > len(self._waiting):
+            self._waiting = [waiter for waiter in self._waiting if not waiter[2].done()]
+            heapq.heapify(self._waiting)
+            self._cancelled_count = 0
+
+    def _publish(self, delta: MetadataDelta, image: MetadataImage) -> None:
+        self.image = image
+        for publisher in self._publishers:
+            try:
+                publisher.publish(delta, image)
+            except KlammError as error:
+                # Callers would treat a KlammError as a failed connection.
+                name, end = type(publisher).__name__, self.end.offset
+                raise AssertionError(
+                    f"{name} failed to apply the metadata up to offset {end}"
+                ) from error
+        self.wake()

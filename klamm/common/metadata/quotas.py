@@ -1,0 +1,91 @@
+"""Client quotas: the available limits, and which of the configured ones applies to a client. Pure
+functions.
+
+    producer_byte_rate, consumer_byte_rate   bytes a second, for each broker
+    request_percentage                       percent of the time of one processor, for each broker
+    controller_mutation_rate                 partitions created or deleted a second, for the cluster
+    connection_creation_rate                 connections a second from an address, for each broker
+
+Only the most specific quota applies, in this order:
+
+    user and client id ▶ user, any client ▶ user ▶ any user, client id ▶ any user, any client
+        ▶ any user ▶ client id ▶ any client
+
+Source: KIP-13, KIP-55, KIP-124, KIP-599, KIP-612.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from klamm.common.metadata.records import QuotaEntity
+
+USER, CLIENT_ID, IP = "user", "client-id", "ip"
+"""The types in a QuotaEntity."""
+
+DEFAULT = ""
+"""The name for the default quota of a type."""
+
+CLIENT_ID_CHARACTERS_MAX = 1_024
+"""Longer client ids are truncated, since they are kept in memory."""
+
+PRODUCER_BYTE_RATE = "producer_byte_rate"
+CONSUMER_BYTE_RATE = "consumer_byte_rate"
+REQUEST_PERCENTAGE = "request_percentage"
+CONTROLLER_MUTATION_RATE = "controller_mutation_rate"
+CONNECTION_CREATION_RATE = "connection_creation_rate"
+
+CLIENT_QUOTAS = frozenset(
+    {PRODUCER_BYTE_RATE, CONSUMER_BYTE_RATE, REQUEST_PERCENTAGE, CONTROLLER_MUTATION_RATE}
+)
+"""Quotas for users and client ids."""
+
+IP_QUOTAS = frozenset({CONNECTION_CREATION_RATE})
+
+Quotas = Mapping[QuotaEntity, Mapping[str, float]]
+
+
+class Client(NamedTuple):
+    """A client, as quotas distinguish them."""
+
+    user: str
+    """The name after `User:`."""
+    client_id: str
+    """Empty if the client did not send one."""
+
+
+class Limit(NamedTuple):
+    """The quota that applies to a client."""
+
+    value: float
+    shared_by: Client
+    """The clients that share the limit. An empty field means any."""
+
+
+def entity(**names: str) -> QuotaEntity:
+    """For example `entity(user="u", client_id="")`. The parts are sorted by type."""
+    return tuple(sorted((kind.replace("_", "-"), name) for kind, name in names.items()))
+
+
+def limit_of(quotas: Quotas, key: str, client: Client) -> Limit | None:
+    """The quota that applies to a client; None if there is none."""
+    user, client_id = client
+    of_user, of_client = Client(user, ""), Client("", client_id)
+    for whose, shared_by in (
+        (entity(user=user, client_id=client_id), client),
+        (entity(user=user, client_id=DEFAULT), client),
+        (entity(user=user), of_user),
+        (entity(user=DEFAULT, client_id=client_id), client),
+        (entity(user=DEFAULT, client_id=DEFAULT), client),
+        (entity(user=DEFAULT), of_user),
+        (entity(client_id=client_id), of_client),
+        (entity(client_id=DEFAULT), of_client),
+    ):
+        value = quotas.get(whose, {}).get(key)
+        if value is not None:
+            return Limit(value, shared_by)
+    return None
+
+
+def client_of(principal: str, client_id: str | None) -> Client:
+    """The client with this principal, such as `User:u`, and client id."""
+    return Client(principal.partition(":")[2], (client_id or "")[:CLIENT_ID_CHARACTERS_MAX])

@@ -1,0 +1,228 @@
+"""The records of the metadata log, named as in Kafka's schemas.
+
+The effect of each record is defined in `klamm.common.metadata.delta`, and its encoding in
+`klamm.common.metadata.codec`. Partition records contain many partitions of a topic, so that large
+changes need few records.
+
+Source: Kafka's metadata schemas (RegisterBrokerRecord.json and others), KIP-631.
+"""
+
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import NamedTuple
+from uuid import UUID
+
+from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offset, TopicId
+from klamm.common.metadata.access import AccessControlEntry, ScramCredential, ScramUser
+from klamm.common.metadata.features import Supported
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Endpoint:
+    """An advertised listener."""
+
+    name: str
+    """The listener's name, e.g. `PLAINTEXT`, `PLAINTEXT_HOST`."""
+    host: str
+    port: int
+    security_protocol: str = "PLAINTEXT"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RegisterBrokerRecord:
+    """Registers a new incarnation of a broker, which is fenced at first. Its broker epoch is this
+    record's offset."""
+
+    broker_id: NodeId
+    incarnation_id: UUID
+    endpoints: tuple[Endpoint, ...]
+    rack: str | None = None
+    log_dirs: tuple[DirectoryId, ...] = ()
+    broker_epoch: Offset | None = None
+    """Only set in snapshots, whose records have other offsets."""
+    features: Supported = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnregisterBrokerRecord:
+    broker_id: NodeId
+    broker_epoch: Offset
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BrokerRegistrationChangeRecord:
+    """Fences or unfences a broker, or begins its controlled shutdown. None: unchanged."""
+
+    broker_id: NodeId
+    broker_epoch: Offset
+    fenced: bool | None = None
+    in_controlled_shutdown: bool | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TopicRecord:
+    topic_id: TopicId
+    name: str
+
+
+class NewPartition(NamedTuple):
+    """A new partition. Its leader is the first replica in the ISR, or NO_NODE."""
+
+    partition: int
+    replicas: tuple[NodeId, ...]
+    isr: tuple[NodeId, ...]
+    leader: NodeId
+    leader_epoch: Epoch = Epoch(0)
+    partition_epoch: int = 0
+    elr: tuple[NodeId, ...] = ()
+    last_known_leader: NodeId = NO_NODE
+    unclean_epoch: Epoch = NO_EPOCH
+    lost: tuple[NodeId, ...] = ()
+    adding: tuple[NodeId, ...] = ()
+    removing: tuple[NodeId, ...] = ()
+    """This and the fields before it are explained at `PartitionImage`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartitionRecord:
+    """New partitions of a topic, by number. Also used in snapshots."""
+
+    topic_id: TopicId
+    partitions: tuple[NewPartition, ...]
+
+
+class PartitionChange(NamedTuple):
+    """Changes of a partition. None: unchanged.
+
+    Each change increments the partition epoch. If `leader` is set, even to the same one, the leader
+    epoch is incremented too. NO_NODE means that there is no leader.
+    """
+
+    partition: int
+    isr: tuple[NodeId, ...] | None = None
+    leader: NodeId | None = None
+    replicas: tuple[NodeId, ...] | None = None
+    elr: tuple[NodeId, ...] | None = None
+    unclean: bool = False
+    """The leader was elected uncleanly, and may lack committed records."""
+    lost: tuple[NodeId, ...] | None = None
+    adding: tuple[NodeId, ...] | None = None
+    removing: tuple[NodeId, ...] | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartitionChangeRecord:
+    topic_id: TopicId
+    changes: tuple[PartitionChange, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RemoveTopicRecord:
+    """Removes a topic and its configs."""
+
+    topic_id: TopicId
+
+
+class ResourceType(IntEnum):
+    """Kafka's config resource types."""
+
+    TOPIC = 2
+    BROKER = 4
+    CLIENT_METRICS = 16
+    GROUP = 32
+
+    __hash__ = int.__hash__
+    """Faster than Enum's own: configs are looked up by this type."""
+
+
+class ConfigRecord(NamedTuple):
+    """A config key of a resource. The resource with type BROKER and name "" is the cluster-wide
+    default.
+
+    A NamedTuple, since one request can change thousands of keys, and a dataclass would take twice
+    as long.
+    """
+
+    resource_type: ResourceType
+    resource_name: str
+    key: str
+    value: str | None
+    """None deletes the key."""
+
+
+class ProducerIdsRecord(NamedTuple):
+    """Assigns the producer ids from the previous `next_producer_id` up to this one (exclusive) to a
+    broker."""
+
+    broker_id: NodeId
+    broker_epoch: Offset
+    next_producer_id: int
+
+
+QuotaEntity = tuple[tuple[str, str], ...]
+"""What a quota applies to, as pairs of type and name, sorted by type: `(("client-id", "c"),
+("user", "u"))`."""
+
+
+class ClientQuotaRecord(NamedTuple):
+    """A quota of an entity (KIP-546)."""
+
+    entity: QuotaEntity
+    key: str
+    """Kafka's name, such as `producer_byte_rate`."""
+    value: float | None
+    """None removes it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FeatureLevelRecord:
+    name: str
+    level: int
+    """0 removes the feature."""
+
+
+class AccessControlEntryRecord(NamedTuple):
+    entry: AccessControlEntry
+    removed: bool = False
+
+
+class UserScramCredentialRecord(NamedTuple):
+    user: ScramUser
+    credential: ScramCredential | None
+    """None removes it."""
+
+
+@dataclass(frozen=True, slots=True)
+class NoOpRecord:
+    """Has no effect. It only advances the high watermark."""
+
+
+MetadataRecord = (
+    RegisterBrokerRecord
+    | UnregisterBrokerRecord
+    | BrokerRegistrationChangeRecord
+    | TopicRecord
+    | PartitionRecord
+    | PartitionChangeRecord
+    | RemoveTopicRecord
+    | ConfigRecord
+    | ProducerIdsRecord
+    | ClientQuotaRecord
+    | FeatureLevelRecord
+    | AccessControlEntryRecord
+    | UserScramCredentialRecord
+    | NoOpRecord
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cause:
+    """Who caused a decision. It is stored in the headers of the first record, so that the log is an
+    audit trail."""
+
+    principal: str
+    """`User:ANONYMOUS`, `Broker:2`, `Controller:1`."""
+    request: str
+    """Name of the request, such as `CreateTopics`, `AlterPartition` or `FenceBroker`."""
+    request_id: str = ""
+    """From the caller; empty if it did not send one."""

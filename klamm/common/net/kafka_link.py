@@ -1,0 +1,194 @@
+"""A client connection to a broker, which sends one Kafka request at a time.
+
+A response is read into one buffer of its size. Its records are memoryviews of that buffer.
+"""
+
+import asyncio
+import secrets
+import ssl
+from typing import Any, Self
+
+from klamm.common.config.security import PLAIN_TEXT, LinkSecurity, Login, TlsConfig
+from klamm.common.errors import StartError
+from klamm.common.metadata.access import ScramMechanism
+from klamm.common.protocol import codec, header
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.errors import MalformedFrameError
+from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from klamm.common.protocol.schema import Buffer
+from klamm.common.security import scram, tls
+
+FRAME_BYTES_MAX = 128 * 1024 * 1024
+"""More than the largest response with one batch beyond its limit."""
+
+_SIZE_BYTES = 4
+
+
+class KafkaLink(asyncio.BufferedProtocol):
+    """Create it with `connect`. Only one task may use it, but any may call `close`."""
+
+    def __init__(self, client_id: str) -> None:
+        self._client_id = client_id
+        self._correlation_id = 0
+        self._transport: asyncio.Transport | None = None
+        self._answer: asyncio.Future[memoryview] | None = None
+        self._size = bytearray(_SIZE_BYTES)
+        self._frame: memoryview | None = None
+        """None while the size is being read."""
+        self._filled = 0
+
+    @classmethod
+    async def connect(
+        cls,
+        client_id: str,
+        host: str,
+        port: int,
+        timeout_ms: int,
+        security: LinkSecurity = PLAIN_TEXT,
+    ) -> Self:
+        """Connect, and authenticate if `security` says so.
+
+        Args:
+            client_id: The client id that the broker sees.
+            host: The broker's host.
+            port: Its port.
+            timeout_ms: For everything together.
+            security: TLS and SASL settings.
+
+        Raises:
+            OSError: There was no connection in time, or TLS or the authentication failed.
+        """
+        loop, context = asyncio.get_running_loop(), None
+        try:
+            async with asyncio.timeout(timeout_ms / 1_000):
+                if security.tls is not None:
+                    # Loaded for each connection, because certificates may have been renewed.
+                    context = await asyncio.to_thread(_context, security.tls)
+                _, link = await loop.create_connection(
+                    lambda: cls(client_id), host, port, ssl=context
+                )
+                if security.login is not None:
+                    await link.authenticate(security.login, timeout_ms)
+        except TimeoutError as error:
+            raise ConnectionError(
+                f"{host}:{port} did not connect within {timeout_ms} ms"
+            ) from error
+        return link
+
+    # Any: the class of the response depends on the key, see the codec.
+    async def ask(self, key: ApiKey, version: int, request: object, timeout_ms: int) -> Any:
+        """Send a request, and wait for its response.
+
+        Raises:
+            OSError: The connection broke, or there was no response in time. The broker may have
+                handled the request.
+        """
+        assert self._answer is None, "only one request at a time"
+        if self._transport is None or self._transport.is_closing():
+            raise ConnectionResetError("the connection is closed")
+        self._correlation_id = (self._correlation_id + 1) & 0x7FFFFFFF
+        self._answer = asyncio.get_running_loop().create_future()
+        try:
+            self._transport.writelines(self._request_frame(key, version, request))
+            async with asyncio.timeout(timeout_ms / 1_000):
+                frame = await self._answer
+        except TimeoutError as error:
+            self.close()
+            raise ConnectionError(f"no response to {key.name} within {timeout_ms} ms") from error
+        finally:
+            self._answer = None
+        return self._response(key, version, frame)
+
+    def close(self) -> None:
+        if self._transport is not None:
+            self._transport.abort()
+        self._fail(ConnectionAbortedError("the connection was closed"))
+
+    def _request_frame(self, key: ApiKey, version: int, request: object) -> list[Buffer]:
+        body = codec.encode_request(key, version, request)
+        return header.request_frame(key, version, self._correlation_id, self._client_id, body)
+
+    def _response(self, key: ApiKey, version: int, frame: memoryview) -> Any:
+        try:
+            correlation_id, body = header.read_response_header(key, version, frame)
+            if correlation_id != self._correlation_id:
+                raise MalformedFrameError(
+                    f"the response has correlation id {correlation_id}, not {self._correlation_id}"
+                )
+            return codec.decode_response(key, version, body)
+        except MalformedFrameError as error:
+            self.close()
+            raise ConnectionError(str(error)) from error
+
+    async def authenticate(self, login: Login, timeout_ms: int) -> None:
+        """Authenticate with SASL. Raises: OSError: The broker refused, or the connection broke."""
+
+        async def exchange(message: bytes) -> bytes:
+            asked = SaslAuthenticateRequest(auth_bytes=message)
+            answer = await self.ask(ApiKey.SASL_AUTHENTICATE, 1, asked, timeout_ms)
+            if answer.error_code:
+                raise PermissionError(f"{login.user} could not log in: {answer.error_message}")
+            return bytes(answer.auth_bytes)
+
+        chosen = SaslHandshakeRequest(mechanism=login.mechanism)
+        answer = await self.ask(ApiKey.SASL_HANDSHAKE, 1, chosen, timeout_ms)
+        if answer.error_code:
+            offered = ", ".join(answer.mechanisms) or "no passwords here"
+            raise PermissionError(
+                f"the broker supports {offered or 'no password'}, not {login.mechanism}"
+            )
+        if login.mechanism == "PLAIN":
+            await exchange(f"\0{login.user}\0{login.password}".encode())
+            return
+        mechanism = ScramMechanism[login.mechanism.replace("-", "_")]
+        nonce = secrets.token_urlsafe(scram.NONCE_BYTES)
+        session = scram.ClientSession(mechanism, login.user, login.password, nonce)
+        try:
+            proof = await asyncio.to_thread(session.prove, await exchange(session.first()))
+            session.check(await exchange(proof))
+        except scram.ScramError as error:
+            raise PermissionError(str(error)) from error
+
+    # Called by the event loop.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        if self._frame is None:
+            return memoryview(self._size)[self._filled :]
+        return self._frame[self._filled :]
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._filled += nbytes
+        if self._frame is None:
+            if self._filled == _SIZE_BYTES:
+                self._begin_frame(int.from_bytes(self._size, signed=True))
+        elif self._filled == len(self._frame):
+            frame, self._frame, self._filled = self._frame, None, 0
+            if self._answer is not None and not self._answer.done():
+                self._answer.set_result(frame)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._fail(ConnectionResetError("the broker closed the connection"))
+
+    def _begin_frame(self, size: int) -> None:
+        self._filled = 0
+        if not 0 < size <= FRAME_BYTES_MAX or self._answer is None:
+            self.close()
+            return
+        self._frame = memoryview(bytearray(size))
+
+    def _fail(self, error: OSError) -> None:
+        if self._answer is not None and not self._answer.done():
+            self._answer.set_exception(error)
+
+
+def _context(config: TlsConfig) -> ssl.SSLContext:
+    """Raises: OSError: The certificates cannot be used."""
+    try:
+        return tls.client_context(config, tls.load(config))
+    except StartError as error:
+        raise ConnectionError(str(error)) from error

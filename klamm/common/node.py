@@ -1,0 +1,182 @@
+"""The main function of controllers and brokers: signals, exit codes, and errors.
+
+    arguments, environment ─▶ config ─▶ serve(config, stop) ─▶ 0    stopped in order
+         │ usage: 2             │           │
+         │                      └───────────┼── StartError, UnknownRecordError: message on stderr, 1
+         │                                  │   MemoryError anywhere: message on stderr, at once, 1
+         └ python -O: 1                     └── anything else: logged with its traceback, 1
+
+SIGTERM and SIGINT set `stop`; with --end-with-stdin, the end of standard input does, too. A second
+signal ends the process at once, like a crash.
+"""
+
+import asyncio
+import faulthandler
+import gc
+import os
+import signal
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from typing import Any, NoReturn, Protocol, TypeVar
+
+from klamm.common.config.load import Arguments, parse_arguments
+from klamm.common.config.settings import Settings
+from klamm.common.errors import RAISE_LIMIT, StartError, UnknownRecordError, lacks_descriptor
+from klamm.common.net import descriptors
+from klamm.common.telemetry import logs
+
+STDIN, STDERR = 0, 2
+NO_MEMORY = b"klamm: out of memory; the node exits at once.\n"
+
+_log = logs.logger(__name__)
+_shortage = logs.RateLimitedLogger(_log, lines=1, interval_s=10)
+
+
+class NodeConfig(Protocol):
+    """The settings that controllers and brokers have in common."""
+
+    @property
+    def node_id(self) -> int: ...
+
+    @property
+    def settings(self) -> Settings: ...
+
+    @property
+    def log_format(self) -> str: ...
+
+    @property
+    def log_level(self) -> str: ...
+
+
+Config = TypeVar("Config", bound=NodeConfig)
+OWNERS_ONLY = 0o077
+"""The umask: records and password hashes must be private to the user."""
+
+Load = Callable[[Arguments, Mapping[str, str]], Config]
+Serve = Callable[[Config, asyncio.Event], Awaitable[None]]
+
+
+def main(role: str, argv: Sequence[str], load: Load[Config], serve: Serve[Config]) -> int:
+    """Run a node until it is stopped. Returns the exit code of the process."""
+    if not __debug__:
+        # Assertions stop a node before it does harm.
+        return _refuse(role, "needs its assertions: start it without python -O.")
+    if not faulthandler.is_enabled():
+        faulthandler.enable(STDERR)  # Shows a traceback if the interpreter crashes.
+    os.umask(OWNERS_ONLY)
+    arguments = parse_arguments(argv)
+    descriptors.raise_limit()
+    try:
+        config = load(arguments, os.environ)
+        logs.configure(
+            log_format=config.log_format, level=config.log_level, node=f"{role}-{config.node_id}"
+        )
+        if ignored := config.settings.ineffective():
+            _log.warning("some configuration keys have no effect", keys=", ".join(ignored))
+        asyncio.run(_serve_until_stopped(config, serve, end_with_stdin=arguments.end_with_stdin))
+    except StartError as error:
+        return _refuse(role, str(error))
+    except UnknownRecordError as error:
+        _log.error("stopping: the metadata log has an unknown record", reason=str(error))
+        return _refuse(role, str(error))
+    except MemoryError:
+        _exit_out_of_memory()
+    except KeyboardInterrupt:
+        return 130
+    except Exception as error:
+        _log.exception("stopping because of an unexpected error")
+        return _refuse(role, f"stops: {type(error).__name__}: {error}. The log has more.")
+    return 0
+
+
+async def while_running(
+    tasks: Sequence[asyncio.Task[None]], *until: Coroutine[object, object, object]
+) -> None:
+    """Wait until one of `until` is done. If one of `tasks` ends, which normally never do, raise its
+    exception."""
+    awaited = [asyncio.ensure_future(coroutine) for coroutine in until]
+    try:
+        done, _ = await asyncio.wait((*awaited, *tasks), return_when=asyncio.FIRST_COMPLETED)
+        for task in tasks:
+            if task in done:
+                if not task.cancelled() and isinstance(task.exception(), MemoryError):
+                    _exit_out_of_memory()
+                task.result()
+                raise AssertionError(f"{task.get_name()} ended unexpectedly")
+        for awaited_task in awaited:
+            if awaited_task in done:
+                awaited_task.result()
+    finally:
+        for awaited_task in awaited:
+            awaited_task.cancel()
+
+
+async def end(tasks: Sequence[asyncio.Task[None]]) -> None:
+    """Cancel tasks, and wait until they have ended."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def enable_collector() -> None:
+    """Enable the garbage collector when the node has started.
+
+    Objects that exist now are excluded, since most live as long as the process. The collector does
+    not even run once over them: that would take 20 ms, in which a leader could not respond.
+    """
+    gc.freeze()
+    gc.enable()
+
+
+async def _serve_until_stopped(
+    config: Config, serve: Serve[Config], *, end_with_stdin: bool
+) -> None:
+    stop = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    loop.set_exception_handler(_on_loop_error)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, _on_signal, stop, number)
+    if end_with_stdin:
+        loop.add_reader(STDIN, _on_stdin, loop, stop)
+    await serve(config, stop)
+
+
+def _on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Handle errors outside of any task. Too many open files are no bug: asyncio accepts
+    connections again after a second, and they wait until then."""
+    error = context.get("exception")
+    if lacks_descriptor(error):
+        _shortage.warning(f"too many open files: new connections have to wait. {RAISE_LIMIT}")
+        return
+    if isinstance(error, MemoryError):
+        _exit_out_of_memory()
+    loop.default_exception_handler(context)
+
+
+def _exit_out_of_memory() -> NoReturn:
+    """End the process like a crash, because continuing could leave a change half done. Allocates no
+    memory."""
+    os.write(STDERR, NO_MEMORY)
+    os._exit(1)
+
+
+def _on_signal(stop: asyncio.Event, number: signal.Signals) -> None:
+    if stop.is_set():
+        _log.warning("second signal: exiting at once", signal=number.name)
+        os._exit(1)
+    _log.info("stopping", signal=number.name)
+    stop.set()
+
+
+def _on_stdin(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> None:
+    """Stop at the end of standard input: the parent process writes nothing to it."""
+    if os.read(STDIN, 1):
+        return
+    loop.remove_reader(STDIN)
+    _log.info("stopping: the parent process has ended")
+    stop.set()
+
+
+def _refuse(role: str, why: str) -> int:
+    print(f"klamm {role}: {why}", file=sys.stderr)  # noqa: T201 - for the person who started it
+    return 1

@@ -1,0 +1,65 @@
+"""The embedded protocol of Kafka's consumers: the bytes in JoinGroup and SyncGroup that brokers
+normally forward without reading them.
+
+A coordinator decodes them to find out which topics a group reads, and writes them for classic
+members of a group in the consumer protocol (KIP-848). Source: Kafka's ConsumerProtocolSubscription
+and ConsumerProtocolAssignment.
+"""
+
+from collections.abc import Iterable
+
+from klamm.common.protocol.embedded import Embedded
+from klamm.common.protocol.errors import MalformedFrameError
+from klamm.common.protocol.schema import Bytes, Int32, String, array, message, wire
+
+PROTOCOL_TYPE = "consumer"
+"""The protocol type of groups whose members use this protocol."""
+
+
+@message
+class TopicPartitions:
+    topic: String = ""
+    partitions: list[Int32] = array()
+
+
+@message
+class Subscription:
+    topics: list[String] = array()
+    user_data: Bytes | None = None
+    owned_partitions: list[TopicPartitions] = array("1+")
+    generation_id: Int32 = wire("2+", default=-1)
+    rack_id: String | None = wire("3+", default=None)
+
+
+@message
+class Assignment:
+    assigned_partitions: list[TopicPartitions] = array()
+    user_data: Bytes | None = None
+
+
+_SUBSCRIPTION = Embedded(Subscription, 3)
+_ASSIGNMENT = Embedded(Assignment, 3)
+
+
+def subscription(metadata: bytes) -> Subscription | None:
+    """Decode the metadata that a member has joined with; None if it is not in this format."""
+    try:
+        return _SUBSCRIPTION.read(metadata)
+    except MalformedFrameError:
+        return None
+
+
+def assignment(data: bytes) -> list[TopicPartitions]:
+    """Decode a member's assignment; empty if it is not in this format."""
+    try:
+        return _ASSIGNMENT.read(data).assigned_partitions
+    except MalformedFrameError:
+        return []
+
+
+def encode_assignment(partitions: Iterable[TopicPartitions]) -> bytes:
+    return _ASSIGNMENT.write(Assignment(assigned_partitions=list(partitions)), 0)
+
+
+def encode_subscription(of: Subscription) -> bytes:
+    return _SUBSCRIPTION.write(of)

@@ -1,0 +1,55 @@
+"""Structs that are embedded in messages or records, with their version before them as an int16.
+
+ConsumerProtocolSubscription         a consumer's metadata in JoinGroup
+ConsumerGroupMemberMetadataValue     in a record of __consumer_offsets
+"""
+
+from typing import Generic, TypeVar
+
+from klamm.common.protocol.errors import MalformedFrameError, UnwritableMessageError
+from klamm.common.protocol.layout import layout_of
+from klamm.common.protocol.reader import ELEMENTS_MAX, READ_ERRORS, Reader, compile_reader
+from klamm.common.protocol.writer import WRITE_ERRORS, Writer, compile_writer
+
+Message = TypeVar("Message")
+
+VERSION_BYTES = 2
+
+
+class Embedded(Generic[Message]):
+    """The codec of one such struct, a dataclass like those in `messages/`."""
+
+    def __init__(self, cls: type[Message], last_version: int, *, is_flexible: bool = False) -> None:
+        self._cls = cls
+        self._last_version = last_version
+        self._is_flexible = is_flexible
+        self._readers: dict[int, Reader] = {}
+        self._writers: dict[int, Writer] = {}
+
+    def read(self, data: bytes) -> Message:
+        """Raises: MalformedFrameError: The struct is invalid, or has a later version."""
+        version = int.from_bytes(data[:VERSION_BYTES], signed=True)
+        if len(data) < VERSION_BYTES or not 0 <= version <= self._last_version:
+            raise MalformedFrameError(f"{self._cls.__name__}: version {version}")
+        reader = self._readers.get(version)
+        if reader is None:
+            layout = layout_of(self._cls, version, self._is_flexible)
+            reader = self._readers[version] = compile_reader(layout, self._cls.__name__)
+        try:
+            message: Message = reader(memoryview(data)[VERSION_BYTES:], [], ELEMENTS_MAX)
+        except READ_ERRORS as error:
+            raise MalformedFrameError(f"{self._cls.__name__}: {error}") from error
+        return message
+
+    def write(self, message: Message, version: int | None = None) -> bytes:
+        """Encode a struct; by default in the last version. Raises: UnwritableMessageError."""
+        version = self._last_version if version is None else version
+        writer = self._writers.get(version)
+        if writer is None:
+            layout = layout_of(self._cls, version, self._is_flexible)
+            writer = self._writers[version] = compile_writer(layout, self._cls.__name__)
+        try:
+            parts = writer(message)
+        except WRITE_ERRORS as error:
+            raise UnwritableMessageError(f"{self._cls.__name__}: {error}") from error
+        return version.to_bytes(VERSION_BYTES) + b"".join(map(bytes, parts))

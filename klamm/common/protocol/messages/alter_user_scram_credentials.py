@@ -1,0 +1,37 @@
+"""AlterUserScramCredentials (key 51), version 0: passwords, hashed by the client (KIP-554)."""
+
+from klamm.common.protocol.schema import Bytes, Int8, Int16, Int32, String, array, message
+
+
+@message
+class ScramCredentialDeletion:
+    name: String = ""
+    mechanism: Int8 = 0
+
+
+@message
+class ScramCredentialUpsertion:
+    name: String = ""
+    mechanism: Int8 = 0
+    iterations: Int32 = 0
+    salt: Bytes = b""
+    salted_password: Bytes = b""
+
+
+@message
+class AlterUserScramCredentialsRequest:
+    deletions: list[ScramCredentialDeletion] = array()
+    upsertions: list[ScramCredentialUpsertion] = array()
+
+
+@message
+class AlterUserScramCredentialsResult:
+    user: String = ""
+    error_code: Int16 = 0
+    error_message: String | None = None
+
+
+@message
+class AlterUserScramCredentialsResponse:
+    throttle_time_ms: Int32 = 0
+    results: list[AlterUserScramCredentialsResult] = array()

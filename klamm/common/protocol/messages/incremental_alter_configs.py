@@ -1,0 +1,37 @@
+"""IncrementalAlterConfigs (key 44), versions 0-1: set, delete, append, subtract (KIP-339)."""
+
+from klamm.common.protocol.schema import Bool, Int8, Int16, Int32, String, array, message
+
+
+@message
+class AlterableConfig:
+    name: String = ""
+    config_operation: Int8 = 0
+    value: String | None = None
+
+
+@message
+class AlterConfigsResource:
+    resource_type: Int8 = 0
+    resource_name: String = ""
+    configs: list[AlterableConfig] = array()
+
+
+@message
+class IncrementalAlterConfigsRequest:
+    resources: list[AlterConfigsResource] = array()
+    validate_only: Bool = False
+
+
+@message
+class AlterConfigsResourceResponse:
+    error_code: Int16 = 0
+    error_message: String | None = None
+    resource_type: Int8 = 0
+    resource_name: String = ""
+
+
+@message
+class IncrementalAlterConfigsResponse:
+    throttle_time_ms: Int32 = 0
+    responses: list[AlterConfigsResourceResponse] = array()

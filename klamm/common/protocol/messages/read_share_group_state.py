@@ -1,0 +1,54 @@
+"""ReadShareGroupState (key 84), version 0: a partition's new leader asks the share coordinator for
+the state of its records (KIP-932).
+"""
+
+from klamm.common.protocol.messages.write_share_group_state import StateBatch
+from klamm.common.protocol.schema import (
+    ZERO_UUID,
+    Int16,
+    Int32,
+    Int64,
+    String,
+    Uuid,
+    array,
+    message,
+)
+
+
+@message
+class PartitionData:
+    partition: Int32 = 0
+    leader_epoch: Int32 = 0
+
+
+@message
+class ReadStateData:
+    topic_id: Uuid = ZERO_UUID
+    partitions: list[PartitionData] = array()
+
+
+@message
+class ReadShareGroupStateRequest:
+    group_id: String = ""
+    topics: list[ReadStateData] = array()
+
+
+@message
+class PartitionResult:
+    partition: Int32 = 0
+    error_code: Int16 = 0
+    error_message: String | None = None
+    state_epoch: Int32 = 0
+    start_offset: Int64 = 0
+    state_batches: list[StateBatch] = array()
+
+
+@message
+class ReadStateResult:
+    topic_id: Uuid = ZERO_UUID
+    partitions: list[PartitionResult] = array()
+
+
+@message
+class ReadShareGroupStateResponse:
+    results: list[ReadStateResult] = array()

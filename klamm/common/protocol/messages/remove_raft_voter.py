@@ -1,0 +1,17 @@
+"""RemoveRaftVoter (key 81), version 0: lets a controller continue as an observer (KIP-853)."""
+
+from klamm.common.protocol.schema import ZERO_UUID, Int16, Int32, String, Uuid, message
+
+
+@message
+class RemoveRaftVoterRequest:
+    cluster_id: String | None = ""
+    voter_id: Int32 = 0
+    voter_directory_id: Uuid = ZERO_UUID
+
+
+@message
+class RemoveRaftVoterResponse:
+    throttle_time_ms: Int32 = 0
+    error_code: Int16 = 0
+    error_message: String | None = ""

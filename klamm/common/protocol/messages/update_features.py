@@ -1,0 +1,36 @@
+"""UpdateFeatures (key 57), versions 0-2: changes the finalized feature levels (KIP-584, KIP-778).
+
+Until version 1, each feature has a result. All results are the same.
+"""
+
+from klamm.common.protocol.schema import Bool, Int8, Int16, Int32, String, array, message, wire
+
+
+@message
+class FeatureUpdateKey:
+    feature: String = ""
+    max_version_level: Int16 = 0
+    allow_downgrade: Bool = wire("0", default=False)
+    upgrade_type: Int8 = wire("1+", default=1)
+
+
+@message
+class UpdateFeaturesRequest:
+    timeout_ms: Int32 = 60_000
+    feature_updates: list[FeatureUpdateKey] = array()
+    validate_only: Bool = wire("1+", default=False)
+
+
+@message
+class UpdatableFeatureResult:
+    feature: String = ""
+    error_code: Int16 = 0
+    error_message: String | None = None
+
+
+@message
+class UpdateFeaturesResponse:
+    throttle_time_ms: Int32 = 0
+    error_code: Int16 = 0
+    error_message: String | None = None
+    results: list[UpdatableFeatureResult] = array("0-1")

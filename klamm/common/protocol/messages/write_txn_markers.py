@@ -1,0 +1,46 @@
+"""WriteTxnMarkers (key 27), version 1: writes transaction markers to partitions (KIP-98)."""
+
+from klamm.common.protocol.schema import Bool, Int16, Int32, Int64, String, array, message
+
+
+@message
+class WritableTxnMarkerTopic:
+    name: String = ""
+    partition_indexes: list[Int32] = array()
+
+
+@message
+class WritableTxnMarker:
+    producer_id: Int64 = 0
+    producer_epoch: Int16 = 0
+    transaction_result: Bool = False
+    topics: list[WritableTxnMarkerTopic] = array()
+    coordinator_epoch: Int32 = 0
+
+
+@message
+class WriteTxnMarkersRequest:
+    markers: list[WritableTxnMarker] = array()
+
+
+@message
+class WritableTxnMarkerPartitionResult:
+    partition_index: Int32 = 0
+    error_code: Int16 = 0
+
+
+@message
+class WritableTxnMarkerTopicResult:
+    name: String = ""
+    partitions: list[WritableTxnMarkerPartitionResult] = array()
+
+
+@message
+class WritableTxnMarkerResult:
+    producer_id: Int64 = 0
+    topics: list[WritableTxnMarkerTopicResult] = array()
+
+
+@message
+class WriteTxnMarkersResponse:
+    markers: list[WritableTxnMarkerResult] = array()

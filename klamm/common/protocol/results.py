@@ -1,0 +1,52 @@
+"""Finds the results for the elements of a request in its response.
+
+ListOffsetsRequest   topics[].partitions[]  ◀── one result for each element
+ListOffsetsResponse  topics[].partitions[]
+"""
+
+from dataclasses import dataclass
+from functools import cache
+
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.codec import REQUEST, RESPONSE, message_layout
+from klamm.common.protocol.layout import FieldLayout, StructLayout
+
+
+@dataclass(frozen=True, slots=True)
+class Results:
+    """An array of a request, and the array of the response with a result for each element."""
+
+    elements: str
+    """The name of the array in the request."""
+    element: StructLayout | None
+    """None: strings or numbers."""
+    results: str
+    result: StructLayout
+    inner: "Results | None"
+    """The same for an array in these elements: the partitions of topics."""
+
+
+@cache
+def results_of(api_key: int, api_version: int) -> Results | None:
+    """None if the response has no results with an error code of their own."""
+    if api_key == ApiKey.DESCRIBE_LOG_DIRS:
+        return None  # It returns directories, not the topics of the request.
+    request = message_layout(api_key, api_version, REQUEST)
+    return _results_of(request, message_layout(api_key, api_version, RESPONSE))
+
+
+def _results_of(request: StructLayout, response: StructLayout) -> Results | None:
+    """In every API, they are the first array of the request, and the first one with error codes."""
+    elements = next((field for field in request.fields if field.is_array), None)
+    results = next(
+        (field for field in response.fields if field.is_array and _can_fail(field)), None
+    )
+    if elements is None or results is None or results.struct is None:
+        return None
+    inner = None if elements.struct is None else _results_of(elements.struct, results.struct)
+    return Results(elements.name, elements.struct, results.name, results.struct, inner)
+
+
+def _can_fail(field: FieldLayout) -> bool:
+    inner = () if field.struct is None else field.struct.fields
+    return field.name.endswith("error_code") or any(map(_can_fail, inner))

@@ -1,0 +1,127 @@
+"""Opens channels to other nodes, and has the transport options of clients and servers.
+
+gRPC's defaults are made for the internet: they retry an unreachable address after up to two
+minutes. With these options a node that is back is found within RECONNECT_MS. If a node fails
+without closing its connections, keepalive pings notice it.
+
+Source: https://grpc.github.io/grpc/core/group__grpc__arg__keys.html
+"""
+
+import os
+from collections.abc import Sequence
+
+# grpcio logs to stderr, and raises what matters as errors. It reads this when it is imported.
+os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+
+import grpc.aio
+
+REQUEST_BYTES_MAX = 2 * 1024 * 1024
+"""A change of 10,000 partitions has about 1 MiB. Deserializing as many empty rows as fit into a
+request takes 0.1 s per MiB, and nothing else runs on the event loop meanwhile."""
+
+RESPONSE_BYTES_MAX = 16 * 1024 * 1024
+"""More than the 8 MiB of records that one Fetch response of the metadata log may have."""
+
+METADATA_BYTES_MAX = 16 * 1024
+"""For all headers of a call together. Klamm's errors stay below 8 KiB, the limit of other clients
+(klamm/common/rpc/status.py)."""
+
+RECONNECT_MS = 100
+"""Between two attempts to connect; the minimum of grpcio."""
+
+CONNECT_TIMEOUT_MS = 1_000
+"""For one attempt: a few round trips to a distant node, on a busy machine."""
+
+KEEPALIVE_TIME_MS = 5_000
+"""Between two pings on a connection, from either end, also if there are no calls."""
+
+KEEPALIVE_TIMEOUT_MS = 3_000
+"""A connection without a response to a ping for this time is closed."""
+
+PING_STRIKES_MAX = 10
+"""A connection is closed after this many pings that come sooner than KEEPALIVE_TIME_MS allows.
+gRPC's default is 2, but the pings of a node that was paused may arrive together."""
+
+CONNECTIONS_MAX = 512
+"""For one server. A hundred brokers have a few each.
+
+grpcio accepts new connections sooner than it handles them, and all others wait meanwhile. With
+4,096, a client that opened and closed connections in a loop delayed them by more than 5 s, and an
+active controller lost its leadership."""
+
+CALLS_MAX = 512
+"""Concurrent calls on a connection; others wait at the client. A broker has about four, and one for
+each change that its clients wait for."""
+
+HANDSHAKE_TIMEOUT_MS = 5_000
+"""A connection without an HTTP/2 handshake by then is closed."""
+
+REQUEST_BUFFER_BYTES = 64 * 1024
+"""For the part of a request that no handler has read yet. gRPC's own estimate grows to tens of
+megabytes."""
+
+PROXY_VARIABLE = "KLAMM_GRPC_PROXY"
+"""http://NODE@host:port: the proxy with which `klamm.testing` simulates network partitions."""
+
+Options = Sequence[tuple[str, int]]
+
+_KEEPALIVE: Options = (
+    ("grpc.keepalive_time_ms", KEEPALIVE_TIME_MS),
+    ("grpc.keepalive_timeout_ms", KEEPALIVE_TIMEOUT_MS),
+    ("grpc.keepalive_permit_without_calls", 1),
+    ("grpc.http2.max_pings_without_data", 0),
+)
+
+_METADATA: Options = (
+    # If they differ, gRPC refuses calls at random between the two sizes.
+    ("grpc.max_metadata_size", METADATA_BYTES_MAX),
+    ("grpc.absolute_max_metadata_size", METADATA_BYTES_MAX),
+)
+
+CHANNEL_OPTIONS: Options = (
+    *_KEEPALIVE,
+    *_METADATA,
+    ("grpc.max_send_message_length", REQUEST_BYTES_MAX),
+    ("grpc.max_receive_message_length", RESPONSE_BYTES_MAX),
+    ("grpc.initial_reconnect_backoff_ms", RECONNECT_MS),
+    ("grpc.max_reconnect_backoff_ms", RECONNECT_MS),
+    # In spite of its name, this is the time-out of an attempt to connect.
+    ("grpc.min_reconnect_backoff_ms", CONNECT_TIMEOUT_MS),
+    # Channels to the same address share no connection, so that each can be closed alone.
+    ("grpc.use_local_subchannel_pool", 1),
+    # The caller decides about retries, because it knows which calls are idempotent.
+    ("grpc.enable_retries", 0),
+    # Nodes of a cluster connect directly, even if the environment sets a proxy.
+    ("grpc.enable_http_proxy", 0),
+)
+
+SERVER_OPTIONS: Options = (
+    *_KEEPALIVE,
+    *_METADATA,
+    ("grpc.max_receive_message_length", REQUEST_BYTES_MAX),
+    ("grpc.max_send_message_length", RESPONSE_BYTES_MAX),
+    # A second process on the same port must fail at its start, instead of sharing connections.
+    ("grpc.so_reuseport", 0),
+    ("grpc.max_concurrent_streams", CALLS_MAX),
+    ("grpc.server_handshake_timeout_ms", HANDSHAKE_TIMEOUT_MS),
+    ("grpc.http2.min_ping_interval_without_data_ms", KEEPALIVE_TIME_MS // 2),
+    ("grpc.http2.max_ping_strikes", PING_STRIKES_MAX),
+    ("grpc.http2.lookahead_bytes", REQUEST_BUFFER_BYTES),
+    ("grpc.http2.bdp_probe", 0),
+    # There is no limit for age or idle time: voters keep connections that may be unused for days.
+)
+
+
+def open_channel(
+    address: str, credentials: grpc.ChannelCredentials | None = None
+) -> grpc.aio.Channel:
+    """Open a channel to `host:port`, in plain text if there are no credentials.
+
+    It connects at its first call. The caller has to close it.
+    """
+    proxy = os.environ.get(PROXY_VARIABLE)
+    through = {"grpc.enable_http_proxy": 1, "grpc.http_proxy": proxy} if proxy else {}
+    options = [*{**dict(CHANNEL_OPTIONS), **through}.items()]
+    if credentials is None:
+        return grpc.aio.insecure_channel(address, options=options)
+    return grpc.aio.secure_channel(address, credentials, options=options)

@@ -1,0 +1,161 @@
+"""An HTTP server for monitoring: /metrics, /livez, /readyz.
+
+    GET /livez    200 ok | 503 and the reasons, one in each line     whether the process works
+    GET /readyz   200 ok | 503 and the reasons, one in each line     whether it can handle requests
+    GET /metrics  200 metrics in Prometheus' text format
+
+Each connection has one request. With `Accept: application/json` or `?format=json`, the response is
+JSON: `{"ok": false, "reasons": ["no active controller is known"]}`.
+"""
+
+import asyncio
+import json
+import ssl
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from klamm.common.errors import StartError
+from klamm.common.telemetry.logs import logger
+
+REQUEST_BYTES_MAX = 8_192
+REQUEST_TIMEOUT_S = 5.0
+CONNECTIONS_MAX = 64
+BACKLOG = 100
+"""Connections that the kernel queues until they are accepted."""
+
+_log = logger(__name__)
+
+Reasons = Callable[[], Sequence[str]]
+"""Returns why a check fails, as sentences; an empty sequence if it succeeds."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pages:
+    """The content of the pages, which is computed for each request."""
+
+    not_alive: Reasons
+    not_ready: Reasons
+    metrics: Callable[[], Callable[[], bytes]]
+    """Reads the current values, and returns a function that formats them. The function runs in a
+    thread, because the page may be long."""
+    metrics_content_type: str
+
+
+@dataclass(frozen=True, slots=True)
+class _Answer:
+    status: str
+    body: bytes
+    content_type: str = "text/plain; charset=utf-8"
+
+
+class HealthServer:
+    """Serves `Pages` until closed."""
+
+    def __init__(self, pages: Pages) -> None:
+        self._pages = pages
+        self._server: asyncio.Server | None = None
+        self._open = 0
+        self._formatting = asyncio.Lock()
+
+    async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
+        """Start to listen, and return the port. Without `tls`, in plain text.
+
+        Raises:
+            StartError: The address cannot be used.
+        """
+        try:
+            self._server = await asyncio.start_server(
+                self._serve,
+                host or None,
+                port,
+                limit=REQUEST_BYTES_MAX,
+                backlog=1,  # See ListeningSocket in klamm/common/net/descriptors.py.
+                ssl=tls,
+                ssl_handshake_timeout=REQUEST_TIMEOUT_S if tls else None,
+            )
+        except OSError as error:
+            reason = error.strerror or str(error)
+            raise StartError(
+                f"klamm.http.port={port}: cannot listen on {host or '*'}:{port}: {reason}. "
+                "Choose another port, or 0 for any."
+            ) from error
+        for socket in self._server.sockets:
+            with socket.dup() as listening:
+                listening.listen(BACKLOG)
+        bound: int = self._server.sockets[0].getsockname()[1]
+        return bound
+
+    async def close(self) -> None:
+        """Stop listening. Running requests are dropped."""
+        if self._server is not None:
+            self._server.close()
+            self._server = None
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if self._open >= CONNECTIONS_MAX:
+            writer.close()
+            return
+        self._open += 1
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                head_only, answer = await self._answer(reader)
+                writer.write(_encode(answer, head_only=head_only))
+                await writer.drain()
+        except (OSError, TimeoutError, asyncio.IncompleteReadError):
+            _log.debug("an http client closed the connection or was too slow")
+        except asyncio.CancelledError:
+            # The node is stopping. In Python 3.11 asyncio.streams would log a traceback.
+            _log.debug("an http request was dropped")
+        finally:
+            self._open -= 1
+            writer.close()
+
+    async def _answer(self, reader: asyncio.StreamReader) -> tuple[bool, _Answer]:
+        try:
+            request = await reader.readuntil(b"\r\n\r\n")
+        except asyncio.LimitOverrunError:
+            too_large = f"a request may have {REQUEST_BYTES_MAX} bytes\n".encode()
+            return False, _Answer("431 Request Header Fields Too Large", too_large)
+        line, _, headers = request.decode("latin-1").partition("\r\n")
+        words = line.split(" ")
+        if len(words) != 3 or not words[2].startswith("HTTP/"):
+            return False, _Answer("400 Bad Request", b"not an HTTP request\n")
+        method, target, _version = words
+        if method not in {"GET", "HEAD"}:
+            return False, _Answer("405 Method Not Allowed", b"GET or HEAD\n")
+        return method == "HEAD", await self._page(target, headers.lower())
+
+    async def _page(self, target: str, headers: str) -> _Answer:
+        path, _, query = target.partition("?")
+        as_json = "format=json" in query or "accept: application/json" in headers
+        match path:
+            case "/metrics":
+                pages = self._pages
+                async with (
+                    self._formatting
+                ):  # Only one thread at a time, since others flush the log.
+                    text = await asyncio.to_thread(pages.metrics())
+                return _Answer("200 OK", text, pages.metrics_content_type)
+            case "/livez" | "/healthz":
+                return _health(self._pages.not_alive(), as_json=as_json)
+            case "/readyz":
+                return _health(self._pages.not_ready(), as_json=as_json)
+        return _Answer("404 Not Found", b"/metrics, /livez or /readyz\n")
+
+
+def _health(reasons: Sequence[str], *, as_json: bool) -> _Answer:
+    status = "503 Service Unavailable" if reasons else "200 OK"
+    if as_json:
+        body = json.dumps({"ok": not reasons, "reasons": list(reasons)}) + "\n"
+        return _Answer(status, body.encode(), "application/json")
+    return _Answer(status, "".join(f"{reason}\n" for reason in reasons or ("ok",)).encode())
+
+
+def _encode(answer: _Answer, *, head_only: bool) -> bytes:
+    head = (
+        f"HTTP/1.1 {answer.status}\r\n"
+        f"Content-Type: {answer.content_type}\r\n"
+        f"Content-Length: {len(answer.body)}\r\n"
+        "Connection: close\r\n\r\n"
+    )
+    return head.encode("latin-1") + (b"" if head_only else answer.body)
