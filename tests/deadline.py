@@ -23,8 +23,16 @@ def pause_s(began_s: float) -> float:
 
 
 def until(condition: Callable[[], object], what: str) -> None:
-    """Wait for a condition that depends on other processes, at most `PROCESSES_S`."""
+    """Wait for a condition that depends on other processes, at most `PROCESSES_S`.
+
+    Do not wait for records with it: a lost record would look like a timeout, after which a test
+    with real processes is repeated.
+
+    Raises:
+        TimeoutError: The condition was not true in time.
+    """
     began_s, never = time.monotonic(), threading.Event()
     while not condition():
-        assert time.monotonic() < began_s + PROCESSES_S, f"timed out waiting for {what}"
+        if time.monotonic() >= began_s + PROCESSES_S:
+            raise TimeoutError(f"timed out waiting for {what}")
         never.wait(pause_s(began_s))

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.process.running import Running, running
+from tests.second_attempt import is_timeout
 
 
 @pytest.fixture(scope="package")  # An idle cluster needs a tenth of a core.
@@ -17,15 +18,22 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Let one worker run all tests of a cluster, with `--dist loadgroup`."""
+    """Let one worker run all tests of a cluster, with `--dist loadgroup`, and allow each test a
+    second attempt."""
     for item in items:
         if isinstance(item, pytest.Function) and item.get_closest_marker("process"):
             shared = "cluster" in item.fixturenames and not hasattr(item.module, "cluster")
             group = "cluster" if shared else item.module.__name__
             item.add_marker(pytest.mark.xdist_group(group))
-            # With three clusters on two cores, any timeout may be missed. The summary of the run
-            # names each test that needed a second attempt.
-            item.add_marker(pytest.mark.flaky(reruns=1, rerun_except="SafetyViolation"))
+            item.add_marker(pytest.mark.flaky(reruns=1))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> None:
+    """Forbid the second attempt if setup, test or teardown raise anything but a timeout."""
+    # Not the mark's `condition`: a timeout in the teardown would hide a failed assert from it.
+    if call.excinfo is not None and not is_timeout(call.excinfo.value):
+        item.add_marker(pytest.mark.flaky(reruns=0, rerun_except=".*"), append=False)
 
 
 @pytest.fixture(autouse=True)

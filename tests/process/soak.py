@@ -38,9 +38,6 @@ def main() -> int:
     except Unavailable as why:
         print(f"cannot: {why}")
         return 2
-    except AssertionError as wrong:
-        print(wrong)
-        return 1
     return 0
 
 

@@ -77,7 +77,8 @@ def until(condition: Callable[[], object], what: str) -> None:
                 return
         except StaleElementReferenceException:
             pass  # The page has just replaced the button.
-        assert time.monotonic() < deadline_s, what
+        if time.monotonic() >= deadline_s:
+            raise TimeoutError(what)
 
 
 def text(page: webdriver.Chrome, name: str) -> str:

@@ -17,7 +17,6 @@ from broker.groups.coordinator import OFFSETS_TOPIC
 from tests.deadline import PROCESSES_S
 from tests.process.commands import klamm
 from tests.process.running import Running
-from tests.process.safety import none_wrong
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
 
@@ -134,7 +133,7 @@ def test_no_committed_offset_goes_back_when_coordinators_die(
             partition.partition: partition.offset
             for partition in member.committed(parts, PROCESSES_S)
         }
-        none_wrong(
+        assert not (
             {partition for partition, offset in committed.items() if found[partition] < offset}
         )
         cluster.start(coordinator)

@@ -30,7 +30,6 @@ from tests.process.commands import klamm
 from tests.process.namespaces.clients import CALL_DEADLINE_S, CONFIG, describe, set_config
 from tests.process.namespaces.history import Entry, Kind, Outcome, Written, judge
 from tests.process.running import SECURE
-from tests.process.safety import none_wrong
 from tests.process.workload import Workload
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
@@ -66,9 +65,8 @@ class Cluster:
             if status == 0:
                 return
             assert "nothing could be committed" in complaint, f"{words}: {complaint}"
-            assert time.monotonic() < deadline, (
-                f"{words} was refused until the timeout: {complaint}"
-            )
+            if time.monotonic() >= deadline:
+                raise TimeoutError(f"{words} was refused until the timeout: {complaint}")
             if (begun := re.search(r"Try again with `klamm (.*?)`", complaint)) is not None:
                 words = (*begun[1].split(), "--timeout", str(PROCESSES_S))
 
@@ -289,7 +287,7 @@ def test_a_quorum_grows_from_one_to_five_and_shrinks_to_one(growing: Cluster) ->
 
 def _judge(cluster: Cluster, history: list[Entry]) -> None:
     for address in cluster.processes().values():
-        none_wrong(judge(history, asyncio.run(written(cluster, address))))
+        assert not judge(history, asyncio.run(written(cluster, address)))
 
 
 def test_an_interrupted_change_can_be_continued(growing: Cluster) -> None:

@@ -10,7 +10,6 @@ from klamm.common.errors import IndefiniteError, KlammError
 from klamm.v1 import admin_pb2, metadata_pb2
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running
-from tests.process.safety import none_wrong
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
 
@@ -99,8 +98,8 @@ async def check(client: ControllerClient, load: Load) -> None:
         there |= {topic.name for topic in answer.topics}
         if not (token := answer.next_page_token):
             break
-    none_wrong(load.acknowledged - there)
-    none_wrong(there - load.acknowledged - load.unknown.keys())
+    assert not (load.acknowledged - there)
+    assert not (there - load.acknowledged - load.unknown.keys())
     references = [admin_pb2.TopicReference(name=name) for name in sorted(there)]
     for first in range(0, len(references), 500):
         some = references[first : first + 500]

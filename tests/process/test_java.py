@@ -17,7 +17,6 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command
 from tests.process.running import Running
-from tests.process.safety import none_wrong
 
 JARS = Path("build/kafka-jars")
 
@@ -76,7 +75,7 @@ def test_kafka_streams_counts_each_word_once(cluster: Running, tmp_path: Path) -
         deadline_s = time.monotonic() + PROCESSES_S
         assert producer.flush(PROCESSES_S) == 0
         while (found := counts(cluster, target)) != expected:
-            none_wrong({word for word, count in found.items() if count > expected[word]})
+            assert not {word for word, count in found.items() if count > expected[word]}
             assert time.monotonic() < deadline_s, f"{found} instead of {expected}"
 
     with (tmp_path / "streams.log").open("w") as log:
@@ -133,7 +132,8 @@ def test_kafka_reassign_partitions(cluster: Running, tmp_path: Path) -> None:
     assert f"Successfully started partition reassignment for {topic}-0" in tool("--execute")
     deadline_s = time.monotonic() + PROCESSES_S
     while f"Reassignment of partition {topic}-0 is completed." not in (said := tool("--verify")):
-        assert time.monotonic() < deadline_s, said
+        if time.monotonic() >= deadline_s:
+            raise TimeoutError(said)
     assert cluster.topics(topic)[0].partitions[0].replicas == replicas
 
 

@@ -10,7 +10,6 @@ import pytest
 
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running, running
-from tests.process.safety import none_wrong
 from tests.process.workload import Report, Workload, check, read_back
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
@@ -54,7 +53,7 @@ def kill_each(cluster: Running, load: Workload, *names: str) -> None:
 
 
 def assert_clean(report: Report) -> None:
-    none_wrong(not report.clean and report)
+    assert report.clean, report
     assert report.failed == []
     assert report.read >= report.acknowledged > 0
 
@@ -70,7 +69,7 @@ def test_each_broker_killed_under_a_producer_without_idempotence(cluster: Runnin
     with workload(cluster, "plain", enable_idempotence="false") as load:
         kill_each(cluster, load, *cluster.brokers)
     report = load.report()
-    none_wrong(report.lost + report.moved)
+    assert not (report.lost + report.moved)
     assert report.failed == []
 
 

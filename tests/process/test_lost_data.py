@@ -17,7 +17,6 @@ from klamm.v1 import metadata_pb2
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command, klamm
 from tests.process.running import Running, running
-from tests.process.safety import none_wrong
 from tests.process.workload import read_back
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
@@ -62,7 +61,7 @@ def partition(cluster: Running, topic: str) -> metadata_pb2.Partition:
 def all_is_there(cluster: Running, topic: str) -> None:
     cluster.wait_led(topic)
     values = [record.value for record in read_back(cluster.client_settings, topic, 1)]
-    none_wrong(set(range(RECORDS)) - set(values))
+    assert not (set(range(RECORDS)) - set(values))
 
 
 def data(cluster: Running, broker: int) -> Path:

@@ -108,7 +108,8 @@ class Quorum:
             if status == 0:
                 described: dict[str, Any] = json.loads(told)
                 return described
-            assert time.monotonic() < deadline, f"timed out waiting for a leader: {told}"
+            if time.monotonic() >= deadline:
+                raise TimeoutError(f"timed out waiting for a leader: {told}")
             self._never.wait(PAUSE_S)
 
     def voters(self) -> list[int]:

@@ -13,7 +13,6 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 from klamm.cli.app import run
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running, running
-from tests.process.safety import none_wrong
 from tests.process.workload import Placed, Settings, Workload, check, placed
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
@@ -89,10 +88,10 @@ def test_partitions_leave_a_broker_although_their_new_broker_is_killed(cluster: 
         assert held_by(cluster) == {2, 3, 4}
         load.wait_acknowledged(GO_ON)
     report = load.report()
-    none_wrong(not report.clean and report)
+    assert report.clean, report
     assert report.failed == []
     seen = check(load.acknowledged, reader.finish(report.read))
-    none_wrong(not seen.clean and seen)
+    assert seen.clean, seen
 
     async def deleted() -> bool:
         return not copies(cluster.directory / "broker-1")

@@ -1,6 +1,7 @@
 """Consumers with `client.rack` read from the follower in that rack (KIP-392). Broker N is in rack
 N."""
 
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -52,7 +53,8 @@ def test_a_consumer_goes_on_at_the_leader_without_its_follower(kafka: Cluster) -
                 values.append((message.value() or b"").decode())
             return len(values) >= len(expected)
 
-        kafka.until(is_read, "the records to arrive", timeout=PROCESSES_S)
+        with suppress(TimeoutError):  # A missing record must fail the assert, not be a timeout.
+            kafka.until(is_read, "the records to arrive", timeout=PROCESSES_S)
         assert values == expected
 
     sell(10)

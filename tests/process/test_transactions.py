@@ -21,7 +21,6 @@ from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running
-from tests.process.safety import none_wrong
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
 
@@ -119,8 +118,8 @@ def test_each_record_is_processed_exactly_once(cluster: Running, tmp_path: Path)
         assert producer.flush(PROCESSES_S) == 0
         while len(found := results(cluster, target)) < sent:
             assert time.monotonic() < deadline_s, f"{len(found)} of {sent} results"
-        none_wrong(sorted({2 * number for number in range(sent)} ^ set(found)))
-        none_wrong(len(found) - sent)
+        assert not sorted({2 * number for number in range(sent)} ^ set(found))
+        assert len(found) == sent
 
     killed: tuple[Callable[[], str], ...] = (
         lambda: coordinator(cluster, TRANSACTIONS_TOPIC, source),

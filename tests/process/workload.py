@@ -140,7 +140,8 @@ class Workload:
         goal = len(self.acknowledged) + more
         while len(self.acknowledged) < goal:
             took_s = time.monotonic() - began
-            assert took_s < deadline_s, f"only {len(self.acknowledged)} of {goal} acknowledged"
+            if took_s >= deadline_s:
+                raise TimeoutError(f"only {len(self.acknowledged)} of {goal} acknowledged")
             self._stop.wait(PAUSE_S)
         return time.monotonic() - began
 

@@ -242,14 +242,17 @@ class Controllers:
 async def wait_for(
     ask: Callable[[], Awaitable[Answer | None]], what: str, deadline_s: float
 ) -> Answer:
-    """Repeat `ask` until it returns something other than None. Raises: AssertionError: It did not
-    in time."""
+    """Repeat `ask` until it returns something other than None.
+
+    Raises:
+        TimeoutError: It did not within `deadline_s` seconds.
+    """
     try:
         async with asyncio.timeout(deadline_s):
             while (answer := await ask()) is None:
                 await asyncio.sleep(POLL_S)
     except TimeoutError:
-        raise AssertionError(f"waited {deadline_s} s for {what}, in vain") from None
+        raise TimeoutError(f"waited {deadline_s} s for {what}, in vain") from None
     return answer
 
 

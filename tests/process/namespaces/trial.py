@@ -19,7 +19,6 @@ from tests.process.namespaces.history import Kind, Outcome, Written, judge
 from tests.process.namespaces.nemesis import Nemesis
 from tests.process.namespaces.network import network
 from tests.process.running import node_at
-from tests.process.safety import SafetyViolation, none_wrong
 
 WRITES_BETWEEN = 10
 """Writes that must be acknowledged before each fault."""
@@ -53,23 +52,23 @@ class Trial:
         self.on_tell(line)
 
     async def run(self) -> History:
-        """Raises: AssertionError: With all that is needed to look for the reason."""
+        """Run the trial. An error gets a note with the faults, the logs and the seed."""
         with network(IDS) as net:
             controllers = Controllers(self.directory, net, self.clocks)
             try:
                 return await self._run(controllers)
-            except (AssertionError, KlammError, grpc.aio.AioRpcError) as error:
-                kind = SafetyViolation if isinstance(error, SafetyViolation) else AssertionError
-                raise kind(self._account(str(error), controllers)) from error
+            except Exception as error:
+                error.add_note(self._account(controllers))
+                raise
             finally:
                 await controllers.close()
 
-    def _account(self, wrong: str, controllers: Controllers) -> str:
+    def _account(self, controllers: Controllers) -> str:
         story = "\n".join(self.story)
         again = f"python -m tests.process.soak --seconds {self.fault_s:.0f} --seed {self.seed}"
         again += " --clocks" if self.clocks is not None else ""
         again += " --versions" if self.of_versions else ""
-        return f"{wrong}\n\n{story}\n\n{controllers.last_lines()}\n\nseed {self.seed}: {again}"
+        return f"\n{story}\n\n{controllers.last_lines()}\n\nseed {self.seed}: {again}"
 
     async def _run(self, controllers: Controllers) -> History:
         await controllers.start(*IDS)
@@ -84,7 +83,7 @@ class Trial:
         self.tell(f"{_counts(history)}; the longest recovery took {self.recovery_s_max:.1f} s")
         log = await self._end(controllers, history)
         wrong = judge(history.entries, log)
-        none_wrong("\n".join(wrong[:10]))
+        assert not wrong, "\n".join(wrong[:10])
         assert not controllers.tracebacks(), "\n".join(controllers.tracebacks())
         reads = history.count(Kind.LINEARIZABLE)
         assert history.count(Kind.WRITE) >= served_s * WRITES_A_SECOND_MIN, _counts(history)
@@ -141,8 +140,8 @@ class Trial:
                 )
             finally:
                 await node.close()
-        none_wrong([node_id for node_id, log in logs.items() if log != logs[IDS[0]]])
-        none_wrong([state for state in states.values() if state != states[IDS[0]]])
+        assert not [node_id for node_id, log in logs.items() if log != logs[IDS[0]]]
+        assert not [state for state in states.values() if state != states[IDS[0]]]
         return [
             Written(event.offset, event.record.config.resource_name, event.record.config.value)
             for event in logs[IDS[0]]
