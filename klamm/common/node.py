@@ -12,6 +12,7 @@ signal ends the process at once, like a crash.
 
 import asyncio
 import faulthandler
+import fcntl
 import gc
 import os
 import signal
@@ -65,6 +66,8 @@ def main(role: str, argv: Sequence[str], load: Load[Config], serve: Serve[Config
         faulthandler.enable(STDERR)  # Shows a traceback if the interpreter crashes.
     os.umask(OWNERS_ONLY)
     arguments = parse_arguments(argv)
+    if arguments.end_with_stdin:
+        _resume_when_stdin_ends()
     descriptors.raise_limit()
     try:
         config = load(arguments, os.environ)
@@ -166,6 +169,15 @@ def _on_signal(stop: asyncio.Event, number: signal.Signals) -> None:
         os._exit(1)
     _log.info("stopping", signal=number.name)
     stop.set()
+
+
+def _resume_when_stdin_ends() -> None:
+    """Ask the kernel for SIGCONT when the parent process closes standard input. Otherwise a node
+    that is paused with SIGSTOP would never notice that. macOS cannot choose the signal."""
+    if sys.platform == "linux":
+        fcntl.fcntl(STDIN, fcntl.F_SETSIG, signal.SIGCONT)
+        fcntl.fcntl(STDIN, fcntl.F_SETOWN, os.getpid())
+        fcntl.fcntl(STDIN, fcntl.F_SETFL, fcntl.fcntl(STDIN, fcntl.F_GETFL) | os.O_ASYNC)
 
 
 def _on_stdin(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> None:
