@@ -80,7 +80,7 @@ class LocalCluster:
     ) -> None:
         """See `open`."""
         self.layout = layout
-        self._lock = lock
+        self._lock, self._lock_inode = lock, os.fstat(lock).st_ino
         self._port_locks = port_locks
         self._command = command
         self._topics = topics
@@ -175,6 +175,14 @@ class LocalCluster:
     def controller_addresses(self) -> Sequence[str]:
         """host:port of all controllers' gRPC servers."""
         return tuple(controller.address for controller in self.layout.controllers)
+
+    @property
+    def is_deleted(self) -> bool:
+        """Whether the cluster's directory was deleted. Another cluster may have its path by now."""
+        try:
+            return (self.layout.directory / LOCK_NAME).stat().st_ino != self._lock_inode
+        except OSError as error:
+            return isinstance(error, FileNotFoundError | NotADirectoryError)
 
     def node(self, name: str) -> NodeProcess:
         """Find a node by its name. Raises: StartError: There is no such node."""
@@ -323,6 +331,8 @@ class LocalCluster:
 
     async def stop(self) -> None:
         """Stop all nodes: brokers first, because a controlled shutdown needs a controller."""
+        if self.is_deleted:  # A controlled shutdown would write files to the former path.
+            await asyncio.gather(*(node.kill() for node in self.nodes.values()))
         for layouts in (self.layout.brokers, self.layout.controllers):
             await asyncio.gather(*(self.nodes[layout.name].close() for layout in layouts))
 
@@ -367,7 +377,8 @@ class LocalCluster:
         return {node.name: node.pid for node in nodes}, paused, self._events
 
     def _write_file(self) -> None:
-        cluster_file.write(self.layout, *self._processes())
+        if not self.is_deleted:
+            cluster_file.write(self.layout, *self._processes())
 
 
 def _first_start_error(errors: ExceptionGroup) -> Exception:

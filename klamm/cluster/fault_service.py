@@ -118,6 +118,7 @@ class FaultService:
         self.socket, self._is_paused, self._kill = socket, is_paused, kill
         self._kills: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
+        self._socket_inode = 0
         self._brokers: set[_Broker] = set()
         self._faults: dict[int, InjectedFault] = {}
         self._cut: dict[str, set[str]] = {}
@@ -142,6 +143,7 @@ class FaultService:
             self._server = await asyncio.start_unix_server(
                 self._serve, self.socket, limit=LINE_BYTES_MAX
             )
+            self._socket_inode = self.socket.stat().st_ino
         except OSError as error:
             raise StartError(
                 f"Cannot create the socket {self.socket}: {error.strerror}."
@@ -151,7 +153,9 @@ class FaultService:
         if self._server is not None:
             self._server.close()
             with suppress(OSError):
-                self.socket.unlink()
+                # If the directory was deleted, another cluster may have this path by now.
+                if self.socket.stat().st_ino == self._socket_inode:
+                    self.socket.unlink()
 
     async def add(self, fault: Fault, *, outlives_clear: bool = False) -> InjectedFault:
         """Put a fault in force at all brokers.

@@ -30,10 +30,12 @@ from klamm.common.errors import KlammError, StartError
 SUPERVISOR_FILE = "supervisor.json"
 REQUEST_BYTES_MAX = 4_096
 REQUEST_TIMEOUT_S = 60.0
+DIRECTORY_CHECK_S = 0.25
+"""How often the supervisor checks that the cluster's directory still exists."""
 
 
 class Supervisor:
-    """Runs a cluster until a signal, `klamm down` or `stop` ends it."""
+    """Runs a cluster until a signal, `klamm down`, `stop` or its directory's deletion ends it."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.cluster = cluster
@@ -60,10 +62,15 @@ class Supervisor:
                     self._write_file(up=False)
                     if await self._unless_stopped(on_up()):
                         self._write_file(up=True)
-                    await self._stopping.wait()
+                    await self._unless_stopped(self._until_deleted())
         finally:
             self._remove_files()
             await self.cluster.close()
+
+    async def _until_deleted(self) -> None:
+        """Wait until the directory is deleted: `klamm down` then cannot find the cluster."""
+        while not self.cluster.is_deleted:  # noqa: ASYNC110 - other processes set no Event
+            await asyncio.sleep(DIRECTORY_CHECK_S)
 
     async def _unless_stopped(self, work: Awaitable[None]) -> bool:
         """Run `work`. Returns False if it was cancelled because the supervisor has to stop."""
@@ -89,6 +96,8 @@ class Supervisor:
         replace_file(self.cluster.layout.directory / SUPERVISOR_FILE, json.dumps(content) + "\n")
 
     def _remove_files(self) -> None:
+        if self.cluster.is_deleted:
+            return
         with contextlib.suppress(OSError):
             (self.cluster.layout.directory / SUPERVISOR_FILE).unlink()
         with contextlib.suppress(OSError):

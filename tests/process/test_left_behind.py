@@ -1,0 +1,80 @@
+"""No process of a local cluster keeps running when nobody can stop it any more."""
+
+import contextlib
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.deadline import PROCESSES_S, until
+
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
+]
+
+PAUSES_AND_IS_KILLED = """
+import os, pathlib, signal, sys
+from klamm.testing import Cluster
+
+with Cluster(controllers=1, brokers=1, directory=pathlib.Path(sys.argv[1])) as kafka:
+    with kafka.paused("broker-1"), kafka.paused("controller-1"):
+        os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+def is_running(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    except OSError:
+        return False
+
+
+def node_pids(directory: Path) -> list[int]:
+    cluster = json.loads((directory / "cluster.json").read_text())
+    return [node["pid"] for node in (*cluster["controllers"], *cluster["brokers"])]
+
+
+@pytest.fixture
+def pids() -> Iterator[list[int]]:
+    """Process ids that the test adds. These processes are killed if they outlive the test."""
+    added: list[int] = []
+    yield added
+    for pid in filter(is_running, added):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+
+
+def test_paused_nodes_end_with_the_process_that_started_them(
+    tmp_path: Path, pids: list[int]
+) -> None:
+    command = [sys.executable, "-c", PAUSES_AND_IS_KILLED, str(tmp_path)]
+    assert subprocess.run(command, timeout=PROCESSES_S, check=False).returncode == -signal.SIGKILL
+    pids += node_pids(tmp_path)
+    until(lambda: not any(map(is_running, pids)), "the end of the paused nodes")
+
+
+def test_a_cluster_ends_when_its_directory_is_deleted(tmp_path: Path, pids: list[int]) -> None:
+    directory = tmp_path / "cluster"
+    options = ["--dir", str(directory), "--base-port=0", "--controllers=1", "--brokers=1"]
+    subprocess.run(
+        [sys.executable, "-m", "klamm.cli", "up", "--detach", *options],
+        env={**os.environ, "KLAMM_STATE_DIR": str(tmp_path / "state")},
+        timeout=PROCESSES_S,
+        check=True,
+    )
+    pids += [*node_pids(directory), json.loads((directory / "supervisor.json").read_text())["pid"]]
+    shutil.rmtree(directory, ignore_errors=True)  # Nodes may create files meanwhile.
+    # The next cluster may use the path at once. The old one must leave its files alone.
+    directory.mkdir(exist_ok=True)
+    names = ("cluster.json", "supervisor.json", "control.sock", "faults.sock")
+    for name in names:
+        (directory / name).write_text("new")
+    until(lambda: not any(map(is_running, pids)), "the end of the supervisor and the nodes")
+    assert [(directory / name).read_text() for name in names] == ["new"] * len(names)
