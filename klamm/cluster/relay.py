@@ -11,12 +11,16 @@ input as lines of JSON, and confirms each with a line:
 
     {"names": {"127.0.0.1:9093": "controller-1"}}     the names of the controllers' addresses
     {"cut": [["broker-2", "controller-1"]]}           all pairs that are cut off from now on
+
+Its first line of output has its port and a random password. It serves only callers with this
+password, or every user of the machine could make connections in the name of the cluster's owner.
 """
 
 import asyncio
 import base64
 import json
 import os
+import secrets
 import sys
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -34,8 +38,8 @@ Pairs = Iterable[tuple[str, str]]
 class Relay:
     """Starts and controls the relay's process."""
 
-    def __init__(self, process: asyncio.subprocess.Process, port: int) -> None:
-        self._process, self._port = process, port
+    def __init__(self, process: asyncio.subprocess.Process, port: int, password: str) -> None:
+        self._process, self._port, self._password = process, port, password
 
     @classmethod
     async def start(cls) -> "Relay":
@@ -47,12 +51,13 @@ class Relay:
         )
         assert process.stdout is not None
         async with asyncio.timeout(REQUEST_TIMEOUT_S):
-            return cls(process, int(await process.stdout.readline()))
+            port, password = (await process.stdout.readline()).decode().split()
+        return cls(process, int(port), password)
 
     def environment(self, node: str) -> Mapping[str, str]:
         """The environment variables with which a node connects to controllers through the relay."""
         return {
-            "KLAMM_GRPC_PROXY": f"http://{node}@127.0.0.1:{self._port}",
+            "KLAMM_GRPC_PROXY": f"http://{node}:{self._password}@127.0.0.1:{self._port}",
             "no_grpc_proxy": "none.invalid",  # Overrides `no_proxy`, which often has localhost.
         }
 
@@ -81,6 +86,7 @@ class _Network:
     """The connections in the relay's process."""
 
     def __init__(self) -> None:
+        self.password = secrets.token_hex(16)
         self._names: dict[str, str] = {}
         self._cut: set[frozenset[str]] = set()
         self._changed = asyncio.Event()
@@ -97,7 +103,7 @@ class _Network:
         ends = [writer]
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                caller, address = _parsed(await reader.readuntil(b"\r\n\r\n"))
+                caller, address = _parsed(await reader.readuntil(b"\r\n\r\n"), self.password)
             pair = frozenset((caller, self._names.get(address, address)))
             await self._wait_connected(pair)
             host, _, port = address.rpartition(":")
@@ -131,18 +137,25 @@ class _Network:
             await self._changed.wait()
 
 
-def _parsed(request: bytes) -> tuple[str, str]:
-    """The name of the client, and the address that it requests. Raises: ValueError."""
+def _parsed(request: bytes, password: str) -> tuple[str, str]:
+    """The name of the client, and the address that it requests.
+
+    Raises:
+        ValueError: It is no CONNECT request, or lacks the password.
+    """
     first, *headers = request.decode().split("\r\n")
     method, address, _ = first.split(" ")
     fields = (header.partition(":") for header in headers)
     named = {key.lower(): value.strip() for key, _, value in fields}
     if method != "CONNECT":
         raise ValueError(method)
-    kind, _, credentials = named["proxy-authorization"].partition(" ")
+    kind, _, credentials = named.get("proxy-authorization", "").partition(" ")
     if kind != "Basic":
         raise ValueError(kind)
-    return base64.b64decode(credentials).decode().partition(":")[0], address
+    caller, _, sent = base64.b64decode(credentials).partition(b":")
+    if not secrets.compare_digest(sent, password.encode()):
+        raise ValueError("wrong password")
+    return caller.decode(), address
 
 
 def _say(what: object) -> None:
@@ -154,7 +167,7 @@ async def _main() -> None:
     """Run until standard input ends, which means that the parent process has ended."""
     network, loop = _Network(), asyncio.get_running_loop()
     server = await asyncio.start_server(network.serve, "127.0.0.1", 0)
-    _say(server.sockets[0].getsockname()[1])
+    _say(f"{server.sockets[0].getsockname()[1]} {network.password}")
     asked = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(asked), sys.stdin)
     while line := await asked.readline():

@@ -61,7 +61,7 @@ REQUEST_BUFFER_BYTES = 64 * 1024
 megabytes."""
 
 PROXY_VARIABLE = "KLAMM_GRPC_PROXY"
-"""http://NODE@host:port: the proxy with which `klamm.testing` simulates network partitions."""
+"""http://NODE:PASSWORD@host:port: the proxy with which tests simulate network partitions."""
 
 Options = Sequence[tuple[str, int]]
 

@@ -1,9 +1,13 @@
 """The process that connects the nodes of a test, until the test ends."""
 
+import asyncio
 import base64
 import socket
 import subprocess
 import sys
+from urllib.parse import urlsplit
+
+import pytest
 
 from klamm.cluster import relay
 from tests.deadline import DEADLINE_S
@@ -19,11 +23,11 @@ def test_the_process_ends_without_output_when_the_test_is_killed() -> None:
         text=True,
     )
     assert process.stdout is not None
-    port = int(process.stdout.readline())
-    who = base64.b64encode(b"broker-1:").decode()
+    port, password = process.stdout.readline().split()
+    who = base64.b64encode(f"broker-1:{password}".encode()).decode()
     with (
         socket.create_server(("127.0.0.1", 0)) as node,
-        socket.create_connection(("127.0.0.1", port), DEADLINE_S) as caller,
+        socket.create_connection(("127.0.0.1", int(port)), DEADLINE_S) as caller,
     ):
         address = f"127.0.0.1:{node.getsockname()[1]}"
         request = f"CONNECT {address} HTTP/1.1\r\nProxy-Authorization: Basic {who}\r\n\r\n"
@@ -31,3 +35,23 @@ def test_the_process_ends_without_output_when_the_test_is_killed() -> None:
         assert caller.recv(100).startswith(b"HTTP/1.1 200")
         assert process.communicate(timeout=DEADLINE_S) == ("", "")
     assert process.returncode == 0
+
+
+@pytest.mark.parametrize("credentials", [None, b"broker-1:", b"broker-1:guessed"])
+async def test_callers_without_the_password_are_not_connected(
+    credentials: bytes | None, capfd: pytest.CaptureFixture[str]
+) -> None:
+    started = await relay.Relay.start()
+    try:
+        port = urlsplit(started.environment("broker-1")["KLAMM_GRPC_PROXY"]).port
+        with socket.create_server(("127.0.0.1", 0)) as other:
+            request = f"CONNECT 127.0.0.1:{other.getsockname()[1]} HTTP/1.1\r\n".encode()
+            if credentials is not None:
+                request += b"Proxy-Authorization: Basic %s\r\n" % base64.b64encode(credentials)
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            writer.write(request + b"\r\n")
+            assert await asyncio.wait_for(reader.read(100), DEADLINE_S) == b""
+            writer.close()
+    finally:
+        await started.close()
+    assert capfd.readouterr().err == ""
