@@ -156,7 +156,7 @@ class History:
         of_topic = self._facts.get(Key(topic), {})
         count = int(of_topic[changes.PARTITIONS].value) if of_topic else 0
         numbers = range(count) if partition is None else [partition]
-        if not count or numbers[-1] >= count:
+        if not count or not 0 <= numbers[-1] < count:
             name = Key(topic, partition)
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no {name}")
         rows = [self._facts[Key(topic, number)] for number in numbers]

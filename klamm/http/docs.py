@@ -14,8 +14,12 @@ routes = APIRouter(include_in_schema=False)
 
 @routes.get("/docs/{path:path}")
 def show(path: str) -> Response:
-    file = (directory() / path).resolve()
-    if not file.is_relative_to(directory()) or not file.is_file():
+    try:
+        file = (directory() / path).resolve()
+        is_page = file.is_relative_to(directory()) and file.is_file()
+    except (OSError, ValueError):  # No file can have this name: it is too long, or has a NUL.
+        is_page = False
+    if not is_page:
         raise HTTPException(404, f"there is no page {path}")
     if file.suffix != ".md":
         return FileResponse(file)

@@ -14,7 +14,7 @@ def test_headings_have_the_anchors_of_github() -> None:
     assert re.findall(r'id="([^"]*)"', html) == ["a-broker-dies", "what-acksall-means-and-what-not"]
 
 
-@pytest.mark.parametrize("path", ["../pyproject.toml", "how-to", "none.md"])
+@pytest.mark.parametrize("path", ["../pyproject.toml", "how-to", "none.md", "n" * 300, "a\0"])
 def test_only_pages_are_shown(path: str) -> None:
     with pytest.raises(HTTPException):
         docs.show(path)
