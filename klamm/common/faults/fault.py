@@ -98,6 +98,8 @@ class Fault:
             elif not isinstance(value, str) or not 0 < len(value) <= TEXT_CHARACTERS_MAX:
                 limit = f"must be text of 1 to {TEXT_CHARACTERS_MAX:,} characters"
                 raise InvalidFaultError(field.name, f"{limit}, is {value!r}")
+            elif any("\ud800" <= character <= "\udfff" for character in value):
+                raise InvalidFaultError(field.name, f"must have no lone surrogate, is {value!r}")
         if self.api is not None:
             check_known("api", self.api, _APIS)
             named = selectors(_APIS[self.api])
