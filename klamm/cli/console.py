@@ -54,7 +54,7 @@ def console(
 
     where = target.find(directory, controller, None)
     servers = target.bootstrap_servers(network_of(context), where, timeout)
-    listener = listening.listen(host, port, only_shows=where.directory is None)
+    listener = listening.listen(host, port, may_only_show=where.directory is None)
 
     async def show(controllers: Controllers) -> None:
         from klamm.http import server

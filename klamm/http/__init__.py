@@ -8,5 +8,6 @@
     GET  /docs/…           docs: the documentation, for links of the page
     GET  /openapi.json     describes /api and /v3
 
-`access` decides who may send requests, and `server` runs it all.
+`access` decides who may send which requests, `paths` allows `/` in the ids of groups, and `server`
+runs it all.
 """

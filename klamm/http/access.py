@@ -1,11 +1,15 @@
 """Decides which HTTP requests are allowed.
 
-Without a token, only this machine can connect, and the pages of other sites in its browsers must
-not: requests for unknown host names (DNS rebinding) or from other origins are refused. With a
-token, requests must have it: `Authorization: Bearer TOKEN`. A browser gets a cookie with it from
-`/?token=TOKEN`.
+With a token, every request must have it: `Authorization: Bearer TOKEN`. A browser gets a cookie
+with it from `/?token=TOKEN`.
+
+Without a token, the pages of other sites in this machine's browsers must be kept out: requests for
+unknown host names (DNS rebinding) or from other origins are refused. This does not stop a program,
+which can send any header. So a port without a token that other machines can reach allows only GET
+and HEAD, and no route may change anything with these methods.
 """
 
+import re
 from secrets import compare_digest
 
 from starlette.requests import Request
@@ -16,15 +20,27 @@ from klamm.http.listening import LOCAL, TOKEN_VARIABLE
 
 COOKIE = "klamm_token"
 
+READING_METHODS = ("GET", "HEAD")
 
-def refusal(request: Request, token: str | None) -> tuple[int, str] | None:
-    """Returns the status and the reason if the request is not allowed."""
+
+def refusal(request: Request, token: str | None, *, only_shows: bool) -> tuple[int, str] | None:
+    """The status and the reason if the request is not allowed, otherwise None.
+
+    Args:
+        request: Its body is not read.
+        token: The token that requests need, or None.
+        only_shows: Refuse requests that could change something.
+    """
+    # Not `request.url`: it has the server's own address if Starlette cannot parse the header.
+    host = request.headers.get("host", "").lower()
     origin = request.headers.get("origin")
-    if origin is not None and origin != f"{request.url.scheme}://{request.url.netloc}":
+    if origin is not None and origin != f"{request.scope['scheme']}://{host}":
         return 403, f"requests from {origin} are not allowed"
+    if only_shows and request.method not in READING_METHODS:
+        return 403, f"this port only shows the cluster, because it has no {TOKEN_VARIABLE}"
     if token is None:
-        host = request.url.hostname or ""
-        return None if host in LOCAL else (421, f"{host!r} is not a name of this machine")
+        name = re.sub(r":[0-9]+$", "", host).removeprefix("[").removesuffix("]")
+        return None if name in LOCAL else (421, f"{name!r} is not a name of this machine")
     scheme, _, bearer = request.headers.get("authorization", "").partition(" ")
     sent = bearer if scheme.lower() == "bearer" else ""
     sent = sent or request.cookies.get(COOKIE, "") or request.query_params.get("token", "")
@@ -36,13 +52,13 @@ def refusal(request: Request, token: str | None) -> tuple[int, str] | None:
 class OnlyAllowed:
     """Answers requests that are not allowed."""
 
-    def __init__(self, app: ASGIApp, token: str | None) -> None:
-        self._app, self._token = app, token
+    def __init__(self, app: ASGIApp, token: str | None, *, only_shows: bool) -> None:
+        self._app, self._token, self._only_shows = app, token, only_shows
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "http":
-            request = Request(scope)
-            if (refused := refusal(request, self._token)) is not None:
+            refused = refusal(Request(scope), self._token, only_shows=self._only_shows)
+            if refused is not None:
                 await JSONResponse({"detail": refused[1]}, refused[0])(scope, receive, send)
                 return
         await self._app(scope, receive, send)

@@ -19,6 +19,7 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from klamm.common.errors import KlammError, StartError
 from klamm.common.faults.fault import Fault, check_known
+from klamm.http.paths import GroupId
 from klamm.testing.cluster import POLL_S, TIMEOUT_S, Cluster, timed_out
 from klamm.testing.faults import RequestFault
 
@@ -348,7 +349,7 @@ def _state_routes(kafka: Cluster) -> APIRouter:
         ]
 
     @routes.get("/groups/{group}")
-    def describe_group(group: str) -> GroupState:
+    def describe_group(group: GroupId) -> GroupState:
         """Who coordinates a consumer group, and how far it is."""
         now = kafka.group(group)
         return GroupState(

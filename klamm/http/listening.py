@@ -21,26 +21,32 @@ class HttpListener:
     """Requests need it, unless it is None."""
 
     @property
+    def only_shows(self) -> bool:
+        """Whether changes are refused, because other machines can connect without a token."""
+        return self.token is None and self.socket.getsockname()[0] not in LOCAL
+
+    @property
     def url(self) -> str:
         host, port, *_ = self.socket.getsockname()
         return f"http://{f'[{host}]' if ':' in host else host}:{port}/"
 
 
 def listen(
-    host: str = LOCAL[1], port: int | None = None, *, only_shows: bool = False
+    host: str = LOCAL[1], port: int | None = None, *, may_only_show: bool = False
 ) -> HttpListener:
     """Open the listening socket.
 
     Args:
         host: The address to listen on.
         port: 0 stands for any free port; None for `PORT`, or any free one if that is in use.
-        only_shows: Whether requests can change nothing.
+        may_only_show: If other machines can connect and there is no token, open a port that
+            refuses all changes instead of raising an error.
 
     Raises:
         StartError: The address cannot be used, or other machines could connect without a token.
     """
     token = os.environ.get(TOKEN_VARIABLE) or None
-    if token is None and host not in LOCAL and not only_shows:
+    if token is None and host not in LOCAL and not may_only_show:
         raise StartError(
             f"Other machines can connect to {host}. Set a token in {TOKEN_VARIABLE}, which HTTP "
             "requests then need."

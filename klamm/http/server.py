@@ -7,9 +7,9 @@ from importlib import metadata, resources
 
 import uvicorn
 from fastapi import APIRouter, FastAPI, HTTPException, Request
-from fastapi.exception_handlers import request_validation_exception_handler
+from fastapi.encoders import jsonable_encoder
 from fastapi.exceptions import RequestValidationError
-from fastapi.responses import HTMLResponse, JSONResponse, Response, StreamingResponse
+from fastapi.responses import HTMLResponse, Response, StreamingResponse
 from fastapi.staticfiles import StaticFiles
 
 from klamm.common.errors import IndefiniteError, KlammError
@@ -17,6 +17,7 @@ from klamm.http import docs, rest
 from klamm.http.access import OnlyAllowed, remember_token
 from klamm.http.history_api import history_routes
 from klamm.http.listening import HttpListener
+from klamm.http.paths import KeepSegments
 from klamm.http.view import View
 
 PAGES_MAX = 50
@@ -28,13 +29,13 @@ CONTENT_POLICY = "default-src 'self'; img-src data:"
 """Browsers run only scripts of this server, whatever is in records."""
 
 
-def application(view: View, routes: APIRouter, token: str | None) -> FastAPI:
+def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAPI:
     """Create the web application.
 
     Args:
         view: The content of the page.
         routes: The API.
-        token: See `access`.
+        listener: The port, which decides who may do what; see `access`.
     """
     app = FastAPI(
         title="Klamm",
@@ -45,7 +46,8 @@ def application(view: View, routes: APIRouter, token: str | None) -> FastAPI:
     )
     app.include_router(routes)
     app.include_router(history_routes(view.controllers, view.directory))
-    app.add_middleware(OnlyAllowed, token=token)
+    app.add_middleware(KeepSegments)
+    app.add_middleware(OnlyAllowed, token=listener.token, only_shows=listener.only_shows)
     app.include_router(rest.routes)
     app.include_router(docs.routes)
     app.state.brokers = view.brokers
@@ -77,17 +79,22 @@ async def _answer_invalid(request: Request, error: Exception) -> Response:
     if request.headers.get("content-type", "").partition(";")[0] != "application/json" and any(
         problem["loc"] == ("body",) for problem in error.errors()
     ):
-        return JSONResponse({"detail": "needs the header `content-type: application/json`"}, 415)
-    return await request_validation_exception_handler(request, error)
+        return _error(415, "needs the header `content-type: application/json`")
+    return _error(422, jsonable_encoder(error.errors()))
 
 
-async def _answer_error(_: Request, error: Exception) -> JSONResponse:
+async def _answer_error(_: Request, error: Exception) -> Response:
     """504: it may have happened. 409 and 422: it has not."""
     if isinstance(error, (TimeoutError, IndefiniteError)):
         status = 504
     else:
         status = 422 if isinstance(error, ValueError) else 409
-    return JSONResponse({"detail": str(error) or "no response in time"}, status)
+    return _error(status, str(error) or "no response in time")
+
+
+def _error(status: int, detail: object) -> Response:
+    # In ASCII: `detail` may quote a lone surrogate of the request, which UTF-8 cannot encode.
+    return Response(json.dumps({"detail": detail}), status, media_type="application/json")
 
 
 async def _events(view: View, open_pages: set[object]) -> AsyncIterator[str]:
@@ -109,7 +116,7 @@ async def _events(view: View, open_pages: set[object]) -> AsyncIterator[str]:
 
 async def serve(view: View, routes: APIRouter, listener: HttpListener) -> None:
     """Serve until cancelled; in the main thread also until SIGINT or SIGTERM."""
-    app = application(view, routes, listener.token)
+    app = application(view, routes, listener)
     config = uvicorn.Config(app, log_level="warning", timeout_graceful_shutdown=1, lifespan="off")
     async with asyncio.TaskGroup() as tasks:
         updates = tasks.create_task(view.run())

@@ -4,6 +4,7 @@ import base64
 import json
 import time
 from collections.abc import Iterator
+from urllib.parse import quote
 
 import httpx
 import pytest
@@ -219,3 +220,33 @@ def test_a_record_that_cannot_be_produced_has_an_error_of_its_own(rest: httpx.Cl
     )
     assert [row["error_code"] for row in receipts] == [40002, 40002, 200]
     assert "is not base64" in str(receipts[0]["message"])
+
+
+@pytest.mark.parametrize("group", ["team/shop", "shop/lags", "100%2F ü?"])
+def test_the_id_of_a_group_can_have_any_characters(rest: httpx.Client, group: str) -> None:
+    rest.post("/topics", json={"topic_name": "slashed"})
+    path = f"/consumer-groups/{quote(group, safe='')}"
+    committed = rest.put(f"{path}/lags/slashed/partitions/0", json={"current_offset": 0})
+    assert committed.status_code == 204, committed.text
+    found = rest.get(path).json()
+    assert found["consumer_group_id"] == group
+    (lag,) = rest.get(found["lags"]["related"]).json()["data"]
+    assert lag["consumer_group_id"] == group
+    of_api = rest.get(rest.base_url.join(f"/api/groups/{quote(group, safe='')}"))
+    assert of_api.json()["state"] == "empty"
+    assert rest.delete(path).status_code == 204
+
+
+def test_a_negative_partition_is_not_found(rest: httpx.Client) -> None:
+    create(rest, "explained")
+    assert rest.get(rest.base_url.join("/api/why/explained/-1")).status_code == 404
+
+
+def test_a_fault_with_a_lone_surrogate_is_refused_and_not_set(rest: httpx.Client) -> None:
+    faults, cluster = map(rest.base_url.join, ("/api/faults", "/api/cluster"))
+    fault = json.dumps({"client_id": "\ud800", "then": "request lost"})
+    refused = rest.post(faults, content=fault, headers={"content-type": "application/json"})
+    assert refused.status_code == 422
+    assert "client_id: must have no lone surrogate" in refused.text
+    assert rest.get(faults).json() == []
+    assert rest.get(cluster).status_code == 200

@@ -8,6 +8,7 @@ from pydantic import Field
 
 from klamm.admin import groups
 from klamm.admin.groups import Position
+from klamm.http.paths import GroupId
 from klamm.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute
 
 GROUPS = "consumer-groups"
@@ -29,7 +30,7 @@ async def list_groups(cluster: Here) -> Json:
 
 
 @routes.get("/{group}")
-async def describe_group(cluster: Here, group: str) -> Json:
+async def describe_group(cluster: Here, group: GroupId) -> Json:
     found = await groups.describe(cluster.client, group)
     kind = "Classic" if found.epoch is None else "Consumer"
     return {
@@ -40,13 +41,13 @@ async def describe_group(cluster: Here, group: str) -> Json:
 
 
 @routes.delete("/{group}", status_code=204)
-async def delete_group(cluster: Here, group: str) -> None:
+async def delete_group(cluster: Here, group: GroupId) -> None:
     """Delete a group with its offsets. It must have no members."""
     await groups.delete(cluster.client, group)
 
 
 @routes.get("/{group}/consumers")
-async def list_consumers(cluster: Here, group: str) -> Json:
+async def list_consumers(cluster: Here, group: GroupId) -> Json:
     found = await groups.describe(cluster.client, group)
     rows = (
         cluster.resource(
@@ -67,7 +68,7 @@ async def list_consumers(cluster: Here, group: str) -> Json:
 
 
 @routes.get("/{group}/lag-summary")
-async def summarize_lag(cluster: Here, group: str) -> Json:
+async def summarize_lag(cluster: Here, group: GroupId) -> Json:
     _, positions = await groups.progress(cluster.client, group, waits=False)
     most = max(positions, key=lambda position: position.unread, default=None)
     member = None if most is None else most.member
@@ -86,7 +87,7 @@ async def summarize_lag(cluster: Here, group: str) -> Json:
 
 
 @routes.get("/{group}/lags")
-async def list_lags(cluster: Here, group: str) -> Json:
+async def list_lags(cluster: Here, group: GroupId) -> Json:
     _, positions = await groups.progress(cluster.client, group, waits=False)
     rows = (_lag(cluster, group, position) for position in positions)
     return cluster.collection("KafkaConsumerLag", (GROUPS, group, "lags"), rows)
@@ -94,7 +95,7 @@ async def list_lags(cluster: Here, group: str) -> Json:
 
 @routes.put("/{group}/lags/{topic}/partitions/{partition}", status_code=204)
 async def set_position(
-    cluster: Here, group: str, topic: str, partition: int, position: NewPosition
+    cluster: Here, group: GroupId, topic: str, partition: int, position: NewPosition
 ) -> None:
     """Commit another offset. The group must have no members; it need not exist."""
     await groups.commit(cluster.client, group, {(topic, partition): position.current_offset})

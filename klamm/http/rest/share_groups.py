@@ -9,6 +9,7 @@ from klamm.admin import groups, offsets, share_groups
 from klamm.admin.groups import Group
 from klamm.admin.offsets import Timestamp
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.http.paths import GroupId
 from klamm.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute
 
 GROUPS = "share-groups"
@@ -33,19 +34,19 @@ async def list_share_groups(cluster: Here) -> Json:
 
 
 @routes.get("/{group}")
-async def describe_share_group(cluster: Here, group: str) -> Json:
+async def describe_share_group(cluster: Here, group: GroupId) -> Json:
     return _row(cluster, await share_groups.describe(cluster.client, group))
 
 
 @routes.delete("/{group}", status_code=204)
-async def delete_share_group(cluster: Here, group: str) -> None:
+async def delete_share_group(cluster: Here, group: GroupId) -> None:
     """Delete a group with its offsets. It must have no members."""
     await share_groups.describe(cluster.client, group)
     await groups.delete(cluster.client, group)
 
 
 @routes.get("/{group}/consumers")
-async def list_share_group_consumers(cluster: Here, group: str) -> Json:
+async def list_share_group_consumers(cluster: Here, group: GroupId) -> Json:
     found = await share_groups.describe(cluster.client, group)
     rows = (
         cluster.resource(
@@ -65,7 +66,7 @@ async def list_share_group_consumers(cluster: Here, group: str) -> Json:
 
 
 @routes.get("/{group}/lags")
-async def list_share_group_lags(cluster: Here, group: str) -> Json:
+async def list_share_group_lags(cluster: Here, group: GroupId) -> Json:
     """Where the group is in each partition: all records before `start_offset` are done, and of the
     later ones all but `lag`."""
     starts = await share_groups.offsets(cluster.client, group)
@@ -87,7 +88,9 @@ async def list_share_group_lags(cluster: Here, group: str) -> Json:
 
 
 @routes.put("/{group}/lags/{topic}/partitions/{partition}", status_code=204)
-async def set_start(cluster: Here, group: str, topic: str, partition: int, start: NewStart) -> None:
+async def set_start(
+    cluster: Here, group: GroupId, topic: str, partition: int, start: NewStart
+) -> None:
     """Let a group start at another offset. It must have no members; it need not exist."""
     await share_groups.reset(cluster.client, group, {(topic, partition): start.start_offset})
 

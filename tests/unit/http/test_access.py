@@ -23,7 +23,7 @@ def status(token: str | None, query: str = "", **headers: str) -> int | None:
             "headers": [(name.encode(), text.encode()) for name, text in named.items()],
         }
     )
-    refused = refusal(request, token)
+    refused = refusal(request, token, only_shows=False)
     return None if refused is None else refused[0]
 
 
@@ -33,6 +33,11 @@ def test_requests_of_other_pages_are_refused() -> None:
     assert status(None, origin="http://evil.example") == 403
     assert status(None, origin="null") == 403
     assert status(None, host="evil.example:9099") == 421, "by DNS rebinding"
+
+
+@pytest.mark.parametrize("host", ["localhost", "LOCALHOST:80", "127.0.0.1:9099", "[::1]:9099"])
+def test_the_names_of_this_machine_are_allowed(host: str) -> None:
+    assert status(None, host=host) is None
 
 
 @pytest.mark.parametrize("host", ["localhost:9099", "10.0.0.7:9099"])
@@ -49,7 +54,7 @@ def test_other_machines_need_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(TOKEN_VARIABLE, raising=False)
     with pytest.raises(StartError, match=TOKEN_VARIABLE):
         listen("0.0.0.0", 0)
-    listen("0.0.0.0", 0, only_shows=True).socket.close()
+    listen("0.0.0.0", 0, may_only_show=True).socket.close()
     monkeypatch.setenv(TOKEN_VARIABLE, "secret")
     listener = listen("0.0.0.0", 0)
     listener.socket.close()
