@@ -12,5 +12,5 @@ this package.
     reachable     why a cluster cannot be used
     history       what has happened, and why the metadata is as it is, in words; with `changes`
                   and `reasons`
-    controllers   the interface of the controllers' gRPC services
+    controllers   the interface of the controllers' gRPC services, and the loop over their pages
 """

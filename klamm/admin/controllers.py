@@ -1,13 +1,19 @@
 """The interface of the controllers' gRPC services for commands and tests."""
 
-from collections.abc import AsyncIterator, Sequence
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from copy import copy
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from klamm.common.ids import Offset
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
     from klamm.v1 import admin_pb2 as admin
     from klamm.v1 import metadata_pb2 as metadata
+
+PAGE_SIZE = 1_000
+"""The most items that controllers put in one response."""
+
+Response = TypeVar("Response")
 
 
 class Controllers(Protocol):
@@ -60,3 +66,22 @@ class Controllers(Protocol):
     ) -> AsyncIterator["metadata.WatchResponse"]: ...
 
     def backup(self, timeout_ms: int) -> AsyncIterator["metadata.BackupResponse"]: ...
+
+
+async def all_pages(
+    call: Callable[[Any, int], Awaitable[Response]], request: Any, timeout_ms: int
+) -> Response:
+    """Request one page after the other, and merge the responses into one.
+
+    Args:
+        call: A method of `Controllers` whose responses have a `next_page_token`.
+        request: The request for the first page.
+        timeout_ms: The timeout for each page.
+    """
+    request = copy(request)
+    request.page_size = PAGE_SIZE
+    whole: Any = await call(request, timeout_ms)
+    while whole.next_page_token:
+        request.page_token, whole.next_page_token = whole.next_page_token, ""
+        whole.MergeFrom(await call(request, timeout_ms))
+    return cast("Response", whole)

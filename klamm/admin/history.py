@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from klamm.admin import changes, reasons
 from klamm.admin.changes import INTERNAL, Change, Key, Value
-from klamm.admin.controllers import Controllers
+from klamm.admin.controllers import Controllers, all_pages
 from klamm.admin.reasons import Reason, reason
 from klamm.cluster import cluster_file
 from klamm.cluster.cluster_file import NodeEvent
@@ -25,7 +25,6 @@ from klamm.common.ids import Offset
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
     from klamm.v1 import metadata_pb2 as pb
 
-PAGE_SIZE = 1_000
 READ_INTERVAL_MS, FOLLOW_INTERVAL_MS = 100, 1_000
 """A controller reports so often how far it is in the log, even if there is nothing new. If it is
 silent for the time-out, another is used."""
@@ -328,16 +327,8 @@ async def _topics_at(offset: Offset, controllers: Controllers, timeout_ms: int) 
     from klamm.v1 import metadata_pb2 as pb
 
     consistency = pb.Consistency(level=pb.CONSISTENCY_LEVEL_EXACT, offset=offset)
-    topics, token = list[pb.Topic](), ""
-    while True:
-        request = pb.DescribeTopicsRequest(
-            consistency=consistency, page_size=PAGE_SIZE, page_token=token
-        )
-        answer = await controllers.describe_topics(request, timeout_ms=timeout_ms)
-        topics += answer.topics
-        token = answer.next_page_token
-        if not token:
-            return topics
+    request = pb.DescribeTopicsRequest(consistency=consistency)
+    return list((await all_pages(controllers.describe_topics, request, timeout_ms)).topics)
 
 
 def _is_internal(change: Change) -> bool:

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from klamm.admin.controllers import Controllers
+from klamm.admin.controllers import Controllers, all_pages
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from klamm.v1 import metadata_pb2 as metadata
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="Brokers.")
-
-PAGE_SIZE = 1_000
 
 
 @app.callback()
@@ -37,15 +35,9 @@ def list_(connection: Connection, format_: OutputOption = Output.TABLE) -> None:
     async def question(controllers: Controllers) -> list[dict[str, Any]]:
         from klamm.v1 import metadata_pb2 as metadata
 
-        brokers: list[dict[str, Any]] = []
-        token = ""
-        while True:
-            request = metadata.ListBrokersRequest(page_size=PAGE_SIZE, page_token=token)
-            answer = await controllers.list_brokers(request, timeout_ms=connection.timeout_ms)
-            brokers.extend(broker_json(broker) for broker in answer.brokers)
-            token = answer.next_page_token
-            if not token:
-                return brokers
+        request = metadata.ListBrokersRequest()
+        response = await all_pages(controllers.list_brokers, request, connection.timeout_ms)
+        return [broker_json(broker) for broker in response.brokers]
 
     brokers = connection.ask(question)
     if format_ is Output.JSON:

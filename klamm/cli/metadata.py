@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 import typer
 
-from klamm.admin.controllers import Controllers
+from klamm.admin.controllers import Controllers, all_pages
 from klamm.cli import output, target
 from klamm.cli.brokers import broker_json
 from klamm.cli.connection import Connection, pass_connection
@@ -17,7 +17,6 @@ from klamm.common.ids import Offset
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="The cluster's metadata.")
 
 PROGRESS_INTERVAL_MS = 100
-PAGE_SIZE = 1_000
 
 
 CONTROL_RECORDS = ("leader_change", "voters", "snapshot_header", "snapshot_footer")
@@ -102,24 +101,15 @@ def _image(at: int | None, timeout_ms: int) -> Callable[[Controllers], Awaitable
         cluster = await controllers.describe_cluster(
             metadata.DescribeClusterRequest(consistency=consistency), timeout_ms=timeout_ms
         )
-        topics: list[dict[str, Any]] = []
-        token = ""
-        while True:
-            request = metadata.DescribeTopicsRequest(
-                consistency=consistency, page_size=PAGE_SIZE, page_token=token
-            )
-            answer = await controllers.describe_topics(request, timeout_ms=timeout_ms)
-            topics.extend(output.message_json(topic) for topic in answer.topics)
-            token = answer.next_page_token
-            if not token:
-                break
+        request = metadata.DescribeTopicsRequest(consistency=consistency)
+        answer = await all_pages(controllers.describe_topics, request, timeout_ms)
         return {
             "offset": answer.header.offset,
             "epoch": answer.header.epoch,
             "leader_id": answer.header.leader_id,
             "cluster_id": answer.header.cluster_id,
             "brokers": [broker_json(broker) for broker in cluster.brokers],
-            "topics": topics,
+            "topics": [output.message_json(topic) for topic in answer.topics],
         }
 
     return question

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Any, Self
 
+from klamm.admin.controllers import all_pages
 from klamm.cluster.fault_service import NOTICED_MAX, InjectedFault
 from klamm.common.errors import KlammError
 from klamm.common.faults.fault import Fault
@@ -91,9 +92,11 @@ class SweptCluster(Cluster):
     def verdict(self) -> list[str]:
         """What went wrong with the data since the last `reset`, in words; see `sweep.verdict`."""
         began_s = time.monotonic()
-        request = metadata_pb2.DescribeTopicsRequest(page_size=1_000)
+        request = metadata_pb2.DescribeTopicsRequest()
         try:
-            found = self._ask(lambda client: client.describe_topics(request), READ_S)
+            found = self._ask(
+                lambda client: all_pages(client.describe_topics, request, 30_000), READ_S
+            )
         except (KlammError, TimeoutError) as error:
             return [f"{NOT_LOOKED_AT} the data, since {str(error) or 'no controller responds'}."]
         # Internal topics first: a transaction that ends meanwhile is not open in the others.

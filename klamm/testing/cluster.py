@@ -24,6 +24,7 @@ from typing import Any, Self, TypeVar
 from confluent_kafka import KafkaError, Producer
 
 from klamm.admin import configs, groups, history
+from klamm.admin.controllers import all_pages
 from klamm.admin.kafka_client import CoordinatorType, KafkaClient
 from klamm.admin.records import StoredRecord
 from klamm.cluster import credentials
@@ -531,11 +532,11 @@ class Cluster:
 
     def topics(self, *names: str) -> list[metadata_pb2.Topic]:
         """Topics with leaders, replicas and ISRs. No name stands for all topics."""
-        request = metadata_pb2.DescribeTopicsRequest(names=names, page_size=1_000)
+        request = metadata_pb2.DescribeTopicsRequest(names=names)
 
         async def describe() -> list[metadata_pb2.Topic]:
             self._queries = self._queries or self._client()
-            return list((await self._queries.describe_topics(request)).topics)
+            return list((await all_pages(self._queries.describe_topics, request, 30_000)).topics)
 
         return self._run(describe())
 

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import OFFSET_END, Consumer, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient
+from confluent_kafka.admin import AdminClient, NewTopic
 
+from klamm.admin.controllers import PAGE_SIZE
 from klamm.common.errors import ApiError, StartError
 from klamm.testing import AsyncCluster, Cluster
 from tests.deadline import PROCESSES_S
@@ -96,6 +97,17 @@ def test_records_of_several_responses(kafka: Cluster) -> None:
     values = [str(number) * 600_000 for number in range(4)]
     kafka.produce("orders", *values)
     assert kafka.records("orders") == values
+
+
+@pytest.mark.klamm(controllers=1, brokers=1)
+def test_more_topics_than_fit_in_one_response(kafka: Cluster) -> None:
+    names = [f"topic-{number:04}" for number in range(PAGE_SIZE)]
+    admin = AdminClient({**kafka.client_settings})
+    for created in admin.create_topics([NewTopic(name, 1) for name in names]).values():
+        created.result(PROCESSES_S)
+    kafka.create_topic("zzz")
+    assert [topic.name for topic in kafka.topics()] == [*names, "zzz"]
+    kafka.fault("Produce", topic="zzz", then="request lost")
 
 
 def test_a_paused_broker_keeps_no_test_from_looking(kafka: Cluster) -> None:
