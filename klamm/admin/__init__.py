@@ -7,7 +7,7 @@ this package.
           │
     error_descriptions    Kafka's words for error codes
 
-    kafka         records, and the controllers of brokers, with confluent-kafka
+    kafka         Klamm's producer and consumer, with confluent-kafka
     librdkafka    its configuration, from that of Java clients
     reachable     why a cluster cannot be used
     history       what has happened, and why the metadata is as it is, in words; with `changes`

@@ -2,11 +2,11 @@
 
 import logging
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
+import confluent_kafka
 from confluent_kafka import (
     OFFSET_BEGINNING,
     OFFSET_END,
@@ -14,13 +14,12 @@ from confluent_kafka import (
     KafkaError,
     KafkaException,
     Message,
-    Producer,
     TopicPartition,
 )
 from confluent_kafka.admin import AdminClient
 
 from klamm.admin import reachable
-from klamm.admin.librdkafka import security_settings
+from klamm.admin.librdkafka import PARTITIONER, security_settings
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import ErrorCode, KlammError, StartError, UnreachableError
 
@@ -46,6 +45,81 @@ _GONE = frozenset(
         KafkaError._RESOLVE,  # noqa: SLF001
     }
 )
+
+
+@dataclass(slots=True)
+class Produced:
+    """How many records were acknowledged, and how many were not."""
+
+    acknowledged: int = 0
+    failed: int = 0
+    first_error: KafkaError | None = None
+    why: KlammError | None = None
+    """The first error, for the user."""
+
+    def on_delivery(self, error: KafkaError | None, _message: Message) -> None:
+        if error is None:
+            self.acknowledged += 1
+            return
+        self.failed += 1
+        self.first_error = self.first_error or error
+
+
+class Producer(confluent_kafka.Producer):
+    """The producer of `klamm produce`, the fixture, the REST API and the tour. It chooses the same
+    partition for a key as Java's producer, and waits while its queue is full."""
+
+    def __init__(self, config: dict[str, Any]) -> None:
+        super().__init__({"partitioner": PARTITIONER, **config})
+
+    def send(self, topic: str, partition: int | None, **record: Any) -> None:
+        """Queue a record. If the queue is full, wait until an earlier record is acknowledged or
+        reaches its delivery timeout.
+
+        Args:
+            topic: The topic's name.
+            partition: None chooses it by the key.
+            record: Other arguments of `produce`: `value`, `key`, `on_delivery`, …
+
+        Raises:
+            KafkaException: librdkafka refuses the record.
+        """
+        where = ANY_PARTITION if partition is None else partition
+        while True:
+            try:
+                return self.produce(topic, partition=where, **record)
+            except BufferError:
+                self.poll(POLL_S)
+
+    def send_all(
+        self,
+        topic: str,
+        partition: int | None,
+        records: Iterable[tuple[str | bytes | None, str | bytes]],
+        timeout_s: float,
+    ) -> Produced:
+        """Send pairs of key and value, then wait at most `timeout_s` for their acknowledgements.
+        Stops at the first record that librdkafka refuses."""
+        produced = Produced()
+        try:
+            try:
+                for key, value in records:
+                    self.send(
+                        topic, partition, key=key, value=value, on_delivery=produced.on_delivery
+                    )
+                    self.poll(0)
+            finally:
+                left = self.flush(timeout_s)
+        except (KafkaException, SystemError) as error:
+            # A fatal error, for example because the producer got no id. librdkafka raises it from
+            # any method; in a callback, Python converts it to a SystemError.
+            cause = error.__cause__ if isinstance(error, SystemError) else error
+            if not isinstance(cause, KafkaException):
+                raise
+            produced.first_error = cause.args[0]
+            left = self.flush(timeout_s)
+        produced.failed += left
+        return produced
 
 
 def client_config(
@@ -141,24 +215,6 @@ def _known(
     return [partition]
 
 
-@dataclass(slots=True)
-class Produced:
-    """The result of `produce`."""
-
-    acknowledged: int = 0
-    failed: int = 0
-    first_error: KafkaError | None = None
-    why: KlammError | None = None
-    """The first error, for the user."""
-
-    def on_delivery(self, error: KafkaError | None, _message: Message) -> None:
-        if error is None:
-            self.acknowledged += 1
-            return
-        self.failed += 1
-        self.first_error = self.first_error or error
-
-
 def produce(
     config: dict[str, Any],
     topic: str,
@@ -177,36 +233,10 @@ def produce(
         _known(producer, topic, partition, timeout_s)
     except KafkaException as error:
         raise failure(error.args[0]) from error
-    produced = Produced()
-    where = ANY_PARTITION if partition is None else partition
-    try:
-        try:
-            for key, value in records:
-                _send(producer, partial(producer.produce, topic, value, key, where), produced)
-        finally:
-            left = producer.flush(timeout_s)
-    except (KafkaException, SystemError) as error:
-        # A fatal error, for example because the producer got no id. librdkafka raises it from any
-        # method; in a callback, Python converts it to a SystemError.
-        cause = error.__cause__ if isinstance(error, SystemError) else error
-        if not isinstance(cause, KafkaException):
-            raise
-        produced.first_error = cause.args[0]
-        left = producer.flush(timeout_s)
-    produced.failed += left
+    produced = producer.send_all(topic, partition, records, timeout_s)
     if produced.first_error is not None:
         produced.why = failure(produced.first_error, producer)
     return produced
-
-
-def _send(producer: Producer, send: Callable[..., None], produced: Produced) -> None:
-    while True:
-        try:
-            send(produced.on_delivery)
-            break
-        except BufferError:  # librdkafka's queue is full, so wait.
-            producer.poll(POLL_S)
-    producer.poll(0)
 
 
 def consume(

@@ -12,6 +12,9 @@ from klamm.common.config.sources import Given
 
 BYTES_A_KB = 1_024
 
+PARTITIONER = "murmur2_random"
+"""Hashes keys as Java's producer does. librdkafka's default, CRC32, chooses other partitions."""
+
 _RENAMED = {
     "buffer.memory": "queue.buffering.max.kbytes",
     "fetch.max.wait.ms": "fetch.wait.max.ms",
@@ -27,9 +30,9 @@ _OVERRIDDEN = ("bootstrap.servers", "key.", "value.")
 _PRODUCER_DEFAULTS = {
     "delivery.timeout.ms": "120000",
     "message.max.bytes": "1048576",
-    "partitioner": "murmur2_random",
+    "partitioner": PARTITIONER,
 }
-"""As in Java. Each key has to get the same partition from all producers."""
+"""The defaults of Java's producer."""
 
 
 def producer_settings(given: Iterable[Given]) -> dict[str, Any]:

@@ -8,15 +8,9 @@ import threading
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-from confluent_kafka import (
-    Consumer,
-    KafkaError,
-    Message,
-    Producer,
-    TopicPartition,
-)
+from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
 
-from klamm.admin.kafka import client_config
+from klamm.admin.kafka import Producer, client_config
 from klamm.common.clock import Clock
 
 GROUP = "klamm-tour"
@@ -154,15 +148,7 @@ class Traffic:
             self.deliveries.sent_at_of_last_ack_ms[partition] = sent_at_ms
             self.deliveries.acked_at_ms[partition] = self._clock.monotonic_ms()
 
-        value = str(sequence).encode()
-        while True:
-            try:
-                producer.produce(
-                    self._topic, value=value, partition=partition, on_delivery=on_delivery
-                )
-                return
-            except BufferError:  # librdkafka's queue is full: a limit, so wait.
-                producer.poll(0.1)
+        producer.send(self._topic, partition, value=str(sequence), on_delivery=on_delivery)
 
     def _consume(self, owned: set[int]) -> None:
         """Run a member of the group. `owned` is kept up to date with its partitions."""

@@ -21,10 +21,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from confluent_kafka import KafkaError, Producer
-
 from klamm.admin import configs, groups, history
 from klamm.admin.controllers import all_pages
+from klamm.admin.kafka import Producer
 from klamm.admin.kafka_client import CoordinatorType, KafkaClient
 from klamm.admin.records import StoredRecord
 from klamm.cluster import credentials
@@ -631,24 +630,20 @@ class Cluster:
         Raises:
             RuntimeError: Some records were not acknowledged. The message says why.
         """
-        errors: list[KafkaError] = []
-        keys = {name.replace("_", "."): value for name, value in config.items()}
-        settings = {**self.client_settings, "client.id": TEST_PRODUCER, "log_level": 0}
-        producer = Producer({**settings, **keys})
-        for value in values:
-            producer.produce(
-                topic,
-                value,
-                key,
-                on_delivery=lambda error, _: errors.append(error) if error else None,
-            )
-        left = producer.flush(TIMEOUT_S)
-        if errors or left:
-            # Clients do not tell why they have tried again until the time-out.
-            why = self._lack_of_replicas(topic) or (
-                errors[0] if errors else f"no response within {TIMEOUT_S:g} s"
-            )
-            raise RuntimeError(f"{left + len(errors)} records were not acknowledged: {why}")
+        settings = {
+            **self.client_settings,
+            "client.id": TEST_PRODUCER,
+            "log_level": 0,
+            "message.timeout.ms": round((TIMEOUT_S + 1) * 1_000),  # Limits waits for the queue.
+            **{name.replace("_", "."): value for name, value in config.items()},
+        }
+        records = ((key, value) for value in values)
+        produced = Producer(settings).send_all(topic, None, records, TIMEOUT_S)
+        if missing := len(values) - produced.acknowledged:
+            # Clients do not tell why they have retried until the timeout.
+            why = self._lack_of_replicas(topic) or produced.first_error
+            why = why or f"no response within {TIMEOUT_S:g} s"
+            raise RuntimeError(f"{missing} records were not acknowledged: {why}")
 
     def _lack_of_replicas(self, topic: str) -> str:
         """Which partition refuses records with acks=all, because too few of its replicas are in

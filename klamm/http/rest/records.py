@@ -11,12 +11,12 @@ from functools import cache, partial
 from typing import Annotated, Any, Literal
 from urllib.parse import urlencode
 
-from confluent_kafka import KafkaError, KafkaException, Message, Producer
+from confluent_kafka import KafkaError, KafkaException, Message
 from fastapi import APIRouter, HTTPException, Query, Request, Response
 from pydantic import Field, ValidationError, field_validator
 
 from klamm.admin import records, topics
-from klamm.admin.kafka import ANY_PARTITION, POLL_S, client_config, failure
+from klamm.admin.kafka import POLL_S, Producer, client_config, failure
 from klamm.admin.offsets import Timestamp
 from klamm.admin.records import Positions, StoredRecord
 from klamm.http.rest.cluster import (
@@ -176,18 +176,8 @@ def _objects(text: str) -> list[object]:
 
 @cache
 def _producer(brokers: Brokers) -> Producer:
-    """The partition of a key is that of Java's producers."""
-    return Producer(
-        client_config(
-            brokers.servers,
-            brokers.security,
-            **{
-                "partitioner": "murmur2_random",
-                "delivery.timeout.ms": round(TIMEOUT_S * 1_000),
-                "message.max.bytes": BODY_BYTES_MAX,
-            },
-        )
-    )
+    limits = {"delivery.timeout.ms": round(TIMEOUT_S * 1_000), "message.max.bytes": BODY_BYTES_MAX}
+    return Producer(client_config(brokers.servers, brokers.security, **limits))
 
 
 class _Sending:
@@ -220,22 +210,15 @@ class _Sending:
     ) -> None:
         """Raises: ValueError: Data is not what its type says. KafkaException: librdkafka refuses
         the record."""
-        time = record.timestamp
-        while True:
-            try:
-                return self._producer.produce(
-                    self._topic,
-                    _encode(record.value),
-                    _encode(record.key),
-                    ANY_PARTITION if record.partition_id is None else record.partition_id,
-                    on_delivery=on_delivery,
-                    timestamp=0 if time is None else round(time.timestamp() * 1_000),
-                    headers=[
-                        (header.name, _from_base64(header.value)) for header in record.headers
-                    ],
-                )
-            except BufferError:  # librdkafka's queue is full.
-                self._producer.poll(POLL_S)
+        self._producer.send(
+            self._topic,
+            record.partition_id,
+            value=_encode(record.value),
+            key=_encode(record.key),
+            on_delivery=on_delivery,
+            timestamp=round(record.timestamp.timestamp() * 1_000) if record.timestamp else 0,
+            headers=[(header.name, _from_base64(header.value)) for header in record.headers],
+        )
 
     def _finish(
         self, index: int, record: NewRecord, error: KafkaError | None, message: Message
