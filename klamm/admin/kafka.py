@@ -21,7 +21,7 @@ from confluent_kafka.admin import AdminClient
 from klamm.admin import reachable
 from klamm.admin.librdkafka import PARTITIONER, security_settings
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.common.errors import ErrorCode, KlammError, StartError, UnreachableError
+from klamm.common.errors import CommandError, ErrorCode, KlammError, UnreachableError
 
 POLL_S = 0.1
 TOPIC_TRIES = 10
@@ -129,7 +129,7 @@ def client_config(
     printed as one sentence.
 
     Raises:
-        StartError: A certificate cannot be read.
+        CommandError: A certificate cannot be read.
     """
     return {
         **security_settings(security),
@@ -165,8 +165,8 @@ def failure(
     known = error.code() in ErrorCode.__members__.values()
     word = ErrorCode(error.code()).name if known else error.name()
     if word.endswith("_AUTHORIZATION_FAILED"):
-        return StartError(f"{error.str()} ({word}). `klamm acls check` shows what a user may do.")
-    return StartError(f"{error.str()} ({word}).")
+        return CommandError(f"{error.str()} ({word}). `klamm acls check` shows what a user may do.")
+    return CommandError(f"{error.str()} ({word}).")
 
 
 def _lost_addresses(client: AdminClient | Consumer | Producer) -> str:
@@ -190,7 +190,7 @@ def _known(
     """The partitions of the topic, or only the requested one.
 
     Raises:
-        StartError: There is no such topic or partition.
+        CommandError: There is no such topic or partition.
         KafkaException: No broker responds.
     """
     for _ in range(TOPIC_TRIES):
@@ -200,7 +200,7 @@ def _known(
         # Clients are not notified of new topics, so the only way is to ask again.
         time.sleep(POLL_S)
     else:
-        raise StartError(
+        raise CommandError(
             f"There is no topic {topic} (UNKNOWN_TOPIC_OR_PARTITION). Create it with `klamm topics "
             f"create {topic}`."
         )
@@ -209,7 +209,7 @@ def _known(
     if partition is None:
         return sorted(found.partitions)
     if partition not in found.partitions:
-        raise StartError(
+        raise CommandError(
             f"{topic} has partitions 0 to {len(found.partitions) - 1}, but not {partition}."
         )
     return [partition]
@@ -226,7 +226,7 @@ def produce(
 
     Raises:
         UnreachableError: No broker responds.
-        StartError: There is no such topic or partition.
+        CommandError: There is no such topic or partition.
     """
     producer = Producer(config)
     try:
@@ -254,7 +254,7 @@ def consume(
 
     Raises:
         UnreachableError: No broker responds.
-        StartError: There is no such topic or partition.
+        CommandError: There is no such topic or partition.
     """
     of_group = {
         "group.id": group or "klamm-consume",

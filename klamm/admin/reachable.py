@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from klamm.admin.kafka_client import KafkaClient, check
 from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.common.errors import StartError, UnreachableError
+from klamm.common.errors import CommandError, UnreachableError
 from klamm.common.metadata.topic_names import METADATA_TOPIC
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
@@ -154,7 +154,7 @@ async def check_access(security: LinkSecurity, addresses: Sequence[str]) -> None
     """Check that brokers accept these security settings. Ignores those that do not respond.
 
     Raises:
-        StartError: The user or the password is wrong.
+        CommandError: The user or the password is wrong.
         UnreachableError: The security protocol is wrong, or these are controllers.
     """
     refusals: dict[str, OSError] = {}
@@ -165,7 +165,7 @@ async def check_access(security: LinkSecurity, addresses: Sequence[str]) -> None
         try:
             await _ask(security, address)
         except PermissionError as error:
-            raise StartError(f"{address}: {str(error).rstrip('.')}.") from error
+            raise CommandError(f"{address}: {str(error).rstrip('.')}.") from error
         except (ConnectionRefusedError, socket.gaierror, TimeoutError):
             refusals.pop(address, None)
         except OSError as error:

@@ -9,7 +9,7 @@ from klamm.cli import acl_words, output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
 from klamm.common.config.security import AuthorizerConfig, super_users
-from klamm.common.errors import ApiError, ErrorCode, StartError
+from klamm.common.errors import ApiError, CommandError, ErrorCode
 from klamm.common.metadata.access import (
     CLUSTER,
     AccessControlEntry,
@@ -88,7 +88,7 @@ def check(
         entries, config = connection.request(lambda client: _rules(client, filters))
     except ApiError as error:
         if error.code in _HINTS:
-            raise StartError(_HINTS[error.code]) from error
+            raise CommandError(_HINTS[error.code]) from error
         raise
     rules = Map(dict.fromkeys(entries))
     if config is None:

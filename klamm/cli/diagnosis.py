@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from klamm.cli.network import Network
 from klamm.cluster import cluster_file
-from klamm.common.errors import KlammError, StartError, UnreachableError
+from klamm.common.errors import CommandError, KlammError, UnreachableError
 
 if TYPE_CHECKING:
     from klamm.v1 import metadata_pb2 as pb
@@ -138,12 +138,12 @@ def _quorum_advice(directory: Path | None) -> str:
 def _controllers(directory: Path) -> Sequence[cluster_file.RunningNode]:
     try:
         return cluster_file.read(directory).controllers
-    except StartError:
+    except CommandError:
         return ()
 
 
 def _nodes(directory: Path) -> Sequence[cluster_file.RunningNode]:
     try:
         return cluster_file.read(directory).nodes
-    except StartError:
+    except CommandError:
         return ()

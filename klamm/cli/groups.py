@@ -9,7 +9,7 @@ import typer
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError
 
 if TYPE_CHECKING:
     from klamm.admin.groups import Group, Position
@@ -158,7 +158,7 @@ def reset(
         else:
             places = await client.partitions(topic)
         if not places:
-            raise StartError(f"{group} has no committed offsets: set --topic.")
+            raise CommandError(f"{group} has no committed offsets: set --topic.")
         offsets = await _offsets(client, places, to, time_ms)
         if not dry_run:
             await groups.commit(client, group, offsets)

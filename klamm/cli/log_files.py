@@ -10,7 +10,7 @@ from typing import Any
 from google.protobuf.message import DecodeError, Message
 
 from klamm.cli import output
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError
 from klamm.common.log.files import SystemFiles
 from klamm.common.log.record_batch import (
     iter_batches,
@@ -37,7 +37,7 @@ def read_metadata_log(directory: Path, from_offset: int) -> Iterator[dict[str, A
         from_offset: Earlier records are skipped.
 
     Raises:
-        StartError: There is no log, or it cannot be read, or it is corrupt.
+        CommandError: There is no log, or it cannot be read, or it is corrupt.
     """
     if directory.suffix == SUFFIX or directory.is_file():
         segments = [directory]
@@ -48,20 +48,20 @@ def read_metadata_log(directory: Path, from_offset: int) -> Iterator[dict[str, A
         try:
             yield from _read_segment(segment, from_offset)
         except OSError as error:
-            raise StartError(f"Cannot read {segment}: {error.strerror}.") from error
+            raise CommandError(f"Cannot read {segment}: {error.strerror}.") from error
         except CorruptBatchError as error:
-            raise StartError(f"{segment} is corrupt: {error}.") from error
+            raise CommandError(f"{segment} is corrupt: {error}.") from error
         except DecodeError as error:
-            raise StartError(f"{segment} is not a metadata log: {error}.") from error
+            raise CommandError(f"{segment} is not a metadata log: {error}.") from error
 
 
 def _check_snapshot(path: Path) -> None:
     try:
         verify_file(SystemFiles(), path)
     except OSError as error:
-        raise StartError(f"Cannot read {path}: {error.strerror}.") from error
+        raise CommandError(f"Cannot read {path}: {error.strerror}.") from error
     except CorruptSnapshotError as error:
-        raise StartError(f"{error}.") from error
+        raise CommandError(f"{error}.") from error
 
 
 def _segments(directory: Path) -> list[Path]:
@@ -69,7 +69,7 @@ def _segments(directory: Path) -> list[Path]:
     folder = inside if inside.is_dir() else directory
     segments = sorted(folder.glob("*.log"))
     if not segments:
-        raise StartError(f"{directory} has neither {METADATA_LOG} nor segments of a log.")
+        raise CommandError(f"{directory} has neither {METADATA_LOG} nor segments of a log.")
     return segments
 
 

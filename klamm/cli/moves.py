@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError
 
 
 class Broker(NamedTuple):
@@ -54,12 +54,12 @@ def plan(
     """The partitions to reassign, with all their new replicas. The preferred leader is first.
 
     Raises:
-        StartError: A named broker is not available, or there are too few brokers.
+        CommandError: A named broker is not available, or there are too few brokers.
     """
     known = {broker.broker_id: broker for broker in brokers}
     for broker_id in constraints.to:
         if broker_id not in known:
-            raise StartError(
+            raise CommandError(
                 f"Broker {broker_id} is not available: `klamm brokers list` shows all."
             )
     return _Plan(partitions, known, constraints).moves()
@@ -111,7 +111,7 @@ class _Plan:
         while len(row) < count:
             others = [broker_id for broker_id in self._free if broker_id not in row]
             if not others:
-                raise StartError(
+                raise CommandError(
                     f"{partition.name} needs {count} replicas, but there are brokers for only "
                     f"{len(row)}: allow more brokers, or set a lower --replication-factor."
                 )

@@ -29,7 +29,7 @@ class Network:
     check_controllers: "Callable[[Sequence[str]], Awaitable[None]] | None" = None
     """Raises UnreachableError if these are addresses of brokers."""
     check_access: "Callable[[Sequence[str]], Awaitable[None]] | None" = None
-    """Raises StartError or UnreachableError if brokers refuse the security settings."""
+    """Raises CommandError or UnreachableError if brokers refuse the security settings."""
     secured: "Callable[[LinkSecurity], Network] | None" = None
     """Creates the same interface with other security settings; None in tests, where they have no
     effect."""

@@ -11,7 +11,7 @@ from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.moves import Broker, Constraints, Move, Partition, plan
 from klamm.cli.options import Output, OutputOption
-from klamm.common.errors import ApiError, StartError
+from klamm.common.errors import ApiError, CommandError
 from klamm.common.ids import TopicPartition
 
 if TYPE_CHECKING:
@@ -178,13 +178,15 @@ async def _describe(client: "KafkaClient") -> tuple[list[Row], list[Broker]]:
 
 
 def _selected(rows: Sequence[Row], asked: Asked) -> list[Row]:
-    """The partitions that the user has named, or all. Raises: StartError: One does not exist."""
+    """The partitions that the user has named, or all. Raises: CommandError: One does not exist."""
     counts = Counter(row["topic"] for row in rows)
     for topic, number in asked:
         if topic not in counts:
-            raise StartError(f"There is no topic {topic}.")
+            raise CommandError(f"There is no topic {topic}.")
         if number is not None and number >= counts[topic]:
-            raise StartError(f"{topic} has partitions 0 to {counts[topic] - 1}, but not {number}.")
+            raise CommandError(
+                f"{topic} has partitions 0 to {counts[topic] - 1}, but not {number}."
+            )
     wanted = set(asked)
     return [
         row
@@ -231,7 +233,7 @@ def _begin(connection: Connection, moves: Sequence[Move]) -> None:
     """Start reassignments. Without replicas, the current one is cancelled.
 
     Raises:
-        StartError: One was refused; others may have started.
+        CommandError: One was refused; others may have started.
     """
     from klamm.admin import reassignments
 
@@ -248,7 +250,7 @@ def _wait(connection: Connection, moves: Sequence[Move], wait_s: float) -> None:
     """Wait for the reassignments, and print the progress.
 
     Raises:
-        StartError: They take too long, or were changed by another user.
+        CommandError: They take too long, or were changed by another user.
     """
     wanted = {(partition.topic, partition.number): replicas for partition, replicas in moves}
     now_s = moving_s = time.monotonic()
@@ -271,9 +273,9 @@ def _wait(connection: Connection, moves: Sequence[Move], wait_s: float) -> None:
             moving_s = now_s
         elif now_s - moving_s > PROPAGATION_S:
             name = f"{left[0]['topic']}-{left[0]['partition']}"
-            raise StartError(f"{name} is on {left[0]['replicas']}: another user has moved it.")
+            raise CommandError(f"{name} is on {left[0]['replicas']}: another user has moved it.")
         if now_s > until_s:
-            raise StartError(
+            raise CommandError(
                 f"{len(left)} of {len(wanted)} are incomplete after {wait_s:g} s{_awaited(left)}. "
                 "They continue: `klamm reassign --list` shows them, and --cancel cancels them."
             )

@@ -11,7 +11,7 @@ import typer
 from klamm.cli import output
 from klamm.cli.cluster import TopicsOption
 from klamm.cli.options import Output, OutputOption
-from klamm.common.errors import StartError, UnreachableError
+from klamm.common.errors import CommandError, UnreachableError
 from klamm.common.faults.fault import Fault, InvalidFaultError
 
 SECONDS = 60.0
@@ -78,7 +78,7 @@ def sweep(
                     output.write_json(report.to_dict())
                 else:
                     typer.echo(report.text())
-    except (StartError, TimeoutError) as error:
+    except (CommandError, TimeoutError) as error:
         raise UnreachableError(str(error)) from error
     if report.findings:
         raise typer.Exit(BREAKS)

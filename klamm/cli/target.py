@@ -24,7 +24,7 @@ from klamm.cli.network import Network
 from klamm.cluster import cluster_file, credentials, state
 from klamm.common.config.listeners import format_address, parse_addresses
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.common.errors import HandshakeError, StartError, UnreachableError
+from klamm.common.errors import CommandError, HandshakeError, UnreachableError
 
 Answer = TypeVar("Answer")
 
@@ -81,13 +81,13 @@ def find(
     Raises:
         typer.BadParameter: There is more than one option, or an address is invalid.
         UnreachableError: There is no such cluster.
-        StartError: `command_config` cannot be read.
+        CommandError: `command_config` cannot be read.
     """
     return secured(_find(directory, controller, bootstrap_server), command_config)
 
 
 def secured(found: Target, command_config: Path | None) -> Target:
-    """The same target with the security settings of a file. Raises: StartError: It cannot be
+    """The same target with the security settings of a file. Raises: CommandError: It cannot be
     read."""
     if command_config is None:
         return found
@@ -148,7 +148,7 @@ def in_directory(directory: Path) -> Target:
     """The cluster of DIR/cluster.json. Raises: UnreachableError: There is none."""
     try:
         cluster = cluster_file.read(directory)
-    except StartError as error:
+    except CommandError as error:
         raise UnreachableError(str(error)) from error
     return Target(
         controllers=tuple(controller.address for controller in cluster.controllers),
@@ -220,7 +220,7 @@ def bootstrap_servers(network: Network, target: Target, timeout_s: float) -> str
 
     Raises:
         UnreachableError: The cluster is down, or the security protocol is wrong.
-        StartError: The cluster refuses the user.
+        CommandError: The cluster refuses the user.
     """
     if target.bootstrap_servers:
         asyncio.run(_check(network.to(target.security), target, ()))

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError
 
 
 def add_to(app: typer.Typer) -> None:
@@ -47,7 +47,7 @@ def tour(
         else:
             Tour(request, leave=leave).run()
     except TimeoutError as error:
-        raise StartError(f"The tour ended early: {error}") from error
+        raise CommandError(f"The tour ended early: {error}") from error
     finally:
         if directory is None:
             shutil.rmtree(where, ignore_errors=True)

@@ -24,7 +24,7 @@ from klamm.cluster.layout import controller_name
 from klamm.cluster.supervisor import Supervisor
 from klamm.common.clock import SystemClock
 from klamm.common.controller_client.client import ControllerClient
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import records_pb2 as records
@@ -52,7 +52,7 @@ class Tour:
         """Run the tour. Returns on Ctrl-C, or after the tour with `leave`.
 
         Raises:
-            StartError: The cluster did not start, or has lost records.
+            CommandError: The cluster did not start, or has lost records.
             TimeoutError: A step took too long.
         """
         asyncio.run(self._run())
@@ -182,7 +182,7 @@ class Tour:
         )
         answer = await controllers.incremental_alter_configs(request, timeout_ms=CALL_TIMEOUT_MS)
         if answer.results[0].error_code:
-            raise StartError(f"{TOPIC} could not be altered: {answer.results[0].error_message}.")
+            raise CommandError(f"{TOPIC} could not be altered: {answer.results[0].error_message}.")
 
     async def _kill_broker(
         self, cluster: LocalCluster, controllers: ControllerClient, traffic: Traffic
@@ -226,7 +226,9 @@ class Tour:
         deliveries = traffic.deliveries
         await self._until(lambda: not deliveries.missing(), "what was acknowledged to be consumed")
         if wrong := deliveries.errors():
-            raise StartError("The cluster has lost or reordered records: " + "; ".join(wrong) + ".")
+            raise CommandError(
+                "The cluster has lost or reordered records: " + "; ".join(wrong) + "."
+            )
         self._say(
             f"[bold green]Proven[/bold green]: all {deliveries.acknowledged_count:,} acknowledged "
             f"records were consumed once, in order within each partition."
@@ -249,7 +251,7 @@ class Tour:
         request = metadata.DescribeTopicsRequest(names=[TOPIC])
         answer = await controllers.describe_topics(request, timeout_ms=CALL_TIMEOUT_MS)
         if not answer.topics:
-            raise StartError(f"Topic {TOPIC} is gone.")
+            raise CommandError(f"Topic {TOPIC} is gone.")
         return answer.topics[0]
 
     async def _until(self, condition: Callable[[], bool], what: str) -> None:

@@ -42,7 +42,7 @@ from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.config.sources import from_file, from_overrides, variable_of_key
 from klamm.common.directory import DataDirectory
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError, StartError
 from klamm.common.ids import random_cluster_id
 
 START_TIMEOUT_S = 30.0
@@ -185,9 +185,9 @@ class LocalCluster:
             return isinstance(error, FileNotFoundError | NotADirectoryError)
 
     def node(self, name: str) -> NodeProcess:
-        """Find a node by its name. Raises: StartError: There is no such node."""
+        """Find a node by its name. Raises: CommandError: There is no such node."""
         if name not in self._nodes:
-            raise StartError(f"There is no {name} here; there are {', '.join(self.nodes)}.")
+            raise CommandError(f"There is no {name} here; there are {', '.join(self.nodes)}.")
         return self.nodes[name]
 
     async def start(self, timeout_s: float = START_TIMEOUT_S, on_ready: OnReady = _nothing) -> None:
@@ -284,11 +284,11 @@ class LocalCluster:
         """Stop a controller, and remove it from the cluster. Its directory is kept.
 
         Raises:
-            StartError: There is no such controller, or it is the only one.
+            CommandError: There is no such controller, or it is the only one.
         """
         node = self.node(name)
         if node.layout.kind is not NodeKind.CONTROLLER or len(self.layout.controllers) == 1:
-            raise StartError(f"{name} is not a controller, or is the only one.")
+            raise CommandError(f"{name} is not a controller, or is the only one.")
         await node.close()
         self.layout = self.layout.without_controller(name)
         self._port_locks.release(node.layout.port, node.layout.http_port)
@@ -495,7 +495,7 @@ def _check_nothing_runs(layout: ClusterLayout) -> None:
     """Raise an error if nodes are running whose supervisor was killed."""
     try:
         rows = cluster_file.read(layout.directory).nodes
-    except StartError:
+    except CommandError:
         return
     orphans = [
         f"{row.name} (pid {row.pid})" for row in rows if is_node_running(layout.directory, row)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from klamm.cluster.layout import ClusterLayout, NodeLayout, controller_name
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError
 
 NAME = "cluster.json"
 
@@ -63,13 +63,13 @@ class ClusterFile:
         """Find a node by its name, or by its kind and node.id, such as `controller-101`.
 
         Raises:
-            StartError: There is no such node.
+            CommandError: There is no such node.
         """
         by_id = {f"controller-{controller.node_id}": controller for controller in self.controllers}
         by_name = {node.name: node for node in self.nodes}
         found = (by_id | by_name).get(name)
         if found is None:
-            raise StartError(f"There is no {name} here; there are {', '.join(by_name)}.")
+            raise CommandError(f"There is no {name} here; there are {', '.join(by_name)}.")
         return found
 
 
@@ -105,7 +105,7 @@ def read(directory: Path) -> ClusterFile:
     `klamm up` was killed.
 
     Raises:
-        StartError: The file is missing or invalid.
+        CommandError: The file is missing or invalid.
     """
     path = directory / NAME
     try:
@@ -136,18 +136,18 @@ def read(directory: Path) -> ClusterFile:
             ),
         )
     except FileNotFoundError as error:
-        raise StartError(f"{directory} holds no cluster: there is no {NAME} in it.") from error
+        raise CommandError(f"{directory} holds no cluster: there is no {NAME} in it.") from error
     except OSError as error:
-        raise StartError(f"Cannot read {path}: {error.strerror}.") from error
+        raise CommandError(f"Cannot read {path}: {error.strerror}.") from error
     except (ValueError, KeyError, TypeError) as error:
-        raise StartError(f"{path} is not the {NAME} of a Klamm cluster.") from error
+        raise CommandError(f"{path} is not the {NAME} of a Klamm cluster.") from error
 
 
 def controller_label(node_id: int, directory: Path | None) -> str:
     """A controller for use in a sentence: its name in the local cluster, or else its id.
 
     Raises:
-        StartError: The local cluster does not exist any more.
+        CommandError: The local cluster does not exist any more.
     """
     rows = () if directory is None else read(directory).controllers
     names = {row.node_id: row.name for row in rows}

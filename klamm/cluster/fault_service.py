@@ -32,7 +32,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError, StartError
 from klamm.common.faults.added_time import AddedTime
 from klamm.common.faults.fault import BROKER_KILLED, LINE_BYTES_MAX, Fault, InvalidFaultError
 from klamm.common.faults.recorded import (
@@ -263,11 +263,11 @@ class FaultService:
         begun. Returns when the brokers have done what is due then.
 
         Raises:
-            StartError: No broker runs.
+            CommandError: No broker runs.
             TimeoutError: A broker has not done it in time.
         """
         if not self._running():
-            raise StartError("No broker runs, so there is none to do what is due.")
+            raise CommandError("No broker runs, so there is none to do what is due.")
         async with self._advancing:
             if clients:  # First, since what they leave behind is stored, and gets older as well.
                 self._clients = self._clients.plus(_now_ms(), by_ms)

@@ -21,7 +21,7 @@ from klamm.cluster.fork_server import fork_server
 from klamm.cluster.layout import NodeKind
 from klamm.cluster.node_process import STOP_TIMEOUT_S, NodeProcess, Say
 from klamm.cluster.supervisor import SUPERVISOR_FILE, NoSupervisorError, Supervisor, send_command
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError, StartError
 
 POLL_S = 0.005
 STDIN, STDOUT, STDERR = 0, 1, 2
@@ -173,7 +173,7 @@ def change_node(directory: Path, command: str, node: str, say: Say = lambda _: N
         say: Gets a line when the command has to wait for something.
 
     Raises:
-        StartError: There is no such node, or the command failed.
+        CommandError: There is no such node, or the command failed.
     """
     row = cluster_file.read(directory).node(node)
     try:
@@ -203,7 +203,7 @@ def change_controllers(directory: Path, command: str, node: str) -> None:
         node: The controller's name.
 
     Raises:
-        StartError: The command failed.
+        CommandError: The command failed.
     """
     send_command(directory, command, node)
 
@@ -212,7 +212,7 @@ def stop(directory: Path) -> bool:
     """Stop the cluster, and wait until it has stopped. Returns False if it was not running.
 
     Raises:
-        StartError: It did not stop in time, or there is no cluster in this directory.
+        CommandError: It did not stop in time, or there is no cluster in this directory.
     """
     cluster_file.read(directory)
     try:
@@ -221,7 +221,7 @@ def stop(directory: Path) -> bool:
         if not state.is_running(directory):
             return _stop_orphans(directory)
     if not _wait(lambda: not state.is_running(directory), 2 * STOP_TIMEOUT_S):
-        raise StartError(f"The cluster in {directory} is still stopping; see its logs there.")
+        raise CommandError(f"The cluster in {directory} is still stopping; see its logs there.")
     return True
 
 

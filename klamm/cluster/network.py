@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from klamm.cluster.fault_service import FaultService
 from klamm.cluster.relay import Relay
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError
 
 CLIENTS = "clients"
 """Stands for all clients of a broker, but not for other nodes."""
@@ -52,11 +52,11 @@ class Network:
             controllers: The names of all controllers.
 
         Raises:
-            StartError: The cluster was started without this possibility.
+            CommandError: The cluster was started without this possibility.
             ValueError: Controllers have no clients, and no node is cut off from itself.
         """
         if self._relay is None:
-            raise StartError("This cluster has no simulated network: use `klamm up --http`.")
+            raise CommandError("This cluster has no simulated network: use `klamm up --http`.")
         if node in controllers and CLIENTS in others:
             raise ValueError(f"{node} has no clients; brokers do")
         if node in others:

@@ -20,7 +20,7 @@ from klamm.cluster import credentials, forked_process
 from klamm.cluster.forked_process import ForkedProcess
 from klamm.cluster.health import not_ready
 from klamm.cluster.layout import ClusterLayout, NodeLayout
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError, StartError
 
 STOP_TIMEOUT_S = 15.0
 """The time in which a node must end after SIGTERM. `close` then kills it."""
@@ -205,10 +205,10 @@ class NodeProcess:
         """Send SIGSTOP. The node's sockets stay open, but it does not respond.
 
         Raises:
-            StartError: It is down.
+            CommandError: It is down.
         """
         if not self.running:
-            raise StartError(f"{self.name} is down.")
+            raise CommandError(f"{self.name} is down.")
         self._signal(signal.SIGSTOP)
         self._set_paused(self.running)
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from klamm.cluster.layout import controller_name
-from klamm.common.errors import StartError, UnreachableError
+from klamm.common.errors import CommandError, UnreachableError
 
 HEALTHY_S = 60.0
 """The time after a restart in which the cluster must become healthy again."""
@@ -35,7 +35,7 @@ class RollingCluster(Protocol):
         ...
 
     async def restart(self, name: str) -> None:
-        """Stop a node with SIGTERM, start it, and wait until it is ready. Raises: StartError."""
+        """Stop a node with SIGTERM, start it, and wait until it is ready. Raises: CommandError."""
         ...
 
     async def problems(self) -> Sequence[str]:
@@ -61,7 +61,7 @@ async def roll(
         healthy_s: See `HEALTHY_S`.
 
     Raises:
-        StartError: The cluster was not healthy in time, or a node did not start. The other nodes
+        CommandError: The cluster was not healthy in time, or a node did not start. The other nodes
             were not restarted.
         KlammError: The leadership could not be transferred.
     """
@@ -93,7 +93,7 @@ async def _wait_healthy(cluster: RollingCluster, when: str, healthy_s: float) ->
             while wrong := await _problems(cluster):  # noqa: ASYNC110 - other processes, no Event
                 await asyncio.sleep(POLL_S)
     except TimeoutError:
-        raise StartError(
+        raise CommandError(
             f"The cluster was not healthy within {healthy_s:g} s, {when}: {'; '.join(wrong)}."
         ) from None
 

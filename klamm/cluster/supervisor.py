@@ -25,7 +25,7 @@ from klamm.cluster.cluster_file import replace_file
 from klamm.cluster.layout import CONTROLLER_IDS_ABOVE, NodeKind
 from klamm.cluster.node_process import Say
 from klamm.cluster.state import socket_path
-from klamm.common.errors import KlammError, StartError
+from klamm.common.errors import CommandError, KlammError
 
 SUPERVISOR_FILE = "supervisor.json"
 REQUEST_BYTES_MAX = 4_096
@@ -151,7 +151,7 @@ class Supervisor:
             case "down":
                 self.stop()
             case _:
-                raise StartError(f"There is no command {command!r}.")
+                raise CommandError(f"There is no command {command!r}.")
 
 
 def _write(writer: asyncio.StreamWriter, answer: dict[str, object]) -> None:
@@ -161,7 +161,7 @@ def _write(writer: asyncio.StreamWriter, answer: dict[str, object]) -> None:
 def _id_of_new_controller(name: str) -> int:
     kind, _, number = name.partition("-")
     if kind != NodeKind.CONTROLLER.value or not number.isdecimal() or not number.isascii():
-        raise StartError(f"{name} is not the name of a controller.")
+        raise CommandError(f"{name} is not the name of a controller.")
     return CONTROLLER_IDS_ABOVE + int(number)
 
 
@@ -173,7 +173,7 @@ def send_command(directory: Path, command: str, node: str = "", say: Say = lambd
 
     Raises:
         NoSupervisorError: No supervisor responds.
-        StartError: The command was refused, or failed.
+        CommandError: The command was refused, or failed.
     """
     try:
         supervisor = json.loads((directory / SUPERVISOR_FILE).read_bytes())
@@ -190,8 +190,8 @@ def send_command(directory: Path, command: str, node: str = "", say: Say = lambd
             f"No cluster is running in {directory}: `klamm up --dir {directory}` starts it."
         ) from error
     if not answer["ok"]:
-        raise StartError(str(answer["error"]))
+        raise CommandError(str(answer["error"]))
 
 
-class NoSupervisorError(StartError):
+class NoSupervisorError(CommandError):
     """The cluster is not running, or its supervisor was killed."""

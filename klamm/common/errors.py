@@ -276,9 +276,15 @@ class LostRecordsError(CorruptLogError):
     """These records were damaged on the only complete replica when this one fetched them."""
 
 
-class StartError(KlammError):
-    """A node cannot start: invalid configuration, an unusable directory, or a port in use.
+class CommandError(KlammError):
+    """A command, or a method of the fixture, cannot do what the user has asked for: for example,
+    there is no such node, or a file cannot be read.
 
     The message has complete sentences: what is wrong, with the value and what is allowed, and what
     the user can do.
     """
+
+
+class StartError(CommandError):
+    """A node, a cluster or a client does not start: its configuration is invalid, its directory is
+    unusable, or its port is in use."""

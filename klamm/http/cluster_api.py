@@ -17,7 +17,7 @@ from typing import Annotated, Any, Generic, Self, TypeVar
 from fastapi import APIRouter, HTTPException, Path
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
-from klamm.common.errors import KlammError, StartError
+from klamm.common.errors import CommandError, KlammError
 from klamm.common.faults.fault import Fault, check_known
 from klamm.http.paths import GroupId
 from klamm.testing.cluster import POLL_S, TIMEOUT_S, Cluster, timed_out
@@ -177,7 +177,7 @@ def node_routes(
             raise HTTPException(404, f"there is no {node}; there are {', '.join(known)}")
         try:
             act(node, action)
-        except StartError as error:
+        except CommandError as error:
             state = states()[node]
             status = 504 if action is Action.START and state == "running" else 409
             raise HTTPException(status, str(error)) from error

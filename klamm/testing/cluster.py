@@ -35,7 +35,7 @@ from klamm.common.config.initial_topics import parse_topics
 from klamm.common.config.listeners import parse_address
 from klamm.common.config.security import LinkSecurity
 from klamm.common.controller_client.client import ControllerClient
-from klamm.common.errors import ApiError, CommitUnknownError, ErrorCode, KlammError, StartError
+from klamm.common.errors import ApiError, CommitUnknownError, ErrorCode, KlammError
 from klamm.common.faults.added_time import ADDED_MS_MAX
 from klamm.common.faults.fault import (
     OBSERVER,
@@ -104,7 +104,7 @@ class Cluster:
     """Runs local nodes, named controller-1, controller-2, …, broker-1, broker-2, …
 
     All methods may raise:
-        StartError: There is no node of that name, or it does not start.
+        CommandError: There is no node of that name.
         TimeoutError: The time-out is exceeded.
     """
 
@@ -446,7 +446,7 @@ class Cluster:
             others += (CLIENTS,) if node in self.brokers else ()
         for name in (node, *others):
             if name != CLIENTS:
-                self._local.node(name)  # Raises StartError if there is no such node.
+                self._local.node(name)  # Raises CommandError if there is no such node.
         network, controllers = self._local.network, self.controllers
         self._run(network.cut(node, others, controllers))
         self._note(f"{node} cut off from {whom}")
@@ -560,7 +560,7 @@ class Cluster:
             config: Kafka's configuration keys with `_` for `.`: `share_delivery_count_limit=2`.
 
         Raises:
-            StartError: The brokers refuse a value.
+            ApiError: The brokers refuse a value.
         """
         changes = [
             configs.Change(key.replace("_", "."), configs.Operation.SET, str(value))
@@ -604,7 +604,7 @@ class Cluster:
         records in its partitions that are after its committed offsets.
 
         Raises:
-            StartError: There is no such group.
+            ApiError: There is no such group.
         """
         group, positions = self._request(lambda client: groups.progress(client, name))
         lag = sum(position.unread for position in positions)
@@ -840,15 +840,12 @@ class Cluster:
         return self._run(asked(), timeout_s)
 
     def _request(self, work: Callable[[KafkaClient], Awaitable[Answer]]) -> Answer:
-        """Send requests to the brokers, without faults. Raises: StartError: They refuse."""
+        """Send requests to the brokers, without faults. Raises: ApiError: They refuse."""
         # A paused broker accepts connections, and would keep the client waiting.
         nodes = sorted((self._local.node(name) for name in self.brokers), key=attrgetter("paused"))
         servers = ",".join(node.layout.address for node in nodes)
         asked = KafkaClient.call(servers, TIMEOUT_S, self._security(), work, client_id=OBSERVER)
-        try:
-            return self._run(asked, TIMEOUT_S + 1)  # The client's own time-out has the reason.
-        except ApiError as error:
-            raise StartError(f"{error.message.rstrip('.')} ({error.code.name}).") from error
+        return self._run(asked, TIMEOUT_S + 1)  # The client's own time-out has the reason.
 
     def _client(self) -> ControllerClient:
         return controller_client(self._local)

@@ -19,7 +19,7 @@ your application with pytest](../how-to/test-with-pytest.md) has examples. `asyn
 `AsyncCluster` have the same methods for coroutines.
 
 Nodes have the names `controller-1`, `controller-2`, …, `broker-1`, `broker-2`, … Every method can
-raise `StartError`, if there is no such node or it does not start, and `TimeoutError`.
+raise `TimeoutError`, and `CommandError` if there is no node of that name.
 
 This page is generated from `klamm/testing` by `make docs`.
 """

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 
-from klamm.common.errors import StartError
+from klamm.common.errors import ApiError
 from klamm.testing import Cluster
 from tests.deadline import PROCESSES_S
 
@@ -70,7 +70,7 @@ def test_a_silent_member_is_removed_and_then_its_offsets_expire(
     assert (kafka.group("shop").members, kafka.group("shop").lag) == (1, 0)
     with kafka.fault(client_id="rdkafka", then="request held", times=None):
         kafka.advance(days=8, clients=True)
-        with pytest.raises(StartError, match="shop"):
+        with pytest.raises(ApiError, match="shop"):
             kafka.group("shop")
     silent.close()
 

@@ -11,7 +11,7 @@ from confluent_kafka import OFFSET_END, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from klamm.admin.controllers import PAGE_SIZE
-from klamm.common.errors import ApiError, StartError
+from klamm.common.errors import ApiError, CommandError, StartError
 from klamm.testing import AsyncCluster, Cluster
 from tests.deadline import PROCESSES_S
 
@@ -204,7 +204,7 @@ def test_tests_can_wait_for_groups(kafka: Cluster) -> None:
     kafka.until(lambda: kafka.group("shop").state == "empty", "it to leave")
     with pytest.raises(TimeoutError, match="group shop: empty, 0 members, lag 0"):
         kafka.until(lambda: kafka.group("shop").members, "the shop to be back", timeout=0.1)
-    with pytest.raises(TimeoutError, match=r"for the baker\. Group baker not found"):
+    with pytest.raises(TimeoutError, match=r"for the baker\. .*Group baker not found"):
         kafka.until(lambda: kafka.group("baker").lag == 0, "the baker", timeout=0.1)
 
 
@@ -230,8 +230,13 @@ async def test_the_asynchronous_fixture(async_kafka: AsyncCluster) -> None:
 
 
 def test_the_messages_for_mistakes_list_valid_values(kafka: Cluster) -> None:
-    with pytest.raises(StartError, match="There is no broker-9 here; there are controller-1"):
+    with pytest.raises(
+        CommandError, match="There is no broker-9 here; there are controller-1"
+    ) as no:
         kafka.kill("broker-9")
+    assert not isinstance(no.value, StartError)
+    with pytest.raises(ApiError, match="GROUP_ID_NOT_FOUND"):
+        kafka.group("nobody")
     with pytest.raises(ApiError, match="retention"):
         kafka.create_topic("a", retention_ms="soon")
     kafka.create_topic("a", min_insync_replicas=3)

@@ -17,7 +17,7 @@ from klamm.admin.controllers import Controllers
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError
 from klamm.common.log.files import Files, SystemFiles
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ async def receive(
 
     Raises:
         UnreachableError: No controller sends a backup.
-        StartError: A controller has sent the wrong chunk.
+        CommandError: A controller has sent the wrong chunk.
         OSError: The file cannot be written.
     """
     import aiofiles
@@ -84,7 +84,7 @@ async def receive(
                 await file.truncate()
                 size_bytes = 0
             if answer.position != size_bytes:
-                raise StartError(
+                raise CommandError(
                     f"A controller sent byte {answer.position} instead of {size_bytes}."
                 )
             await file.write(answer.chunk)
@@ -96,7 +96,7 @@ def keep(files: Files, part: Path, path: Path) -> "Backup":
     """Sync and verify `part`, and rename it to `path`.
 
     Raises:
-        StartError: The backup is damaged.
+        CommandError: The backup is damaged.
         OSError: The disk failed. In both cases, `path` has not changed.
     """
     file = files.open(part)
@@ -112,15 +112,15 @@ def keep(files: Files, part: Path, path: Path) -> "Backup":
 
 def _check(path: Path, *, force: bool) -> None:
     if path.is_dir():
-        raise StartError(f"{path} is a directory, not a file.")
+        raise CommandError(f"{path} is a directory, not a file.")
     if path.exists() and not force:
-        raise StartError(f"{path} exists. Choose another name, or replace it with --force.")
+        raise CommandError(f"{path} exists. Choose another name, or replace it with --force.")
     if not path.parent.is_dir():
-        raise StartError(f"There is no directory {path.parent}.")
+        raise CommandError(f"There is no directory {path.parent}.")
 
 
 def _read(files: Files, part: Path) -> "Backup":
-    """Read the backup from disk. Raises: StartError: It is damaged."""
+    """Read the backup from disk. Raises: CommandError: It is damaged."""
     from klamm.common.log.snapshot import CorruptSnapshotError
     from klamm.common.metadata.backup import read
 
@@ -129,7 +129,7 @@ def _read(files: Files, part: Path) -> "Backup":
         if taken.origin is None:
             raise CorruptSnapshotError("it has no cluster id")
     except CorruptSnapshotError as error:
-        raise StartError(f"The received backup is damaged, and was deleted: {error}.") from error
+        raise CommandError(f"The received backup is damaged, and was deleted: {error}.") from error
     return taken
 
 

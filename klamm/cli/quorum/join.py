@@ -22,7 +22,7 @@ from klamm.common.config.listeners import format_address, parse_addresses
 from klamm.common.config.properties import read_properties
 from klamm.common.config.sources import from_file
 from klamm.common.directory import DataDirectory
-from klamm.common.errors import ApiError, ErrorCode, KlammError, StartError
+from klamm.common.errors import ApiError, CommandError, ErrorCode, KlammError
 from klamm.common.ids import NodeId
 
 if TYPE_CHECKING:
@@ -99,7 +99,7 @@ def format_directory(
     """Create the directory of a controller that is a voter from the start. Returns a message.
 
     Raises:
-        StartError: It is not empty, or cannot be written.
+        CommandError: It is not empty, or cannot be written.
     """
     address = _free(listen)
     keys = {
@@ -108,7 +108,7 @@ def format_directory(
         **_overrides(override or []),
     }
     if (where / PROPERTIES).exists():
-        raise StartError(f"{where} is formatted already; choose another directory.")
+        raise CommandError(f"{where} is formatted already; choose another directory.")
     _write(where, keys)
     return (
         f"{where} is formatted: controller {node_id} of cluster {keys['cluster.id']}, at {address}."
@@ -202,7 +202,7 @@ def _prepare(
     async def question(controllers: Controllers) -> tuple[str, tuple[str, ...]]:
         described = (await controllers.describe_quorum(timeout_ms=round(timeout_s * 1_000))).quorum
         if not replace and node_id in {voter.voter_id for voter in described.voters}:
-            raise StartError(
+            raise CommandError(
                 f"Controller {node_id} is a voter already, with another disk. Choose another "
                 "--id; or, if that disk is lost, use --replace."
             )
@@ -231,14 +231,14 @@ def _voter(where: Path, node_id: int) -> "records.Voter":
     """The id and directory id of the controller. It reports its address itself.
 
     Raises:
-        StartError: The directory belongs to another node, or is in use.
+        CommandError: The directory belongs to another node, or is in use.
     """
     from klamm.v1 import records_pb2 as records
 
     path = where / PROPERTIES
     config = ControllerConfig.from_sources(from_file(str(path), path.read_text()))
     if config.node_id != node_id:
-        raise StartError(f"{where} belongs to controller {config.node_id}, not to {node_id}.")
+        raise CommandError(f"{where} belongs to controller {config.node_id}, not to {node_id}.")
     directory = DataDirectory.open(Path(config.metadata_log_dir), config.cluster_id, config.node_id)
     directory.close()
     return records.Voter(voter_id=node_id, directory_id=directory.directory_id.bytes)
@@ -294,7 +294,7 @@ def _write(where: Path, keys: dict[str, str]) -> None:
     from klamm.cluster.cluster_file import replace_file
 
     if (where / LAYOUT_NAME).exists():
-        raise StartError(
+        raise CommandError(
             f"{where} is the directory of a whole cluster of `klamm up`; choose a new one."
         )
     path = where / PROPERTIES
@@ -307,7 +307,7 @@ def _write(where: Path, keys: dict[str, str]) -> None:
         ).close()
         replace_file(path, text)
     except OSError as error:
-        raise StartError(
+        raise CommandError(
             f"Cannot write to {where}: {error.strerror} ({error.filename})."
         ) from error
 
@@ -326,7 +326,7 @@ def _free(listen: str) -> str:
         try:
             free.bind((host.strip("[]"), 0))
         except OSError as error:
-            raise StartError(f"Cannot listen on {listen}: {error.strerror}.") from error
+            raise CommandError(f"Cannot listen on {listen}: {error.strerror}.") from error
         return format_address(host.strip("[]"), free.getsockname()[1])
 
 

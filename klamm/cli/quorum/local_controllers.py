@@ -77,7 +77,7 @@ def remove(
 
     Raises:
         KlammError: It is still a voter, or will lose its vote soon.
-        StartError: It is not a voter any more, but could not be stopped.
+        CommandError: It is not a voter any more, but could not be stopped.
     """
     from klamm.cluster import lifecycle
     from klamm.v1 import admin_pb2 as admin

@@ -10,7 +10,7 @@ from klamm import run_node
 from klamm.cli.options import Output, OutputOption
 from klamm.cli.quorum import join
 from klamm.common.directory import META_PROPERTIES
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError
 from klamm.common.log.files import SystemFiles
 
 
@@ -83,16 +83,16 @@ def restore(
 
 
 def _cluster_of(source: Path) -> str:
-    """The cluster id of a backup. Raises: StartError: There is none."""
+    """The cluster id of a backup. Raises: CommandError: There is none."""
     from klamm.common.log.snapshot import CorruptSnapshotError
     from klamm.common.metadata.backup import read
 
     try:
         origin = read(SystemFiles(), source.absolute()).origin
     except CorruptSnapshotError as error:
-        raise StartError(f"{source} cannot be restored: {error}.") from error
+        raise CommandError(f"{source} cannot be restored: {error}.") from error
     if origin is None:
-        raise StartError(
+        raise CommandError(
             f"{source} has no cluster id. Format the directory first: "
             "klamm format --dir DIR --cluster-id ID"
         )

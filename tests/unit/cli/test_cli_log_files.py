@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from klamm.cli.log_files import METADATA_LOG, read_metadata_log
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import ControlType, NewRecord, control_key
@@ -54,12 +54,12 @@ def test_damage_is_reported(tmp_path: Path, segment: Path) -> None:
     data = bytearray(segment.read_bytes())
     data[-1] ^= 1
     segment.write_bytes(data)
-    with pytest.raises(StartError, match="is corrupt: the batch at offset 1 fails its checksum"):
+    with pytest.raises(CommandError, match="is corrupt: the batch at offset 1 fails its checksum"):
         list(read_metadata_log(tmp_path, 0))
 
 
 def test_the_log_of_another_topic_is_refused(tmp_path: Path, segment: Path) -> None:
     """It has valid batches with other content."""
     segment.write_bytes(batch(0, b"\xff\xff"))
-    with pytest.raises(StartError, match="is not a metadata log"):
+    with pytest.raises(CommandError, match="is not a metadata log"):
         list(read_metadata_log(tmp_path, 0))

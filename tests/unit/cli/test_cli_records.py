@@ -7,7 +7,7 @@ from confluent_kafka import KafkaError
 from klamm.admin import kafka
 from klamm.cli.records import LINE_BYTES_MAX, _records
 from klamm.cli.tour_traffic import DeliveryRecord
-from klamm.common.errors import StartError, UnreachableError
+from klamm.common.errors import CommandError, UnreachableError
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ def test_the_messages_for_errors_of_clients() -> None:
     gone = kafka.failure(KafkaError(KafkaError._ALL_BROKERS_DOWN))
     assert isinstance(gone, UnreachableError)
     refused = kafka.failure(KafkaError(KafkaError.TOPIC_AUTHORIZATION_FAILED))
-    assert isinstance(refused, StartError)
+    assert isinstance(refused, CommandError)
     assert "(TOPIC_AUTHORIZATION_FAILED)" in str(refused)
 
 

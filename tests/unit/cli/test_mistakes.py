@@ -14,7 +14,7 @@ from klamm.admin import kafka
 from klamm.cli import tour_script
 from klamm.cli.app import run
 from klamm.cluster import state
-from klamm.common.errors import CommitUnknownError, StartError
+from klamm.common.errors import CommandError, CommitUnknownError
 from klamm.v1 import records_pb2 as records
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse, ReplicaState
 from tests.unit.cli.fake_controllers import FakeControllers
@@ -137,9 +137,9 @@ def test_an_unknown_topic(monkeypatch: pytest.MonkeyPatch) -> None:
     config = kafka.client_config("nowhere:1", **MOCKED)
     sentence = "There is no topic nosuch .*Create it with `klamm topics create nosuch`"
     monkeypatch.setattr(kafka, "POLL_S", 0.01)
-    with pytest.raises(StartError, match=sentence):
+    with pytest.raises(CommandError, match=sentence):
         kafka.produce(config, "nosuch", [(None, b"value")], None, 20)
-    with pytest.raises(StartError, match=sentence):
+    with pytest.raises(CommandError, match=sentence):
         next(kafka.consume(config, "nosuch", None, from_beginning=True, timeout_s=20))
 
 

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from klamm.cli.moves import Broker, Constraints, Partition, plan
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError
 
 RACKS = [Broker(number, f"r{(number - 1) // 2}") for number in range(1, 7)]
 """The racks are 1 2 | 3 4 | 5 6."""
@@ -72,7 +72,7 @@ def test_a_new_broker_gets_replicas_only_from_its_rack() -> None:
     ],
 )
 def test_impossible_plans_are_refused(constraints: Constraints, why: str) -> None:
-    with pytest.raises(StartError, match=why):
+    with pytest.raises(CommandError, match=why):
         planned(constraints, (1, 2), brokers=RACKS)
 
 

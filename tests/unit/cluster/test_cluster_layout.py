@@ -21,7 +21,7 @@ from klamm.cluster.layout import (
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.config.sources import from_file
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError
 
 
 def layout(directory: Path, controllers: int = 3, brokers: int = 3) -> ClusterLayout:
@@ -166,11 +166,11 @@ def test_an_ended_process_has_no_pid(directory: Path) -> None:
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"cluster_id": "c", "controllers": [{}]}'])
 def test_invalid_files_are_refused(directory: Path, text: str) -> None:
-    with pytest.raises(StartError, match="holds no cluster"):
+    with pytest.raises(CommandError, match="holds no cluster"):
         cluster_file.read(directory)
     directory.mkdir()
     (directory / "cluster.json").write_text(text)
-    with pytest.raises(StartError, match=r"is not the cluster\.json of a Klamm cluster"):
+    with pytest.raises(CommandError, match=r"is not the cluster\.json of a Klamm cluster"):
         cluster_file.read(directory)
 
 

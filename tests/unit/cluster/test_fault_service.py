@@ -12,7 +12,7 @@ import pytest
 from klamm.cluster import fault_service
 from klamm.cluster.fault_service import FAULTS_MAX, FaultService
 from klamm.cluster.state import socket_path
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError, StartError
 from klamm.common.faults.fault import Fault, InvalidFaultError
 from tests.deadline import DEADLINE_S
 
@@ -85,7 +85,7 @@ async def test_who_does_not_respond_is_named(
 async def test_time_is_added_when_all_brokers_have_done_what_is_due(
     service: FaultService, paused: set[str]
 ) -> None:
-    with pytest.raises(StartError, match="No broker runs"):
+    with pytest.raises(CommandError, match="No broker runs"):
         await service.advance(5, clients=False)
     one, hung = [await FakeBroker.connect(service, f"broker-{number}") for number in (1, 2)]
     for broker in (one, hung):

@@ -15,7 +15,7 @@ from klamm.cluster.health import not_ready
 from klamm.cluster.layout import NodeLayout, controller_name
 from klamm.cluster.node_process import NodeCommand, NodeProcess
 from klamm.cluster.ports import PortLocks
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError, StartError
 
 pytestmark = pytest.mark.slow  # Each test starts processes.
 
@@ -190,12 +190,12 @@ async def test_controllers_can_be_added_and_removed(directory: Path, fake: NodeC
 async def test_which_controllers_cannot_be_added_or_removed(
     cluster: LocalCluster, directory: Path
 ) -> None:
-    with pytest.raises(StartError, match="controller-1 is not a controller, or is the only one"):
+    with pytest.raises(CommandError, match="controller-1 is not a controller, or is the only one"):
         await cluster.remove_controller("controller-1")
     await cluster.add_controller(102)
     for name in ("broker-1", "controller-7"):
         with pytest.raises(
-            StartError, match=r"is not a controller, or is the only one|There is no"
+            CommandError, match=r"is not a controller, or is the only one|There is no"
         ):
             await cluster.remove_controller(name)
     await cluster.remove_controller("controller-2")

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import pytest
 
 from klamm.cluster.roll import roll
-from klamm.common.errors import StartError, UnreachableError
+from klamm.common.errors import CommandError, UnreachableError
 
 
 class FakeCluster:
@@ -70,6 +70,8 @@ async def test_a_leader_on_another_machine_is_not_restarted() -> None:
 async def test_the_restart_ends_if_the_cluster_does_not_become_healthy() -> None:
     cluster = FakeCluster(leader=3)
     cluster.ill_after = "controller-1"
-    with pytest.raises(StartError, match=r"after controller-1 was restarted: broker-2 is on fire"):
+    with pytest.raises(
+        CommandError, match=r"after controller-1 was restarted: broker-2 is on fire"
+    ):
         await roll(cluster, [1, 2, 3], [1, 2], lambda _: None, healthy_s=0.3)
     assert cluster.done == ["controller-1"]

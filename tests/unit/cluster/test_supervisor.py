@@ -12,7 +12,7 @@ from klamm.cluster import cluster_file, lifecycle
 from klamm.cluster.cluster import LocalCluster
 from klamm.cluster.node_process import NodeCommand
 from klamm.cluster.supervisor import SUPERVISOR_FILE, NoSupervisorError, Supervisor, send_command
-from klamm.common.errors import StartError
+from klamm.common.errors import CommandError, StartError
 
 pytestmark = pytest.mark.slow  # Each test starts processes.
 
@@ -118,7 +118,7 @@ async def test_the_client_gets_the_reasons_why_a_node_is_not_ready(
 async def test_invalid_commands_are_refused(
     supervisor: Supervisor, directory: Path, command: str, node: str, sentence: str
 ) -> None:
-    with pytest.raises(StartError, match=sentence):
+    with pytest.raises(CommandError, match=sentence):
         await asked(directory, command, node)
 
 
@@ -155,9 +155,9 @@ async def test_without_a_supervisor_nodes_are_stopped_by_signals(
     os.close(cluster._lock)
     await asyncio.to_thread(lifecycle.change_node, directory, "kill", "broker-1")
     await cluster.node("broker-1")._ended()
-    with pytest.raises(StartError, match="There is no broker-7 here"):
+    with pytest.raises(CommandError, match="There is no broker-7 here"):
         lifecycle.change_node(directory, "kill", "broker-7")
-    with pytest.raises(StartError, match="No cluster is running"):
+    with pytest.raises(CommandError, match="No cluster is running"):
         lifecycle.change_node(directory, "start", "broker-1")
     assert await asyncio.to_thread(lifecycle.stop, directory)
     # Another process may notice the end of the nodes before this one's event loop does.
