@@ -344,6 +344,14 @@ class Deliveries:
         self.runs = self.runs[done:]
 
 
+def with_reasons(stored: Iterable[Run], limits: Limits) -> Iterator[Run]:
+    """Stored runs with `is_rejected`, for which Kafka's format has no field. A dead letter that has
+    not reached the limit of deliveries must have been rejected."""
+    for run in stored:
+        is_rejected = run.state is State.ARCHIVING and run.deliveries < limits.deliveries_max
+        yield run._replace(is_rejected=is_rejected)
+
+
 def _answered(run: Run, answer: int, limits: Limits, now_ms: int) -> Run:
     if answer == Answer.RELEASE:
         return _released(run, limits)

@@ -30,6 +30,7 @@ from broker.shares.deliveries import (
     Limits,
     Run,
     Wanted,
+    with_reasons,
 )
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
@@ -208,7 +209,7 @@ class SharePartition:
                 _log.warning("no first offset yet", group=self.group_id, error=error)
             await asyncio.sleep(TRY_AGAIN_S)
         self._state_epoch = stored.state_epoch
-        self._deliveries = Deliveries(start, stored.runs)
+        self._deliveries = Deliveries(start, with_reasons(stored.runs, self.limits))
         self._stored = (stored.start, list(stored.runs))
         self._on_change()
         self._write_dead_letters()

@@ -50,6 +50,8 @@ class PartitionLeader:
         self.ended: list[SharePartition] = []
         self.limits = Limits()
         self.dead: list[tuple[int, int]] = []
+        self.rejected: list[int] = []
+        """The first offsets of the dead letters whose reason is a rejection."""
         self.is_read = True
         """Whether a member has a session with the partition."""
 
@@ -68,6 +70,7 @@ class PartitionLeader:
 
         async def write_dead_letters(_: str, __: Partition, run: Run) -> None:
             self.dead.append((run.first, run.last))
+            self.rejected += [run.first] if run.is_rejected else []
 
         services = Services(
             storage=self.coordinator,
@@ -180,6 +183,16 @@ async def test_the_next_leader_writes_the_dead_letters_that_are_left(
     await leader.begin()
     await until(lambda: leader.coordinator.stored.start == 3)
     assert leader.dead == [(1, 2)]
+
+
+async def test_the_next_leader_knows_which_dead_letters_were_rejected(
+    leader: PartitionLeader,
+) -> None:
+    runs = [Run(1, 1, State.ARCHIVING, 5), Run(2, 2, State.ARCHIVING, 4)]
+    leader.coordinator.stored = Stored(state_epoch=0, start=1, runs=runs)
+    await leader.begin()
+    await until(lambda: leader.coordinator.stored.start == 3)
+    assert leader.rejected == [2]
 
 
 async def test_members_look_after_a_gap(leader: PartitionLeader) -> None:
