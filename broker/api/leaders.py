@@ -36,10 +36,9 @@ class LeaderHints:
         if topic_image is None or not 0 <= index < len(topic_image.partitions):
             return NO_NODE, NO_EPOCH
         image = topic_image.partitions[index]
-        if image.leader == self._me:
+        if image.leader in (self._me, NO_NODE):
             return NO_NODE, NO_EPOCH
-        if image.leader != NO_NODE:
-            self.named[image.leader] = None
+        self.named[image.leader] = None
         return image.leader, image.leader_epoch
 
     def endpoints(self) -> list[LeaderEndpoint]:

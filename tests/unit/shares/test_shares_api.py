@@ -298,3 +298,16 @@ async def test_a_copy_that_is_too_large_does_not_stop_the_dead_letters(
     batches = iter_batches(dead.log.read(Offset(0), 1_000_000))
     letters = [record.value for _, batch in batches for record in read_records(batch)]
     assert letters == [b"first", None, b"last"]
+
+
+async def test_rows_that_mean_no_leader_do_not_name_broker_0(
+    one: OneBroker, member: Member
+) -> None:
+    """franz-go would move the partition to broker 0, and stall if there is none."""
+    append(one, "a")
+    fetched = await member.fetch(0)
+    refused = await member.acknowledge(1, (5, 5, ACCEPT))
+    assert codes(refused)[0] is not ErrorCode.NONE
+    for response in (fetched, refused):
+        leader = response.responses[0].partitions[0].current_leader
+        assert (leader.leader_id, leader.leader_epoch) == (-1, -1)

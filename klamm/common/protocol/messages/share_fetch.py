@@ -65,8 +65,10 @@ class ShareFetchRequest:
 
 @message
 class LeaderIdAndEpoch:
-    leader_id: Int32 = 0
-    leader_epoch: Int32 = 0
+    """Kafka's defaults are 0, which clients take for broker 0. -1 means that there is no hint."""
+
+    leader_id: Int32 = -1
+    leader_epoch: Int32 = -1
 
 
 @message
