@@ -18,6 +18,9 @@ class Link(Protocol):
 
     def close(self) -> None: ...
 
+FENCED_CHECK_S = 0.25
+"""How often a request that waits for its response checks whether the broker is fenced."""
+
 
 Connect = Callable[[str, int], Awaitable[Link]]
 """Opens a connection to a host and port. Raises OSError."""
@@ -84,8 +87,8 @@ class Peers:
         """Send a request and return the response.
 
         Raises:
-            OSError: The broker cannot be reached or does not answer. It may have handled the
-                request.
+            OSError: The broker cannot be reached, does not respond in time, or is fenced
+                while the request waits. It may have handled the request.
         """
         broker = self._image().brokers.get(broker_id)
         endpoint = None if broker is None else broker.endpoint(self._listener)
@@ -97,7 +100,25 @@ class Peers:
             if peer is not None:
                 peer.close()
             peer = self._peers[broker_id] = Peer(address, self._connect)
-        return await peer.ask(key, version, request, self._timeout_ms)
+        try:
+            async with asyncio.timeout(None) as limit:
+                watch = asyncio.create_task(self._expire_when_fenced(broker_id, limit))
+                try:
+                    return await peer.ask(key, version, request, self._timeout_ms)
+                finally:
+                    watch.cancel()
+        except TimeoutError as error:
+            raise ConnectionError(f"no response to {key.name}: the broker is fenced") from error
+
+    async def _expire_when_fenced(self, broker_id: NodeId, limit: asyncio.Timeout) -> None:
+        """A fenced broker may hang for long, and other brokers have its roles by then. It gets one
+        interval to respond, because this broker's image may be out of date."""
+        while True:
+            await asyncio.sleep(FENCED_CHECK_S)
+            broker = self._image().brokers.get(broker_id)
+            if broker is None or broker.fenced:
+                limit.reschedule(asyncio.get_running_loop().time())
+                return
 
     def close(self) -> None:
         for peer in self._peers.values():

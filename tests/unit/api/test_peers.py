@@ -1,13 +1,17 @@
 """Requests from this broker to others."""
 
 import asyncio
+import random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from broker.peers import Peer
+from broker.peers import Peer, Peers
+from klamm.common.ids import NodeId
 from klamm.common.protocol.api import ApiKey
 from tests.deadline import DEADLINE_S
+from tests.sim.loop import SimulatedLoop
 
 
 class Silent:
@@ -30,3 +34,22 @@ async def test_requests_that_wait_for_a_silent_broker_fail_with_the_first() -> N
         for result in await asyncio.gather(*asked, return_exceptions=True):
             with pytest.raises(ConnectionError, match="no response to PRODUCE within 10 ms"):
                 raise result if isinstance(result, BaseException) else AssertionError(result)
+
+
+def test_requests_fail_soon_after_their_broker_is_fenced() -> None:
+    """Another broker has its roles by then, and the callers have to ask that one."""
+    loop, broker = SimulatedLoop(random.Random(0)), Mock(fenced=False)
+
+    async def connect(*_: object) -> Silent:
+        return Silent()
+
+    async def ask() -> None:
+        config, image = Mock(replica_socket_timeout_ms=30_000), Mock(brokers={2: broker})
+        peers, began_s = Peers(config, lambda: image, connect), loop.time()
+        loop.call_later(3, setattr, broker, "fenced", True)
+        asked = [peers.ask(NodeId(2), ApiKey.PRODUCE, 12, None) for _ in range(3)]
+        errors = await asyncio.gather(*asked, return_exceptions=True)
+        assert 3 <= loop.time() - began_s < 4
+        assert all(isinstance(error, ConnectionError) for error in errors)
+
+    loop.run_world(ask())
