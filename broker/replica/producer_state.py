@@ -118,8 +118,9 @@ Producers = Map[int, Producer]
 NO_PRODUCERS: Producers = Map()
 
 
-def check(producers: Producers, batch: Incoming) -> Duplicate | ErrorCode:
-    """Whether this batch may be appended.
+def check(producers: Producers, batch: Incoming, *, is_new: bool = False) -> Duplicate | ErrorCode:
+    """Whether this batch may be appended. `is_new`: its producer cannot have written to this
+    partition before.
 
     Returns:
         NONE: It may.
@@ -130,8 +131,10 @@ def check(producers: Producers, batch: Incoming) -> Duplicate | ErrorCode:
     """
     known = producers.get(batch.producer_id)
     if known is None:
-        # It is new here, or its state has expired: any sequence number is accepted.
-        return ErrorCode.NONE
+        # Its state may have expired, so any sequence number is accepted. If it has never written
+        # here, the batches before this one are missing (KAFKA-15591).
+        is_gap = is_new and batch.first_sequence != 0
+        return ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER if is_gap else ErrorCode.NONE
     if batch.epoch < known.epoch:
         return ErrorCode.INVALID_PRODUCER_EPOCH
     if batch.epoch > known.epoch:

@@ -3,6 +3,7 @@
 import asyncio
 import struct
 from collections.abc import Awaitable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -15,7 +16,7 @@ from broker.api.context import ConnectionState
 from broker.api.produce import UnacknowledgedProduceError
 from broker.replica import admission
 from klamm.common.errors import ErrorCode
-from klamm.common.ids import Epoch, NodeId, Offset
+from klamm.common.ids import Epoch, NodeId, Offset, TopicId
 from klamm.common.log.compression import Compression
 from klamm.common.log.record_batch import build_batch, read_header, read_records
 from klamm.common.log.records import NewRecord
@@ -404,3 +405,31 @@ async def test_topics_can_be_named_by_id(replicas: Replicas) -> None:
     assert (good.topic_id, good.partition_responses[0].base_offset) == (TOPIC_ID, 0)
     unknown = row(send(replicas, sent(UUID(int=9)), version=13))
     assert unknown.error_code == ErrorCode.UNKNOWN_TOPIC_ID
+
+
+async def test_a_partition_that_never_had_a_record_takes_only_sequence_0(
+    replicas: Replicas,
+) -> None:
+    """Otherwise a first batch that was refused could never be appended after the second."""
+
+    async def code(producer_id: int, sequence: int) -> int:
+        sent = batch(b"a", producer_id=producer_id, producer_epoch=0, base_sequence=sequence)
+        return (await answer_to(replicas, sent)).error_code
+
+    assert await code(7, 1) == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert [await code(7, 0), await code(7, 1)] == [ErrorCode.NONE, ErrorCode.NONE]
+    assert await code(8, 5) == ErrorCode.NONE, "its state may have expired"
+
+
+async def test_a_producer_continues_its_sequence_in_a_topic_that_is_created_again(
+    replicas: Replicas,
+) -> None:
+    """As after `kafka.reset`. OUT_OF_ORDER_SEQUENCE_NUMBER would be fatal for librdkafka."""
+    replicas.image = replace(replicas.image, next_producer_id=1_000)
+    replicas.publish(partition_image(), topic_id=TopicId(UUID(int=5)))
+    old, new = (
+        batch(b"a", producer_id=producer_id, producer_epoch=0, base_sequence=1)
+        for producer_id in (999, 1_000)
+    )
+    assert (await answer_to(replicas, new)).error_code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert (await answer_to(replicas, old)).error_code == ErrorCode.NONE
