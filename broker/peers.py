@@ -1,6 +1,12 @@
-"""Requests from this broker to others, over one connection to each, one request at a time."""
+"""Requests from this broker to others, over one connection to each, one request at a time.
+
+Every connection between brokers has a client id from `broker_client_id`. That is how faults tell
+the requests of brokers from those of clients. An import contract keeps other modules from opening
+connections of their own.
+"""
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
@@ -10,6 +16,9 @@ from klamm.common.metadata.image import MetadataImage
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
 
+FENCED_CHECK_S = 0.25
+"""How often a request that waits for its response checks whether the broker is fenced."""
+
 
 class Link(Protocol):
     """A connection; see `KafkaLink`."""
@@ -18,17 +27,25 @@ class Link(Protocol):
 
     def close(self) -> None: ...
 
-FENCED_CHECK_S = 0.25
-"""How often a request that waits for its response checks whether the broker is fenced."""
-
 
 Connect = Callable[[str, int], Awaitable[Link]]
 """Opens a connection to a host and port. Raises OSError."""
 
 
+def broker_client_id(config: BrokerConfig, purpose: str) -> str:
+    """The client id of this broker's requests. `purpose` is any word, for logs and quotas."""
+    return f"klamm-broker-{config.node_id}-{purpose}"
+
+
+def sending_broker(client_id: str | None) -> str | None:
+    """The name of the broker that has this client id, such as "broker-1". None for a client."""
+    found = re.match(r"klamm-(broker-\d+)-", client_id or "")
+    return None if found is None else found[1]
+
+
 def tcp_connector(config: BrokerConfig, purpose: str) -> Connect:
     """Opens connections over TCP. `purpose` is part of the client id that other brokers see."""
-    client_id = f"broker-{config.node_id}-{purpose}"
+    client_id = broker_client_id(config, purpose)
 
     async def connect(host: str, port: int) -> Link:
         timeout_ms, security = config.replica_socket_timeout_ms, config.inter_broker_security

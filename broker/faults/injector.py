@@ -9,7 +9,6 @@ are in place, so that fault injection costs nothing. The same is true for record
 """
 
 import asyncio
-import re
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping
 from dataclasses import replace
 from functools import partial
@@ -21,11 +20,12 @@ from broker.api.context import Answer, BrokerServices, Encoded, Handler, Request
 from broker.api.declaration import Api, Role
 from broker.api.error_responses import error_response
 from broker.api.served import APIS
-from broker.faults.affected import affected_partitions
+from broker.faults.affected import affected_partitions, topic_name
 from broker.faults.link import Advance, Affected, FaultLink, Look
 from broker.faults.reads import Reads
 from broker.faults.responses import has_error, keep_innermost_errors, merge
 from broker.listener.dispatch import ConnectionFault
+from broker.peers import sending_broker
 from broker.replica.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.faults.fault import OBSERVER, REQUEST_LOST, RESPONSE_LOST, Fault
@@ -35,6 +35,7 @@ from klamm.common.ids import TopicId
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.codec import decode_response
 from klamm.common.protocol.messages.fetch import FetchResponse
+from klamm.common.protocol.messages.produce import ProduceRequest
 from klamm.common.protocol.results import results_of
 from klamm.common.security.acls import Authorizer
 from klamm.common.telemetry.logs import logger
@@ -43,9 +44,6 @@ log = logger(__name__)
 
 CLIENTS = "clients"
 """Stands for all callers except other brokers."""
-
-_PEER = re.compile(r"(broker-\d+)-(fetcher|markers|verification)")
-"""The client ids of other brokers; see `tcp_connector`."""
 
 Happens = Callable[[int, Affected], Awaitable[bool]]
 """Asks whether the fault with this number affects a request; see `FaultLink.happens`."""
@@ -148,8 +146,7 @@ class Faults:
     def _unless_cut(
         self, handle: Handler, services: BrokerServices, context: RequestContext, request: Any
     ) -> Answer | Awaitable[Answer]:
-        peer = _PEER.fullmatch(context.client_id or "")
-        caller = CLIENTS if peer is None else peer[1]
+        caller = sending_broker(context.client_id) or CLIENTS
         if caller not in self._cut:
             return handle(services, context, request)
         return self._after_cut(caller, partial(handle, services, context, request))
@@ -204,6 +201,7 @@ class _FaultyApi:
     ) -> Answer:
         """Apply the faults of requests, the oldest first, and handle what is left."""
         refused: list[Any] = []
+        not_led: list[Any] = []
         for number, fault in self._of_requests.items():
             affected, rest = self._divided(services, context, request, fault)
             if affected is None:
@@ -215,6 +213,8 @@ class _FaultyApi:
                 raise self._lost(fault)
             if fault.error is not None:
                 refused.append(self._refused(context, affected, fault))
+                if fault.error is ErrorCode.NOT_LEADER_OR_FOLLOWER:
+                    not_led.append(affected)
                 request = rest
                 if request is None:
                     break
@@ -226,6 +226,9 @@ class _FaultyApi:
                 request.max_wait_ms = 0  # Clients get errors at once.
             answer = await _wait_for_answer(self._carry_out(services, context, request))
         key, version = context.api_key, context.api_version
+        if key is ApiKey.PRODUCE:
+            for affected in not_led:
+                _refuse_what_is_under_way(services, context, affected)
         if refused and isinstance(answer, Encoded):
             answer = decode_response(key, version, memoryview(b"".join(map(bytes, answer.body))))
         for response in refused:
@@ -295,9 +298,19 @@ class _FaultyApi:
         return ConnectionFault("fault", self._api.key.title, f"a test has injected {fault}")
 
 
+def _refuse_what_is_under_way(
+    services: BrokerServices, context: RequestContext, request: ProduceRequest
+) -> None:
+    """A fault has refused `request` with NOT_LEADER_OR_FOLLOWER; see `broker.api.under_way`."""
+    for topic in request.topic_data:
+        if name := topic_name(services, topic.name, topic.topic_id):
+            for row in topic.partition_data:
+                context.connection.under_way.on_refused(name, row.index, row.records)
+
+
 def _is_of_application(context: RequestContext) -> bool:
     """Whether a request is neither of another broker, nor of a test that looks at the cluster."""
-    return context.client_id != OBSERVER and not _PEER.fullmatch(context.client_id or "")
+    return context.client_id != OBSERVER and sending_broker(context.client_id) is None
 
 
 def _divided(

@@ -9,12 +9,12 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from broker.groups.group_partition import GroupPartition
+from broker.peers import Link, tcp_connector
 from broker.replica.manager import ReplicaManager
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.metadata.image import MetadataImage
-from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.list_offsets import (
     EARLIEST,
@@ -112,13 +112,8 @@ async def _ask(
     if endpoint is None:
         return {}
     try:
-        link = await KafkaLink.connect(
-            f"lag-of-broker-{config.node_id}",
-            endpoint.host,
-            endpoint.port,
-            ASK_TIMEOUT_MS,
-            config.inter_broker_security,
-        )
+        async with asyncio.timeout(ASK_TIMEOUT_MS / 1_000):
+            link = await tcp_connector(config, "lag")(endpoint.host, endpoint.port)
         try:
             starts, ends = [await _offsets(link, spec, places) for spec in (EARLIEST, LATEST)]
         finally:
@@ -129,7 +124,7 @@ async def _ask(
     return {place: Log(starts[place], ends[place]) for place in starts.keys() & ends.keys()}
 
 
-async def _offsets(link: KafkaLink, timestamp: int, places: Iterable[Place]) -> dict[Place, int]:
+async def _offsets(link: Link, timestamp: int, places: Iterable[Place]) -> dict[Place, int]:
     """Raises: OSError: The leader does not answer."""
     topics: dict[str, list[ListOffsetsPartition]] = {}
     for topic, index in places:

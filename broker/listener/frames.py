@@ -43,6 +43,9 @@ TLS_HANDSHAKE = 0x1603
 
 _SIZE = struct.Struct(">i")
 
+SIZE_BYTES = _SIZE.size
+"""The length of the size field before each frame."""
+
 
 class LargeFrame(bytearray):
     """A frame that did not arrive at once."""

@@ -12,6 +12,7 @@ import pytest
 
 from broker.api.served import APIS
 from broker.faults.injector import Faults
+from broker.peers import tcp_connector
 from klamm.cluster.fault_service import FaultService, InjectedFault
 from klamm.cluster.state import socket_path
 from klamm.common.errors import ErrorCode
@@ -19,9 +20,11 @@ from klamm.common.faults.fault import Fault
 from klamm.common.faults.recorded import AffectedPartition, ReadStart
 from klamm.common.ids import NodeId
 from klamm.common.log.record_batch import read_records
+from klamm.common.protocol import codec, header
 from klamm.common.protocol.api import ApiKey
 from klamm.v1 import admin_pb2 as pb
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_MS, DEADLINE_S
+from tests.unit.api.worlds import batch as producers_batch
 from tests.unit.api_admin.asking import message
 from tests.unit.api_admin.one_broker import OneBroker, RawClient
 from tests.unit.log.logs import batch
@@ -225,6 +228,66 @@ async def test_other_brokers_requests_and_partitions_do_not_count(world: FaultyB
         ("far", 0): "NOT_LEADER_OR_FOLLOWER"
     }
     assert fault.matches == 0
+
+
+async def test_requests_of_brokers_are_not_affected_whatever_their_purpose(
+    world: FaultyBroker,
+) -> None:
+    fault = await world.inject(then="REQUEST_TIMED_OUT")
+    await world.service.cut("broker-1", "clients")
+    connect = tcp_connector(world.one.config, "something-new")
+    link = await connect("127.0.0.1", world.one.listeners.ports["PLAINTEXT"])
+    response = await link.ask(ApiKey.PRODUCE, 9, records(("t", 0)), DEADLINE_MS)
+    link.close()
+    assert (rows(response), fault.matches) == ({("t", 0): "NONE"}, 0)
+
+
+@pytest.mark.parametrize("size", [1, 70_000])
+async def test_requests_under_way_are_refused_after_not_leader(
+    world: FaultyBroker, size: int
+) -> None:
+    """With a large third request, the fourth is still in the socket when the first is refused."""
+    client = await world.client()
+    await client.ask(ApiKey.PRODUCE, 9, records(("u", 1)))
+    fault = await world.inject(api="Produce", topic="t", then="NOT_LEADER_OR_FOLLOWER")
+    both, large = records(("t", 0), ("u", 0)), records(("t", 0), ("u", 0))
+    large.topic_data[0].partition_data[0].records = batch(0, size=size)
+    for request in (records(("t", 0)), both, large, both):
+        client.writer.write(client.frame(ApiKey.PRODUCE, 9, request))
+    found = []
+    for _ in range(4):
+        _, body = header.read_response_header(ApiKey.PRODUCE, 9, memoryview(await client.receive()))
+        found.append(rows(codec.decode_response(ApiKey.PRODUCE, 9, body)))
+    refused = {("t", 0): "NOT_LEADER_OR_FOLLOWER"}
+    assert found == [refused, *3 * [{**refused, ("u", 0): "NONE"}]]
+    assert (world.end_offset("t"), fault.hits) == (0, 1)
+    assert rows(await client.ask(ApiKey.PRODUCE, 9, records(("t", 0)))) == {("t", 0): "NONE"}
+
+
+@pytest.mark.parametrize(
+    ("sent", "refused"),
+    [
+        ([(0, 0), (0, 1), (0, 2), (0, 0), (0, 1), (0, 2)], 3),
+        ([(0, 0), (0, 1), (1, 0), (1, 1)], 2),
+        ([(0, 0), *5 * [(0, 1)]], 5),
+    ],
+    ids=["retry", "new epoch", "no retry"],
+)
+async def test_later_batches_of_an_idempotent_producer_wait_for_its_retry(
+    world: FaultyBroker, sent: list[tuple[int, int]], refused: int
+) -> None:
+    """However late they arrive. `sent` has the epoch and the sequence number of each batch."""
+    client = await world.client()
+    await client.ask(ApiKey.PRODUCE, 9, records(("t", 0)))
+    await world.inject(api="Produce", then="NOT_LEADER_OR_FOLLOWER")
+    found: list[str] = []
+    for epoch, sequence in sent:
+        request = records(("t", 0))
+        request.topic_data[0].partition_data[0].records = producers_batch(
+            b"a", producer_id=7, producer_epoch=epoch, base_sequence=sequence
+        )
+        found += rows(await client.ask(ApiKey.PRODUCE, 9, request)).values()
+    assert found == refused * ["NOT_LEADER_OR_FOLLOWER"] + (len(sent) - refused) * ["NONE"]
 
 
 async def test_requests_without_the_necessary_rights_do_not_count(tmp_path: Path) -> None:
