@@ -15,19 +15,19 @@ what happened to the cluster during the test.
 
 import time
 from collections.abc import Generator, Iterator
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:  # The import takes half a second, which tests without `kafka` do not need.
-    from klamm.sweep.cluster import SweptCluster
     from klamm.testing import AsyncCluster, Cluster
 
 pytest_plugins = ["klamm.sweep.plugin"]
 
 SIZES = ("controllers", "brokers")
-SHARED = pytest.StashKey["SweptCluster"]()
-STARTED = pytest.StashKey[tuple["SweptCluster", float]]()
+SHARED = pytest.StashKey["Cluster"]()
+STARTED = pytest.StashKey[tuple["Cluster", float]]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -58,13 +58,13 @@ def kafka(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     marker = next((marker for marker in markers if set(marker.kwargs) != {"sweep"}), None)
     if marker is not None:
         asked = {name: value for name, value in marker.kwargs.items() if name != "sweep"}
-        with _cluster(request.config, **asked) as own:
+        with closing(_start_cluster(request.config, **asked)) as own:
             request.node.stash[STARTED] = own, time.time()
             yield own
         return
     stash = request.session.stash
     if SHARED not in stash:
-        stash[SHARED] = _cluster(request.config).start()
+        stash[SHARED] = _start_cluster(request.config)
     shared = stash[SHARED]
     shared.reset()
     request.node.stash[STARTED] = shared, time.time()
@@ -90,15 +90,18 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
     if report.when == "call" and report.failed and STARTED in item.stash:
+        from klamm.sweep.cluster import examine_data
+
         cluster, began_s = item.stash[STARTED]
-        if lines := cluster.verdict():
+        if lines := examine_data(cluster):
             report.sections.append(("what went wrong with the data", "\n".join(lines)))
         report.sections.append(("what happened to the Kafka cluster", cluster.timeline(began_s)))
     return report
 
 
-def _cluster(pytest_config: pytest.Config, **asked: Any) -> "SweptCluster":
-    from klamm.sweep.cluster import SweptCluster
+def _start_cluster(pytest_config: pytest.Config, **asked: Any) -> "Cluster":
+    from klamm.sweep.cluster import notice_reads
+    from klamm.testing import Cluster
 
     if unknown := set(asked) - {*SIZES, "config", "topics", "secure"}:
         raise pytest.UsageError(f"pytest.mark.klamm has no {', '.join(sorted(unknown))}")
@@ -106,10 +109,12 @@ def _cluster(pytest_config: pytest.Config, **asked: Any) -> "SweptCluster":
         int(asked.get(size, pytest_config.getini(f"klamm_{size}"))) for size in SIZES
     )
     keys = dict(text.split("=", 1) for text in pytest_config.getini("klamm_config"))
-    return SweptCluster(
+    cluster = Cluster(
         controllers=controllers,
         brokers=brokers,
         config={**keys, **asked.get("config", {})},
         topics=asked.get("topics", pytest_config.getini("klamm_topics")),
         secure=bool(asked.get("secure")),
-    )
+    ).start()
+    notice_reads(cluster)
+    return cluster

@@ -17,7 +17,7 @@ from klamm.cluster.layout import BROKERS_MAX, CONTROLLERS_MAX
 from klamm.common.errors import KlammError, UnreachableError
 
 if TYPE_CHECKING:
-    from klamm.cluster.lifecycle import ServeHttp
+    from klamm.harness.lifecycle import ServeHttp
 
 NODE_COMMANDS = {
     "kill": "Kill a node, as `kill -9` does.",
@@ -134,7 +134,7 @@ def up(
     klamm up --controllers 5 --brokers 4 --base-port 0
     klamm up --detach --dir /tmp/one && klamm status && klamm down
     """
-    from klamm.cluster import lifecycle
+    from klamm.harness import lifecycle
 
     where = (directory or state.default_directory(secure=secure)).absolute()
     request = lifecycle.Request(
@@ -174,7 +174,7 @@ def down(directory: DirOption = None) -> None:
     klamm down
     klamm down --dir /tmp/one
     """
-    from klamm.cluster import lifecycle
+    from klamm.harness import lifecycle
 
     where = target.find_to_change(directory)
     if lifecycle.stop(where):
@@ -185,7 +185,7 @@ def down(directory: DirOption = None) -> None:
 
 def _node_command(command: str) -> Callable[[str, Path | None], None]:
     def run(node: NodeArgument, directory: DirOption = None) -> None:
-        from klamm.cluster import lifecycle
+        from klamm.harness import lifecycle
 
         where = target.find_to_change(directory)
         row = cluster_file.read(where).node(node)

@@ -1,5 +1,6 @@
 """`klamm console`: the command."""
 
+import asyncio
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -71,12 +72,12 @@ def _routes(directory: "Path | None") -> "APIRouter":
     """Routes for the nodes of a local cluster, which another process runs."""
     from fastapi import APIRouter
 
-    from klamm.cluster import lifecycle
+    from klamm.harness import lifecycle
     from klamm.http.cluster_api import node_routes
 
     if directory is None:
         return APIRouter()
     return node_routes(
         lambda: {node.name: node.state for node in cluster_file.read(directory).nodes},
-        lambda node, action: lifecycle.change_node(directory, action.value, node),
+        lambda node, action: asyncio.to_thread(lifecycle.change_node, directory, action, node),
     )

@@ -52,7 +52,7 @@ def roll(
     klamm roll --dir /tmp/one --healthy-timeout 120
     """
     from klamm.cluster import roll as rolling
-    from klamm.cluster import supervisor
+    from klamm.harness import supervisor
 
     where = target.find_to_change(directory)
     cluster = cluster_file.read(where)
@@ -95,7 +95,7 @@ class _LocalCluster:
         await self._controllers.transfer_leadership(request, timeout_ms=timeout_ms)
 
     async def restart(self, name: str) -> None:
-        from klamm.cluster import lifecycle
+        from klamm.harness import lifecycle
 
         for command in ("stop", "start"):
             await asyncio.to_thread(lifecycle.change_node, self._directory, command, name)

@@ -60,14 +60,12 @@ def sweep(
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # As with nohup.
         signal.signal(signal.SIGHUP, signal.default_int_handler)
     from klamm.sweep import command as swept
-    from klamm.sweep.cluster import SweptCluster
     from klamm.sweep.report import Report
 
     report = Report(shlex.join(command), command, topics)
     try:
-        with SweptCluster(brokers=BROKERS, topics=topics, base_port=None) as kafka:
+        with swept.running_cluster(BROKERS, topics) as (kafka, environment):
             output.note(f"The cluster is up at {kafka.bootstrap_servers}.")
-            environment = swept.variables(kafka, kafka.serve_http())
             if alone is not None:
                 status = swept.run_alone(command, kafka, environment, alone, output.note)
                 raise typer.Exit(BREAKS if status else 0)

@@ -18,13 +18,15 @@ from rich.console import Console
 from klamm.admin import kafka
 from klamm.cli import output
 from klamm.cli.tour_traffic import GROUP, MEMBERS, Traffic
-from klamm.cluster import lifecycle, state
+from klamm.cluster import state
 from klamm.cluster.cluster import LocalCluster
 from klamm.cluster.layout import controller_name
-from klamm.cluster.supervisor import Supervisor
 from klamm.common.clock import SystemClock
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import CommandError
+from klamm.harness import lifecycle, nodes, status
+from klamm.harness.harness import Harness
+from klamm.harness.supervisor import Supervisor
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import records_pb2 as records
@@ -70,7 +72,7 @@ class Tour:
             state.remember(self._request.directory)
             took_ms = self._clock.monotonic_ms() - began_ms
             self._say(f"3 controllers and 3 brokers are up, in {took_ms:,} ms.")
-            await self._show(cluster)
+            await self._show(supervisor.harness)
             if self._leave:
                 supervisor.stop()
             else:
@@ -80,8 +82,8 @@ class Tour:
         await supervisor.run(lambda node: lifecycle.say_ready(node, typer.echo), on_up)
         self._console.print("The cluster is down.")
 
-    async def _show(self, cluster: LocalCluster) -> None:
-        controllers = ControllerClient(cluster.controller_addresses)
+    async def _show(self, harness: Harness) -> None:
+        cluster, controllers = harness.local, harness.new_client()
         traffic = Traffic(cluster.bootstrap_servers, TOPIC, PARTITIONS, self._clock)
         try:
             await self._create_topic(cluster.bootstrap_servers)
@@ -98,12 +100,12 @@ class Tour:
             )
             self._show_group(traffic)
             await self._show_leaders(controllers)
-            dead_controller = await self._kill_controller(cluster, controllers)
+            dead_controller = await self._kill_controller(harness, controllers)
             await self._more_records(traffic)
-            dead_broker = await self._kill_broker(cluster, controllers, traffic)
+            dead_broker = await self._kill_broker(harness, controllers, traffic)
             await self._more_records(traffic)
             self._show_group(traffic)
-            await self._bring_back(cluster, controllers, (dead_controller, dead_broker))
+            await self._bring_back(harness, (dead_controller, dead_broker))
             await self._more_records(traffic)
             await self._check_records(traffic)
         finally:
@@ -149,13 +151,13 @@ class Tour:
         )
         self._say(f"Group {GROUP}: {'; '.join(shares)}.")
 
-    async def _kill_controller(self, cluster: LocalCluster, controllers: ControllerClient) -> str:
+    async def _kill_controller(self, harness: Harness, controllers: ControllerClient) -> str:
         """Kill the active controller, and measure the time until new metadata is committed."""
         await self._commit_something(controllers)  # So that connections are warm, as in life.
         before = (await self._cluster(controllers)).header
         victim = controller_name(before.leader_id)
         killed_ms = self._clock.monotonic_ms()
-        await cluster.kill(victim)
+        await nodes.kill(harness, victim)
         await self._commit_something(controllers)
         took_ms = self._clock.monotonic_ms() - killed_ms
         after = (await self._cluster(controllers)).header
@@ -185,7 +187,7 @@ class Tour:
             raise CommandError(f"{TOPIC} could not be altered: {answer.results[0].error_message}.")
 
     async def _kill_broker(
-        self, cluster: LocalCluster, controllers: ControllerClient, traffic: Traffic
+        self, harness: Harness, controllers: ControllerClient, traffic: Traffic
     ) -> str:
         """Kill the broker with the most leaders, and measure the time until all partitions accept
         records."""
@@ -194,7 +196,7 @@ class Tour:
         leader, count = leading.most_common(1)[0]
         victim = f"broker-{leader}"
         killed_ms = self._clock.monotonic_ms()
-        await cluster.kill(victim)
+        await nodes.kill(harness, victim)
         await self._until(
             lambda: traffic.writable_since(killed_ms), "every partition to take writes again"
         )
@@ -205,17 +207,11 @@ class Tour:
         )
         return victim
 
-    async def _bring_back(
-        self, cluster: LocalCluster, controllers: ControllerClient, victims: tuple[str, ...]
-    ) -> None:
+    async def _bring_back(self, harness: Harness, victims: tuple[str, ...]) -> None:
         began_ms = self._clock.monotonic_ms()
-        await asyncio.gather(*(cluster.start_node(victim) for victim in victims))
-
-        async def all_in_sync() -> bool:
-            topic = await self._topic(controllers)
-            return all(len(partition.isr) == REPLICATION_FACTOR for partition in topic.partitions)
-
-        await cluster.until(all_in_sync, "every replica to be in sync", STEP_TIMEOUT_S)
+        await asyncio.gather(*(nodes.start_node(harness, victim) for victim in victims))
+        what = "every replica to be in sync"
+        await status.until(harness, lambda: status.in_sync(harness, TOPIC), what, STEP_TIMEOUT_S)
         self._say(
             f"{' and '.join(victims)} are back, and every replica is in sync, after "
             f"{self._clock.monotonic_ms() - began_ms:,} ms."

@@ -1,9 +1,8 @@
-"""Clusters of local processes, for `klamm up` and for tests.
+"""Clusters of local processes, which `klamm.harness` operates for `klamm up` and for tests.
 
     LocalCluster ── NodeProcess (controller-1 … broker-1 …)      forks of a common process
         │                └── DIR/broker-1/{server.properties,data}   DIR/logs/broker-1.log
         └── ClusterFile: DIR/cluster.json, which has the nodes' addresses and process ids
-    Supervisor ─── a LocalCluster, and a socket in DIR for commands such as `klamm kill broker-1`
 
 `layout` has the nodes' names, ports and directories, `ports` chooses free ports, and `credentials`
 creates the certificates of a cluster with TLS, signed by its `certificate_authority`. `fork_server`

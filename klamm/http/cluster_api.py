@@ -4,12 +4,12 @@
     curl -X POST localhost:9099/api/faults -H 'content-type: application/json' \
          -d '{"api": "Produce", "topic": "orders", "then": "response lost"}'
 
-All calls are those of `klamm.testing.Cluster`, which blocks: FastAPI runs them in threads.
+The routes call operations of `klamm.harness`, which run in the cluster's event loop.
 """
 
 import asyncio
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from enum import StrEnum
 from itertools import count
 from typing import Annotated, Any, Generic, Self, TypeVar
@@ -19,9 +19,12 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from klamm.common.errors import CommandError, KlammError
 from klamm.common.faults.fault import Fault, check_known
+from klamm.harness import faults, groups, nodes, status
+from klamm.harness.faults import AsyncRequestFault, Reconnect
+from klamm.harness.harness import TIMEOUT_S, Harness
+from klamm.harness.reset import reset
+from klamm.harness.timeline import timeline
 from klamm.http.paths import GroupId
-from klamm.testing.cluster import POLL_S, TIMEOUT_S, Cluster, timed_out
-from klamm.testing.faults import RequestFault
 
 WAIT_S_MAX = 300.0
 
@@ -155,7 +158,7 @@ class Condition(Model):
 
 
 def node_routes(
-    states: Callable[[], dict[str, str]], act: Callable[[str, Action], None]
+    states: Callable[[], dict[str, str]], act: Callable[[str, Action], Awaitable[None]]
 ) -> APIRouter:
     """Routes for nodes alone.
 
@@ -170,17 +173,17 @@ def node_routes(
         return [Node(name=name, state=state) for name, state in states().items()]
 
     @routes.post("/{node}/{action}")
-    def change_node(node: str, action: Action) -> Node:
+    async def change_node(node: str, action: Action) -> Node:
         """Returns when it is done. A started node is ready then."""
         known = states()
         if node not in known:
             raise HTTPException(404, f"there is no {node}; there are {', '.join(known)}")
         try:
-            act(node, action)
+            await act(node, action)
         except CommandError as error:
             state = states()[node]
-            status = 504 if action is Action.START and state == "running" else 409
-            raise HTTPException(status, str(error)) from error
+            code = 504 if action is Action.START and state == "running" else 409
+            raise HTTPException(code, str(error)) from error
         return Node(name=node, state=states()[node])
 
     return routes
@@ -224,37 +227,31 @@ class Numbered(Generic[Item]):
         self._ids = count(1)
 
 
-def cluster_routes(kafka: Cluster) -> APIRouter:
+def cluster_routes(harness: Harness) -> APIRouter:
     """All routes for a cluster."""
-    faults = Numbered[RequestFault]("fault")
-    cuts = Numbered[tuple[Cut, AbstractContextManager[None]]]("cut")
+    injected = Numbered[AsyncRequestFault]("fault")
+    cuts = Numbered[tuple[Cut, Reconnect]]("cut")
 
-    def act(node: str, action: Action) -> None:
-        work = kafka.start_node if action is Action.START else getattr(kafka, action.value)
-        work(node)
-
-    def reset() -> None:
-        faults.clear()
-        cuts.clear()
-        kafka.reset()
+    async def act(node: str, action: Action) -> None:
+        await harness.call(nodes.ACTIONS[action](harness, node))
 
     routes = APIRouter()
     for part in (
-        node_routes(lambda: kafka.nodes, act),
-        _fault_routes(kafka, faults),
-        _cut_routes(kafka, cuts),
-        _state_routes(kafka),
-        _test_routes(kafka, faults, reset),
+        node_routes(lambda: harness.nodes, act),
+        _fault_routes(harness, injected),
+        _cut_routes(harness, cuts),
+        _state_routes(harness),
+        _test_routes(harness, injected, cuts),
     ):
         routes.include_router(part)
     return routes
 
 
-def _fault_routes(kafka: Cluster, faults: Numbered[RequestFault]) -> APIRouter:
+def _fault_routes(harness: Harness, injected: Numbered[AsyncRequestFault]) -> APIRouter:
     routes = APIRouter(prefix="/api/faults", tags=["faults"])
 
     @routes.post("", status_code=201)
-    def create_fault(fault: Fault) -> FaultState:
+    async def create_fault(fault: Fault) -> FaultState:
         """Let the next requests of clients fail that match all of `api` (Kafka's name, as
         "Produce"), `topic`, `partition`, `group`, `transactional_id`, `client_id` and `node`.
 
@@ -264,44 +261,41 @@ def _fault_routes(kafka: Cluster, faults: Numbered[RequestFault]) -> APIRouter:
         killed" (when it has carried it out), or Kafka's name of an error. `after`: so many matching
         requests are handled as usual first. `times`: so many are affected in the whole cluster,
         null for all."""
-        return _fault_state(*faults.add(kafka.fault(**fault.to_dict())))  # type: ignore[arg-type]
+        return _fault_state(*injected.add(await harness.call(faults.inject(harness, fault))))
 
     @routes.get("")
     def list_faults() -> list[FaultState]:
-        return [_fault_state(number, fault) for number, fault in faults.all()]
+        return [_fault_state(number, fault) for number, fault in injected.all()]
 
     @routes.get("/{id}")
     def describe_fault(id_: Id) -> FaultState:
-        return _fault_state(id_, faults.find(id_))
+        return _fault_state(id_, injected.find(id_))
 
     @routes.post("/{id}/release")
-    def release_fault(id_: Id) -> FaultState:
+    async def release_fault(id_: Id) -> FaultState:
         """Let the requests that it holds go on. It holds no others after that."""
-        fault = faults.find(id_)
-        fault.release()
+        fault = injected.find(id_)
+        await fault.release()
         return _fault_state(id_, fault)
 
     @routes.delete("/{id}")
-    def end_fault(id_: Id) -> FaultState:
+    async def end_fault(id_: Id) -> FaultState:
         """End it. What it holds goes on. Returns its last state."""
-        fault = faults.remove(id_)
-        fault.end()
+        fault = injected.remove(id_)
+        await fault.end()
         return _fault_state(id_, fault)
 
     return routes
 
 
-def _cut_routes(
-    kafka: Cluster, cuts: Numbered[tuple[Cut, AbstractContextManager[None]]]
-) -> APIRouter:
+def _cut_routes(harness: Harness, cuts: Numbered[tuple[Cut, Reconnect]]) -> APIRouter:
     routes = APIRouter(prefix="/api/cuts", tags=["faults"])
 
     @routes.post("", status_code=201)
-    def create_cut(cut: Cut) -> CutState:
+    async def create_cut(cut: Cut) -> CutState:
         """Simulate a network partition between a node and others, until it is deleted."""
-        context = kafka.cut(cut.node, *cut.others)
-        context.__enter__()
-        number, _ = cuts.add((cut, context))
+        reconnect = await harness.call(faults.disconnect(harness, cut.node, *cut.others))
+        number, _ = cuts.add((cut, reconnect))
         return CutState(id=number, **cut.model_dump())
 
     @routes.get("")
@@ -309,33 +303,34 @@ def _cut_routes(
         return [CutState(id=number, **cut.model_dump()) for number, (cut, _) in cuts.all()]
 
     @routes.delete("/{id}", status_code=204)
-    def end_cut(id_: Id) -> None:
-        cuts.remove(id_)[1].__exit__(None, None, None)
+    async def end_cut(id_: Id) -> None:
+        _, reconnect = cuts.remove(id_)
+        await harness.call(reconnect())
 
     return routes
 
 
-def _state_routes(kafka: Cluster) -> APIRouter:
+def _state_routes(harness: Harness) -> APIRouter:
     routes = APIRouter(prefix="/api", tags=["cluster"])
 
     @routes.get("/cluster")
-    def describe_cluster() -> ClusterState:
+    async def describe_cluster() -> ClusterState:
         return ClusterState(
-            bootstrap_servers=kafka.bootstrap_servers,
-            nodes=[Node(name=name, state=state) for name, state in kafka.nodes.items()],
-            state=kafka.state().splitlines(),
+            bootstrap_servers=harness.local.bootstrap_servers,
+            nodes=[Node(name=name, state=state) for name, state in harness.nodes.items()],
+            state=(await harness.call(status.state(harness))).splitlines(),
         )
 
     @routes.get("/active-controller")
-    def active_controller() -> Node:
+    async def active_controller() -> Node:
         """Waits until there is one."""
-        name = kafka.active_controller()
-        return Node(name=name, state=kafka.nodes[name])
+        name = await harness.call(status.active_controller(harness))
+        return Node(name=name, state=harness.nodes[name])
 
     @routes.get("/topics/{topic}")
-    def describe_topic(topic: str) -> list[Partition]:
+    async def describe_topic(topic: str) -> list[Partition]:
         """Who leads the partitions of a topic."""
-        found = kafka.topics(topic)
+        found = await harness.call(status.topics(harness, topic))
         if not found:
             raise HTTPException(404, f"there is no topic {topic}")
         return [
@@ -349,11 +344,11 @@ def _state_routes(kafka: Cluster) -> APIRouter:
         ]
 
     @routes.get("/groups/{group}")
-    def describe_group(group: GroupId) -> GroupState:
+    async def describe_group(group: GroupId) -> GroupState:
         """Who coordinates a consumer group, and how far it is."""
-        now = kafka.group(group)
+        now = await harness.call(groups.group(harness, group))
         return GroupState(
-            coordinator=kafka.coordinator(group),
+            coordinator=await harness.call(groups.coordinator(harness, group)),
             state=now.state,
             members=now.members,
             lag=now.lag,
@@ -363,67 +358,64 @@ def _state_routes(kafka: Cluster) -> APIRouter:
 
 
 def _test_routes(
-    kafka: Cluster, faults: Numbered[RequestFault], reset_all: Callable[[], None]
+    harness: Harness, injected: Numbered[AsyncRequestFault], cuts: Numbered[tuple[Cut, Reconnect]]
 ) -> APIRouter:
     routes = APIRouter(prefix="/api", tags=["cluster"])
 
     @routes.post("/wait", status_code=204)
     async def wait(condition: Condition) -> None:
         """Wait until something is true."""
-        fault = None if condition.fault is None else faults.find(condition.fault)
+        fault = None if condition.fault is None else injected.find(condition.fault)
         if condition.leader_not is not None:
-            check_known("leader_not", condition.leader_not, kafka.brokers)
+            check_known("leader_not", condition.leader_not, harness.brokers)
         try:
-            # No thread waits: there are few, and they are needed to make the condition true.
             async with asyncio.timeout(condition.timeout_s):
-                while not await asyncio.to_thread(  # noqa: ASYNC110 - nothing sets an Event
-                    _holds, kafka, condition, fault
-                ):
-                    await asyncio.sleep(POLL_S)
+                while True:
+                    with suppress(KlammError):  # The condition is false if no node responds.
+                        if await harness.call(_is_true(harness, condition, fault)):
+                            return
+                    await asyncio.sleep(status.POLL_S)
         except TimeoutError:
             what = condition.model_dump(exclude_unset=True)
-            raise timed_out(str(what), condition.timeout_s, f" {kafka.state()}") from None
+            state = await harness.call(status.state(harness))
+            raise status.timed_out(str(what), condition.timeout_s, f" {state}") from None
 
     @routes.post("/advance", status_code=204)
-    def advance(time: Advance) -> None:
+    async def advance(time: Advance) -> None:
         """Make everything older that brokers have stored, as if this time had passed. Returns when
         they have done what is due: retention, compaction, and the expiry of committed offsets,
         producer ids and transactional ids. What is stored later is new."""
-        kafka.advance(**time.model_dump())
+        await harness.call(faults.advance(harness, **time.model_dump()))
 
-    @routes.get("/timeline")
-    def timeline(since: float = 0.0) -> list[str]:
+    @routes.get("/timeline", name="timeline")
+    async def list_timeline(since: float = 0.0) -> list[str]:
         """What was done to the cluster, and how it reacted, in one line for each event. `since`: in
         seconds since the Unix epoch."""
-        return kafka.timeline(since).splitlines()
+        return (await harness.call(timeline(harness, since))).splitlines()
 
-    @routes.post("/reset", status_code=204)
-    def reset() -> None:
+    @routes.post("/reset", status_code=204, name="reset")
+    async def reset_cluster() -> None:
         """End all faults, and start all nodes. Delete all topics, groups, users, ACLs, quotas and
         changed configs, whoever created them."""
-        reset_all()
+        injected.clear()
+        for _, (_, reconnect) in cuts.all():
+            await harness.call(reconnect())
+        cuts.clear()
+        await harness.call(reset(harness))
 
     return routes
 
 
-def _fault_state(number: int, fault: RequestFault) -> FaultState:
+def _fault_state(number: int, fault: AsyncRequestFault) -> FaultState:
     return FaultState(id=number, fault=fault.fault.to_dict(), hits=fault.hits)
 
 
-def _holds(kafka: Cluster, condition: Condition, fault: RequestFault | None) -> bool:
-    """Whether all of a condition is true now. It is not if the cluster does not respond."""
-    try:
-        return _is_true(kafka, condition, fault)
-    except KlammError:
-        return False
-
-
-def _is_true(kafka: Cluster, condition: Condition, fault: RequestFault | None) -> bool:
+async def _is_true(harness: Harness, condition: Condition, fault: AsyncRequestFault | None) -> bool:
     if fault is not None and fault.hits < condition.hits:
         return False
     names = () if condition.topic is None else (condition.topic,)
     if names or condition.in_sync or condition.leader_not:
-        rows = [row for topic in kafka.topics(*names) for row in topic.partitions]
+        rows = [row for topic in await status.topics(harness, *names) for row in topic.partitions]
         if (names and not rows) or any(row.leader_id < 0 for row in rows):
             return False
         if condition.in_sync and any(set(row.isr) != set(row.replicas) for row in rows):
@@ -433,7 +425,7 @@ def _is_true(kafka: Cluster, condition: Condition, fault: RequestFault | None) -
             return False
     if condition.group is None:
         return True
-    group = kafka.group(condition.group)
+    group = await groups.group(harness, condition.group)
     return (
         condition.group_state in (None, group.state)
         and condition.members in (None, group.members)

@@ -9,10 +9,10 @@ from typing import Any, cast
 from fastapi import FastAPI
 
 from klamm.admin.controllers import Controllers
+from klamm.harness.harness import Harness
 from klamm.http import rest
 from klamm.http.cluster_api import cluster_routes
 from klamm.http.history_api import history_routes
-from klamm.testing.cluster import Cluster
 
 _HEAD = """\
 # The HTTP API
@@ -42,7 +42,7 @@ TITLES = {
 def reference_markdown() -> str:
     """The page as Markdown."""
     app = FastAPI()
-    app.include_router(cluster_routes(Cluster()))
+    app.include_router(cluster_routes(cast("Harness", None)))
     app.include_router(history_routes(cast("Controllers", None), None))  # Nobody calls them.
     app.include_router(rest.routes)
     described = app.openapi()

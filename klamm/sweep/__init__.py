@@ -8,7 +8,7 @@ search   runs the test again and again, within a budget
 report   what was found, as text
 verdict  what went wrong with the data of a failed test, in words
 evidence reads the logs of a cluster for that
-cluster  the cluster of the fixture `kafka`, which can also record requests
+cluster  records a cluster's requests, injects the faults, and examines the data
 item     runs a test of pytest with a fault
 plugin   options and hooks of pytest
 command  runs a command with a fault: `klamm sweep`

@@ -8,14 +8,17 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import IO
 
 from klamm.common.faults.fault import Fault
-from klamm.sweep.cluster import SweptCluster
+from klamm.http.listening import listen
+from klamm.http.thread import serving
+from klamm.sweep import cluster
 from klamm.sweep.report import Report
 from klamm.sweep.search import Run, search
 from klamm.sweep.trials import Trial
+from klamm.testing import Cluster
 
 HTTP_VARIABLE = "KLAMM"
 """The command's variable with the address of the HTTP API."""
@@ -39,15 +42,20 @@ POLL_S = 0.05
 """A signal or a time limit stops the command after at most this time."""
 
 
-def variables(kafka: SweptCluster, http: str) -> dict[str, str]:
-    """The environment of the command. `http`: The address of the HTTP API."""
-    servers = dict.fromkeys(SERVERS_VARIABLES, kafka.bootstrap_servers.partition(",")[0])
-    return {**os.environ, **servers, HTTP_VARIABLE: http}
+@contextmanager
+def running_cluster(brokers: int, topics: str) -> Iterator[tuple[Cluster, dict[str, str]]]:
+    """Run a cluster and its HTTP API during the block, which gets the cluster and the environment
+    variables of the command."""
+    with ExitStack() as http, Cluster(brokers=brokers, topics=topics, base_port=None) as kafka:
+        cluster.notice_reads(kafka)
+        address = http.enter_context(serving(listen(), kafka.harness)).rstrip("/")
+        servers = dict.fromkeys(SERVERS_VARIABLES, kafka.bootstrap_servers.partition(",")[0])
+        yield kafka, {**os.environ, **servers, HTTP_VARIABLE: address}
 
 
 def sweep(
     report: Report,
-    kafka: SweptCluster,
+    kafka: Cluster,
     environment: Mapping[str, str],
     seconds: float,
     say: Callable[[str], None],
@@ -75,7 +83,7 @@ def sweep(
 
 def run_alone(
     command: Sequence[str],
-    kafka: SweptCluster,
+    kafka: Cluster,
     environment: Mapping[str, str],
     fault: Fault,
     say: Callable[[str], None],
@@ -83,39 +91,41 @@ def run_alone(
     """Run a command once with a fault, as long as it takes, and say what has happened to the
     cluster. Returns its exit status."""
     began_s = time.time()
-    kafka.inject(fault, outlives_reset=True)
+    cluster.inject(kafka, fault, outlives_reset=True)
     try:
         return ended(command, environment)
     finally:
-        say("\n".join((*kafka.verdict(), kafka.timeline(began_s))))
+        say("\n".join((*cluster.examine_data(kafka), kafka.timeline(began_s))))
 
 
 def _run(
     command: Sequence[str],
     environment: Mapping[str, str],
-    kafka: SweptCluster,
+    kafka: Cluster,
     fault: Fault | None,
     limit_s: float,
 ) -> Run:
     kafka.reset()
     result, began_s = Run(), time.time()
-    injected = None if fault is None else kafka.inject(fault, outlives_reset=True)
+    injected = None if fault is None else cluster.inject(kafka, fault, outlives_reset=True)
     if injected is None:
-        kafka.start_recording()
+        cluster.start_recording(kafka)
     with tempfile.TemporaryFile() as output:
         status = ended(command, environment, limit_s, output)
         result.took_s = time.time() - began_s
         result.is_stopped = status is None
         if status != 0:
             result.failure = "\n".join((_described(status, limit_s), *_last_lines(output)))
-    result.verdict = kafka.verdict()
+    result.verdict = cluster.examine_data(kafka)
     if injected is None:
-        result.requests = kafka.stop_recording()  # Brokers are not killed: see SERVERS_VARIABLES.
+        result.requests = cluster.stop_recording(
+            kafka
+        )  # Brokers are not killed: see SERVERS_VARIABLES.
     else:
         result.hits = injected.hits
         if result.failure:
             result.timeline = kafka.timeline(began_s)
-        kafka.end(injected)
+        cluster.end_fault(kafka, injected)
     return result
 
 

@@ -18,10 +18,11 @@ from _pytest.runner import runtestprotocol
 
 from klamm.cluster.fault_service import InjectedFault
 from klamm.common.faults.fault import Fault
-from klamm.sweep.cluster import SweptCluster
+from klamm.sweep import cluster
 from klamm.sweep.report import Report
 from klamm.sweep.search import Run, search
 from klamm.sweep.trials import Trial
+from klamm.testing import Cluster
 
 STOP_AGAIN_S = 5.0
 """A test is stopped again after this time: the error may have ended only a task of asyncio."""
@@ -38,7 +39,7 @@ class SweptRun:
         """`limit_s` is for the test function."""
         self.result = Run()
         self._fault, self._limit_s = fault, limit_s
-        self._kafka: SweptCluster | None = None
+        self._kafka: Cluster | None = None
         self._injected: InjectedFault | None = None
         self._began_s = 0.0
         self._has_passed = False
@@ -49,12 +50,12 @@ class SweptRun:
     ) -> Generator[None, object, object]:
         """Begin when the cluster is ready: other fixtures can have parts of the application."""
         value = yield
-        if fixturedef.argname == "kafka" and isinstance(value, SweptCluster):
+        if fixturedef.argname == "kafka" and isinstance(value, Cluster):
             self._kafka, self._began_s = value, time.time()
             if self._fault is None:
-                value.start_recording()
+                cluster.start_recording(value)
             else:
-                self._injected = value.inject(self._fault)
+                self._injected = cluster.inject(value, self._fault)
         return value
 
     @pytest.hookimpl(wrapper=True)
@@ -101,14 +102,14 @@ class SweptRun:
 
     def _look_at_cluster(self) -> None:
         if self._kafka is not None and self._injected is None:
-            self.result.requests = self._kafka.stop_recording()
-            self.result.can_kill = self._kafka.can_lose_a_broker(self._began_s)
+            self.result.requests = cluster.stop_recording(self._kafka)
+            self.result.can_kill = cluster.can_lose_a_broker(self._kafka, self._began_s)
         elif self._kafka is not None and self._injected is not None:
             self.result.hits = self._injected.hits
             if self.result.hits and not self._has_passed:
                 self.result.timeline = self._kafka.timeline(self._began_s)
         if self._kafka is not None:
-            self.result.verdict = self._kafka.verdict()
+            self.result.verdict = cluster.examine_data(self._kafka)
 
 
 def sweep(item: pytest.Item, report: Report, seconds: float) -> None:

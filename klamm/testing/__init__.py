@@ -11,13 +11,14 @@
 With pytest, the fixture `kafka` is such a cluster, and `async_kafka` the same for coroutines: see
 `klamm.pytest_plugin`.
 
-    cluster    the methods; with `records`, which reads them, and `faults` of requests
-    awaited    the same for coroutines
-    reset      removes what tests have left
+    cluster    `Cluster`, whose methods run the operations of `klamm.harness` and block
+    faults     the result of `Cluster.fault`
+    awaited    `AsyncCluster`, the same methods for coroutines
     reference  generates docs/reference/testing.md
 """
 
+from klamm.harness.groups import Group, SharedRecord
 from klamm.testing.awaited import AsyncCluster
-from klamm.testing.cluster import Cluster, Group, SharedRecord
+from klamm.testing.cluster import Cluster
 
 __all__ = ["AsyncCluster", "Cluster", "Group", "SharedRecord"]

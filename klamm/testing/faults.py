@@ -1,58 +1,43 @@
-"""A fault of requests, as a test uses it."""
+"""An injected fault of requests, for synchronous code."""
 
-from collections.abc import Callable, Coroutine
-from typing import Any, Protocol, Self
+from typing import Self
 
-from klamm.cluster.fault_service import FaultService, InjectedFault
-
-TIMEOUT_S = 30.0
-
-
-class Until(Protocol):
-    """See `Cluster.until`."""
-
-    def __call__(self, condition: Callable[[], object], what: str, timeout: float) -> None: ...
+from klamm.harness.faults import AsyncRequestFault
+from klamm.harness.harness import OPERATION_TIMEOUT_S, TIMEOUT_S, Harness
 
 
 class RequestFault:
-    """A fault in force. In a `with` statement, it ends with the block."""
+    """An injected fault. In a `with` statement, the fault ends with the block."""
 
-    def __init__(
-        self,
-        injected: InjectedFault,
-        service: FaultService,
-        run: Callable[[Coroutine[Any, Any, None]], None],
-        until: Until,
-    ) -> None:
+    def __init__(self, harness: Harness, injected: AsyncRequestFault) -> None:
         self.fault = injected.fault
-        """Which requests, and what happens to them."""
-        self._injected, self._service, self._run, self._until = injected, service, run, until
+        """Which requests match, and what happens to them."""
+        self._harness, self._injected = harness, injected
 
     @property
     def hits(self) -> int:
-        """The number of requests that were affected, in the whole cluster."""
+        """The number of requests that the fault has affected, in the whole cluster."""
         return self._injected.hits
 
     def wait(self, hits: int = 1, timeout: float = TIMEOUT_S) -> None:
-        """Wait until so many requests were affected.
+        """Wait until the fault has affected a number of requests.
 
         Args:
             hits: The number of requests.
-            timeout: In seconds.
+            timeout: How long to wait, in seconds.
 
         Raises:
-            TimeoutError: There were fewer.
+            TimeoutError: The fault has affected fewer requests.
         """
-        what = f"{hits} of this fault: {self.fault}"
-        self._until(lambda: self.hits >= hits, what, timeout)
+        self._harness.run(self._injected.wait(hits, timeout), timeout + OPERATION_TIMEOUT_S)
 
     def release(self) -> None:
-        """Let the requests and responses that it holds go on. It holds no others after that."""
-        self._run(self._service.release(self._injected))
+        """Release the requests and responses that the fault holds. It holds no later ones."""
+        self._harness.run(self._injected.release())
 
     def end(self) -> None:
-        """End the fault. What it holds goes on."""
-        self._run(self._service.remove(self._injected))
+        """End the fault, and release the requests and responses that it holds."""
+        self._harness.run(self._injected.end())
 
     def __enter__(self) -> Self:
         return self

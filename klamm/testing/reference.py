@@ -1,4 +1,4 @@
-"""Generates docs/reference/testing.md from the docstrings of `Cluster`.
+"""Generates docs/reference/testing.md from the docstrings of `Cluster`'s methods.
 
 python -m klamm.testing.reference > docs/reference/testing.md
 """
@@ -18,10 +18,16 @@ Everything that the pytest fixture `kafka` can do, and `klamm.testing.Cluster` w
 your application with pytest](../how-to/test-with-pytest.md) has examples. `async_kafka` and
 `AsyncCluster` have the same methods for coroutines.
 
-Nodes have the names `controller-1`, `controller-2`, …, `broker-1`, `broker-2`, … Every method can
-raise `TimeoutError`, and `CommandError` if there is no node of that name.
+Nodes have the names `controller-1`, `controller-2`, …, `broker-1`, `broker-2`, …
 
-This page is generated from `klamm/testing` by `make docs`.
+Every method has a timeout, and can raise the following errors. Those that Python lacks are in
+`klamm.common.errors`.
+
+- `CommandError`: There is no node of that name.
+- `UnreachableError`: No controller or no broker responds.
+- `TimeoutError`: A node does not do in time what it was asked to do.
+
+This page is generated from `klamm/testing` and `klamm/harness` by `make docs`.
 """
 
 SECTIONS = {
@@ -61,14 +67,14 @@ def reference_markdown() -> str:
 
 def _described(name: str, member: Callable[..., object] | property) -> str:
     call = name if isinstance(member, property) else f"{name}{_parameters(member)}"
-    if not isinstance(member, property) and inspect.isgeneratorfunction(inspect.unwrap(member)):
+    if not isinstance(member, property) and inspect.isasyncgenfunction(inspect.unwrap(member)):
         call = f"with {call}:"
     paragraphs = inspect.cleandoc(member.__doc__ or "").split("\n\n")
     return f"### `{call}`\n\n" + "\n".join(map(_markdown, paragraphs))
 
 
 def _parameters(method: Callable[..., object]) -> str:
-    """The parameters with their defaults, without `self` and types."""
+    """The parameters with their defaults, without types, and without `self` or the harness."""
     nothing = inspect.Parameter.empty
     signature = inspect.signature(method)
     _, *others = signature.parameters.values()

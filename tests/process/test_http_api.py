@@ -1,5 +1,6 @@
 """The API of `klamm up --http`: a test in any language can do what the pytest fixture can."""
 
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -74,6 +75,15 @@ def test_a_killed_leader_is_replaced(api: httpx.Client) -> None:
     steps = [event["what"] for event in events]
     assert steps.index(f"the process of {leader} was killed") < steps.index(lost)
     assert api.post(f"/nodes/{leader}/start").json()["state"] == "running"
+
+
+def test_the_timeline_has_what_commands_do_to_nodes(api: httpx.Client, directory: str) -> None:
+    began_s = time.time()
+    for command in ("kill", "start", "pause", "resume", "stop"):
+        assert klamm(command, "broker-2", "--dir", directory)[0] == 0
+    lines = api.get("/timeline", params={"since": began_s}).json()
+    actions = [line.split()[-1] for line in lines if line.split()[1] == "broker-2"]
+    assert actions == ["killed", "started", "paused", "resumed", "stopped"]
 
 
 def test_a_node_is_cut_off_until_the_cut_is_deleted(api: httpx.Client) -> None:

@@ -10,7 +10,9 @@ import pytest
 from confluent_kafka import Producer
 from kafka.partitioner import murmur2
 
-from klamm.sweep.cluster import SweptCluster
+from klamm.http.listening import listen
+from klamm.http.thread import serving
+from klamm.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.commands import klamm
 
@@ -20,7 +22,7 @@ KEYS = ("alice", "bob", "carol", "dave", "erin", "frank")
 PARTITIONS = 12
 
 
-def test_a_key_goes_to_javas_partition_by_every_way_in(kafka: SweptCluster) -> None:
+def test_a_key_goes_to_javas_partition_by_every_way_in(kafka: Cluster) -> None:
     kafka.create_topic("orders", partitions=PARTITIONS)
     servers = ("--bootstrap-server", kafka.bootstrap_servers)
     for key in KEYS:
@@ -34,7 +36,10 @@ def test_a_key_goes_to_javas_partition_by_every_way_in(kafka: SweptCluster) -> N
         timeout=PROCESSES_S,
         check=True,
     )
-    with httpx.Client(base_url=f"{kafka.serve_http()}/v3", timeout=PROCESSES_S) as rest:
+    with (
+        serving(listen(port=0), kafka.harness) as url,
+        httpx.Client(base_url=f"{url}v3", timeout=PROCESSES_S) as rest,
+    ):
         cluster_id = rest.get("/clusters").json()["data"][0]["cluster_id"]
         value = {"type": "STRING", "data": "REST"}
         rows = (json.dumps({"key": {**value, "data": key}, "value": value}) for key in KEYS)
@@ -51,7 +56,7 @@ def test_a_key_goes_to_javas_partition_by_every_way_in(kafka: SweptCluster) -> N
     }
 
 
-def test_the_fixture_waits_while_the_producers_queue_is_full(kafka: SweptCluster) -> None:
+def test_the_fixture_waits_while_the_producers_queue_is_full(kafka: Cluster) -> None:
     kafka.create_topic("orders")
     values = [str(number) for number in range(100)]
     kafka.produce("orders", *values, queue_buffering_max_messages=10)

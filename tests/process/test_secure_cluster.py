@@ -36,8 +36,7 @@ def shared(directory: Path) -> Iterator[Cluster]:
 @pytest.fixture(scope="module")
 def cluster(shared: Cluster) -> Running:
     """Also used by other modules."""
-    assert shared._loop is not None
-    return Running(shared._local, shared._loop)
+    return Running(shared.harness.local, shared.harness._loop)
 
 
 @pytest.fixture
@@ -57,7 +56,8 @@ def call(kafka: Cluster, directory: Path, own: Certificate | None) -> Any:
 
     async def ask() -> Any:
         addresses = [
-            str(kafka._local.node(controller).layout.address) for controller in kafka.controllers
+            str(kafka.harness.local.node(controller).layout.address)
+            for controller in kafka.controllers
         ]
         client = ControllerClient(addresses, transport=Transport(security.tls))
         topic = admin.NewTopic(name="mine", num_partitions=1)
@@ -84,7 +84,7 @@ def test_requests_without_authentication_or_authorization_are_refused(
     assert refused.value.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
     with pytest.raises(HandshakeError, match="does not accept clients without a certificate"):
         call(kafka, directory, None)
-    address = kafka._local.node("controller-1").layout.address
+    address = kafka.harness.local.node("controller-1").layout.address
     assert app.run(["topics", "list", "--controller", address]) == 3
     assert "requires TLS, but the client used plain text" in capsys.readouterr().err
 

@@ -130,6 +130,13 @@ def test_nodes_can_be_paused_and_restarted(kafka: Cluster) -> None:
     assert told.index("broker-2 stopped") < told.rindex("broker 2 was ready")
 
 
+def test_heal_starts_all_nodes_after_all_were_killed(kafka: Cluster) -> None:
+    for name in kafka.nodes:
+        kafka.kill(name)
+    kafka.heal()
+    assert set(kafka.nodes.values()) == {"running"}
+
+
 def test_requests_can_be_refused_delayed_and_lost(kafka: Cluster) -> None:
     kafka.create_topic("orders")
     kafka.refuse("Produce", "NOT_LEADER_OR_FOLLOWER", times=2)

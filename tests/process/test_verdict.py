@@ -5,13 +5,14 @@ import time
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from klamm.sweep.cluster import VERDICT_S, SweptCluster
+from klamm.sweep.cluster import VERDICT_S, examine_data
+from klamm.testing import Cluster
 from tests.deadline import DEADLINE_S
 
 pytestmark = pytest.mark.process
 
 
-def test_the_data_tells_what_went_wrong(kafka: SweptCluster) -> None:
+def test_the_data_tells_what_went_wrong(kafka: Cluster) -> None:
     kafka.create_topic("orders")
     kafka.produce("orders", "a", "b")
     consumer = Consumer(
@@ -42,7 +43,7 @@ def test_the_data_tells_what_went_wrong(kafka: SweptCluster) -> None:
     finally:
         consumer.close()
     with kafka.paused(kafka.leader("orders")):
-        open_, unread = kafka.verdict()
+        open_, unread = examine_data(kafka)
     assert "The transaction of shop (producer " in open_
     assert open_.endswith("get nothing from offset 4 of orders-0 on.")
     assert unread == (
@@ -50,5 +51,5 @@ def test_the_data_tells_what_went_wrong(kafka: SweptCluster) -> None:
     )
     with kafka.paused(kafka.active_controller()):
         began_s = time.monotonic()
-        kafka.verdict()
+        examine_data(kafka)
         assert time.monotonic() - began_s < 2 * VERDICT_S

@@ -8,7 +8,7 @@ from importlib import import_module
 
 import pytest
 
-from klamm.sweep.cluster import SweptCluster
+from klamm.sweep.cluster import examine_data
 from klamm.testing import AsyncCluster, Cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.long]
@@ -58,17 +58,17 @@ def run_test(kafka: Cluster, service: str, variant: str) -> None:
 
 
 @pytest.mark.parametrize("service", TELLING_FAULTS)
-def test_one_fault_shows_the_bug(kafka: SweptCluster, service: str) -> None:
+def test_one_fault_shows_the_bug(kafka: Cluster, service: str) -> None:
     api, then = TELLING_FAULTS[service]
     for variant in ("broken", "repaired"):
         run_test(kafka, service, variant)
-        assert kafka.verdict() == []
+        assert examine_data(kafka) == []
         kafka.reset()
     fault = kafka.fault(api, client_id=service, then=then)
     with pytest.raises(AssertionError):
         run_test(kafka, service, "broken")
     assert fault.hits == 1
-    lines = kafka.verdict()
+    lines = examine_data(kafka)
     assert len(lines) == bool(VERDICTS[service])
     assert VERDICTS[service] in "".join(lines)
     gc.collect()  # The error has the clients of the service, which could create its topics again.

@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 
 from klamm.cli.app import run
-from klamm.cluster import cluster_file, lifecycle
+from klamm.cluster import cluster_file
 from klamm.cluster.layout import new_layout
 from klamm.common.errors import ApiError, ErrorCode, StartError
+from klamm.harness import lifecycle
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import quorum_pb2 as quorum
 from klamm.v1 import records_pb2 as records

@@ -201,8 +201,8 @@ def test_no_controller_is_added_to_a_quorum_without_a_leader(
     directory: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No process is started either."""
-    monkeypatch.setattr("klamm.cluster.lifecycle.change_controllers", None)
-    monkeypatch.setattr("klamm.cluster.lifecycle.is_supervised", lambda directory: True)
+    monkeypatch.setattr("klamm.harness.lifecycle.change_controllers", None)
+    monkeypatch.setattr("klamm.harness.lifecycle.is_supervised", lambda directory: True)
     leaderless = FakeControllers(quorum=DescribeQuorumResponse(leader_id=-1))
     told = said(capsys, leaderless.network(), "quorum", "add", "--dir", str(directory))
     assert "The quorum has no leader" in told

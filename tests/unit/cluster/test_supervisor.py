@@ -8,11 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from klamm.cluster import cluster_file, lifecycle
+from klamm.cluster import cluster_file
 from klamm.cluster.cluster import LocalCluster
 from klamm.cluster.node_process import NodeCommand
-from klamm.cluster.supervisor import SUPERVISOR_FILE, NoSupervisorError, Supervisor, send_command
 from klamm.common.errors import CommandError, StartError
+from klamm.harness import lifecycle
+from klamm.harness.supervisor import SUPERVISOR_FILE, NoSupervisorError, Supervisor, send_command
 
 pytestmark = pytest.mark.slow  # Each test starts processes.
 

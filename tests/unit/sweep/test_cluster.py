@@ -1,20 +1,24 @@
 """What is said after a failed test that has left the cluster without a controller."""
 
-from typing import NoReturn
+from pathlib import Path
 
 import pytest
 
-from klamm.sweep.cluster import SweptCluster
+from klamm.cluster.cluster import LocalCluster
+from klamm.harness.harness import loop_in_thread
+from klamm.sweep.cluster import examine_data
 from klamm.testing import Cluster
 
 
-def no_response(*_: object) -> NoReturn:
-    raise TimeoutError
-
-
-def test_without_a_controller_the_report_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Cluster, "timeline", no_response)
-    monkeypatch.setattr(Cluster, "_ask", no_response)
-    kafka = SweptCluster()
-    assert kafka.timeline() == "It is unknown, since no controller responds."
-    assert kafka.verdict() == ["Not looked at: the data, since no controller responds."]
+def test_without_a_controller_the_report_says_so(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("klamm.harness.timeline.TIMEOUT_S", 0.05)
+    never_started = LocalCluster.open(tmp_path, base_port=0, command=lambda *_: ["false"])
+    with loop_in_thread() as loop:
+        kafka = Cluster.attach(never_started, loop)
+        try:
+            assert kafka.timeline().endswith("later events are unknown: no controller responds")
+            assert examine_data(kafka) == ["Not looked at: the data, since no controller responds."]
+        finally:
+            kafka.harness.run(kafka.harness.close())

@@ -1,7 +1,6 @@
 """How pytest runs a test again. The tests in here have a fixture `kafka` that is no cluster."""
 
 from collections.abc import Callable
-from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -67,10 +66,11 @@ def test_it(kafka):
 def test_markers_for_the_sweep_and_for_the_cluster_do_not_hide_one_another(
     run: Pytest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def cluster(_: pytest.Config, **asked: object) -> object:
-        return nullcontext(asked)
+    class Asked(dict[str, object]):
+        def close(self) -> None:
+            pass
 
-    monkeypatch.setattr("klamm.pytest_plugin._cluster", cluster)
+    monkeypatch.setattr("klamm.pytest_plugin._start_cluster", lambda _, **asked: Asked(asked))
     tests = """
 del kafka
 

@@ -20,8 +20,9 @@ from klamm.cluster.cluster_file import RunningNode
 from klamm.cluster.fork_server import fork_server
 from klamm.cluster.layout import NodeKind
 from klamm.cluster.node_process import STOP_TIMEOUT_S, NodeProcess, Say
-from klamm.cluster.supervisor import SUPERVISOR_FILE, NoSupervisorError, Supervisor, send_command
 from klamm.common.errors import CommandError, StartError
+from klamm.harness.harness import Harness
+from klamm.harness.supervisor import SUPERVISOR_FILE, NoSupervisorError, Supervisor, send_command
 
 POLL_S = 0.005
 STDIN, STDOUT, STDERR = 0, 1, 2
@@ -51,8 +52,8 @@ class Request:
     advertised_host: str | None = None
 
 
-ServeHttp = Callable[[LocalCluster], AbstractContextManager[str]]
-"""Serves HTTP for a cluster while it is entered. Returns the address."""
+ServeHttp = Callable[[Harness], AbstractContextManager[str]]
+"""Serves HTTP for a cluster during a `with` block, which gets the address."""
 
 
 def run(request: Request, say: Say, serve_http: ServeHttp | None = None) -> None:
@@ -76,19 +77,19 @@ async def _run(request: Request, say: Say, serve_http: ServeHttp | None) -> None
         advertised_host=request.advertised_host,
         can_cut=serve_http is not None,
     )
-    ends = contextlib.ExitStack()
+    supervisor, ends = Supervisor(cluster), contextlib.ExitStack()
 
     async def on_up() -> None:
         state.remember(request.directory)
         for line in describe(cluster):
             say(line)
         if serve_http is not None:
-            say(f"  page, HTTP API     {ends.enter_context(serve_http(cluster))}")
+            say(f"  page, HTTP API     {ends.enter_context(serve_http(supervisor.harness))}")
         if sys.stdout.isatty():
             say("Ctrl-C stops it.")
 
     with ends:
-        await Supervisor(cluster).run(lambda node: say_ready(node, say), on_up)
+        await supervisor.run(lambda node: say_ready(node, say), on_up)
     say("The cluster is down.")
 
 

@@ -1,6 +1,6 @@
 """Runs a local cluster, and executes the commands that others send to its socket.
 
-    klamm up ──▶ Supervisor ── owns ──▶ LocalCluster
+    klamm up ──▶ Supervisor ── owns ──▶ Harness ──▶ LocalCluster
     klamm kill broker-1 ──▶ DIR/control.sock ──▶ one line of JSON in, one out
 
     {"command": "kill", "node": "broker-1"}  ▶  {"ok": true}  or  {"ok": false, "error": "…"}
@@ -26,6 +26,8 @@ from klamm.cluster.layout import CONTROLLER_IDS_ABOVE, NodeKind
 from klamm.cluster.node_process import Say
 from klamm.cluster.state import socket_path
 from klamm.common.errors import CommandError, KlammError
+from klamm.harness import nodes
+from klamm.harness.harness import Harness
 
 SUPERVISOR_FILE = "supervisor.json"
 REQUEST_BYTES_MAX = 4_096
@@ -38,7 +40,9 @@ class Supervisor:
     """Runs a cluster until a signal, `klamm down`, `stop` or its directory's deletion ends it."""
 
     def __init__(self, cluster: LocalCluster) -> None:
+        """Call it in the event loop that is to run the cluster."""
         self.cluster = cluster
+        self.harness = Harness(cluster, asyncio.get_running_loop())
         self._stopping = asyncio.Event()
         self._socket_path = socket_path(cluster.layout.directory, "control.sock")
 
@@ -65,7 +69,7 @@ class Supervisor:
                     await self._unless_stopped(self._until_deleted())
         finally:
             self._remove_files()
-            await self.cluster.close()
+            await self.harness.close()
 
     async def _until_deleted(self) -> None:
         """Wait until the directory is deleted: `klamm down` then cannot find the cluster."""
@@ -132,20 +136,16 @@ class Supervisor:
 
     async def _carry_out(self, command: str, node: str, say: Say) -> None:
         match command:
-            case "kill":
-                await self.cluster.kill(node)
-            case "stop":
-                await self.cluster.stop_node(node)
-            case "pause":
-                self.cluster.pause(node)
-            case "resume":
-                self.cluster.resume(node)
             case "start":
-                await self.cluster.start_node(node, say=say)
+                await nodes.start_and_report(self.harness, node, say)
+            case _ if command in nodes.ACTIONS:
+                await nodes.ACTIONS[command](self.harness, node)
             case "add":
                 await self.cluster.add_controller(_id_of_new_controller(node))
+                self.harness.note(f"{node} added")
             case "remove":
                 await self.cluster.remove_controller(node)
+                self.harness.note(f"{node} removed")
             case "look":
                 pass
             case "down":

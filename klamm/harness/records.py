@@ -1,12 +1,12 @@
 """Reads the committed records of a topic, for assertions about them.
 
 A test asks right after a failover or a commit, when a consumer would still get too few records. So
-the controllers name the leaders, and these have to know their leader epoch and what is committed.
+the controllers name the leaders, and each leader must know its epoch and what is committed.
 """
 
 import asyncio
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from heapq import merge
 from typing import Any
 
@@ -14,7 +14,9 @@ from klamm.admin import transactions
 from klamm.admin.kafka_client import RETRY_PAUSE_S, Address, KafkaClient, check
 from klamm.admin.offsets import CLIENT_REPLICA_ID, Timestamp
 from klamm.admin.records import PARTITION_BYTES_MAX, StoredRecord, decode_batches
+from klamm.common.config.listeners import parse_address
 from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.common.faults.fault import OBSERVER
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from klamm.common.protocol.messages.list_offsets import (
@@ -22,7 +24,13 @@ from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
+from klamm.harness import status
+from klamm.harness.harness import Harness
 from klamm.v1 import metadata_pb2
+
+READ_S = 2.0
+"""After this time without a response, the controllers are asked again who leads, because the broker
+may be paused."""
 
 MARKERS_S = 2.0
 """How long to wait for the markers of transactions that have ended."""
@@ -43,21 +51,59 @@ FIELDS: Mapping[str, Callable[[StoredRecord, Decode], Any]] = {
     "offset": lambda stored, _: stored.record.offset,
     "timestamp": lambda stored, _: stored.record.timestamp_ms,
 }
-"""What can be read of a record. Values, keys and headers need a function that decodes bytes."""
+"""How each field of a record is read. Values, keys and headers need a function that decodes."""
 
 
-async def read_topic(
-    client: KafkaClient, topic: metadata_pb2.Topic, brokers: Mapping[int, Address]
-) -> list[StoredRecord]:
-    """All committed records of a topic, ordered by time. Those of a partition stay in its order.
+async def records(harness: Harness, topic: str, *fields: str, text: bool = True) -> list[Any]:
+    """The values, or other fields, of all committed records of a topic: the records that a consumer
+    with `read_committed` gets. They are ordered by timestamp, but within a partition by offset.
 
     Args:
-        client: The cluster.
-        topic: As the active controller has just described it.
+        topic: The topic's name.
+        fields: "value" (the default), "key", "headers" (pairs of name and value), "partition",
+            "offset" or "timestamp" (in milliseconds since the Unix epoch). With several fields,
+            each record is a tuple.
+        text: Decode values, keys and headers as UTF-8; otherwise they are bytes. Null is None.
+
+    Raises:
+        ApiError: The topic does not exist (UNKNOWN_TOPIC_OR_PARTITION).
+        ValueError: A field does not exist, or a record is not UTF-8.
+    """
+    fields = fields or ("value",)
+    if unknown := [field for field in fields if field not in FIELDS]:
+        raise ValueError(f"records have no {unknown[0]}; they have {', '.join(FIELDS)}")
+    if not await status.topics(harness, topic):
+        raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {topic}")
+    stored: list[StoredRecord] = []
+    layout = harness.local.layout
+    brokers = {broker.node_id: parse_address(broker.address) for broker in layout.brokers}
+
+    async def read() -> bool:
+        client = KafkaClient(layout.bootstrap_servers, READ_S, harness.security, client_id=OBSERVER)
+        with closing(client):
+            for described in await status.topics(harness, topic):
+                stored.extend(await _read_topic(client, described, brokers))
+        return True
+
+    await status.until(harness, read, f"the records of {topic}")
+    try:
+        return [_selected(record, fields, is_text=text) for record in stored]
+    except UnicodeDecodeError as error:
+        raise ValueError(f"a record of {topic} is not text ({error}): use text=False") from None
+
+
+async def _read_topic(
+    client: KafkaClient, topic: metadata_pb2.Topic, brokers: Mapping[int, Address]
+) -> list[StoredRecord]:
+    """All committed records of a topic, ordered by timestamp, but within a partition by offset.
+
+    Args:
+        client: A client of the brokers.
+        topic: The topic as a controller has just described it.
         brokers: The addresses of all brokers, by id.
 
     Raises:
-        KlammError: A leader is not ready, or there is another one by now. Try again.
+        KlammError: A leader is not ready, or has been replaced. The caller should retry.
     """
     logs = []
     for partition in topic.partitions:
@@ -130,8 +176,8 @@ class _Leader:
 
 
 async def _wait_for_markers(client: KafkaClient) -> None:
-    """A producer learns that its transaction has ended before the partitions do. With too few
-    brokers they never learn it."""
+    """Wait until the partitions have the markers of ended transactions. A producer learns earlier
+    that its transaction has ended. With too few brokers, the markers are never written."""
     with suppress(TimeoutError, KlammError):
         async with asyncio.timeout(MARKERS_S):
             while any(  # noqa: ASYNC110 - other processes set no Event
@@ -141,11 +187,11 @@ async def _wait_for_markers(client: KafkaClient) -> None:
                 await asyncio.sleep(RETRY_PAUSE_S)
 
 
-def selected(stored: StoredRecord, fields: tuple[str, ...], *, is_text: bool) -> Any:
+def _selected(stored: StoredRecord, fields: tuple[str, ...], *, is_text: bool) -> Any:
     """The named field of a record, or a tuple of several.
 
     Raises:
-        UnicodeDecodeError: It is to be text, but is not UTF-8.
+        UnicodeDecodeError: `is_text` is set, but the field is not UTF-8.
     """
     decode = _text if is_text else _bytes
     values = tuple(FIELDS[field](stored, decode) for field in fields)

@@ -2,60 +2,72 @@
 
     metadata ─▶ what was added? ─▶ remove it ─▶ metadata ─▶ nothing ─▶ wait for all brokers
 
-The state of groups and transactional ids consists of records in internal topics. These are deleted
-like all others, and brokers create them again when a client needs them. So nothing is left: no
-offsets, members or open transactions, and no transactions that are being completed.
+The state of groups and transactional ids consists of records in internal topics. These topics are
+deleted like all others, and brokers create them again when a client needs them. So nothing is left:
+no offsets, members or open transactions, and no transactions that are being completed.
 """
 
 import asyncio
 from collections.abc import Awaitable, Iterator
+from contextlib import closing
 from itertools import islice
 from typing import Any
 
 from klamm.admin.kafka_client import KafkaClient
-from klamm.cluster.layout import ClusterLayout, NodeLayout
+from klamm.cluster.layout import NodeLayout
 from klamm.common.config.dynamic_keys import MIN_INSYNC
+from klamm.common.config.initial_topics import parse_topics
 from klamm.common.config.listeners import parse_address
-from klamm.common.config.security import LinkSecurity
 from klamm.common.controller_client.client import ControllerClient
-from klamm.common.errors import ApiError, CommitUnknownError, ErrorCode
+from klamm.common.errors import CommitUnknownError
 from klamm.common.ids import Offset
 from klamm.common.metadata.backup import read_data
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import ResourceType
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.harness import faults
+from klamm.harness.harness import TIMEOUT_S, Harness
+from klamm.harness.topics import check, create_topic
 from klamm.v1 import admin_pb2, records_pb2
 
 CHANGES_MAX = 1_000
-"""The limit for one request. What is left is removed with the next one."""
+"""The most items that one request removes. The next request removes the rest."""
 
 POLL_S = 0.002
-"""Between two questions to a broker that does not have the latest metadata yet."""
+"""The interval between two requests to a broker that does not have the latest metadata yet."""
 
 
-async def remove_all(
-    client: ControllerClient, layout: ClusterLayout, security: LinkSecurity, timeout_s: float
-) -> None:
-    """Remove all topics, ACLs, users, quotas, and configs of brokers and groups. Returns when all
-    brokers have applied that.
+async def reset(harness: Harness) -> None:
+    """Return the cluster to its initial state: all nodes run, and there are no faults, topics,
+    consumer groups, transactional ids, users, ACLs, quotas or changed configs. The cluster's
+    initial `topics` are created again, without records.
+
+    Close your clients first, because a running client can create its topics and groups again.
 
     Raises:
-        ApiError: The controller refuses a removal.
-        UnreachableError: A node does not respond.
+        StartError: A node does not start.
     """
-    while True:
-        image = await _image(client)
-        removals = list(_removals(client, image, layout.min_insync_replicas))
-        if not removals:
-            break
-        await asyncio.gather(*map(_removed, removals))
-    links = KafkaClient(layout.bootstrap_servers, timeout_s, security)
-    try:
-        waits = (_wait_for(links, broker, image.provenance.offset) for broker in layout.brokers)
-        await asyncio.gather(*waits)
-    finally:
-        links.close()
+    await faults.heal(harness)
+    layout = harness.local.layout
+    async with harness.client() as client, asyncio.timeout(TIMEOUT_S):
+        while True:
+            image = await _image(client)
+            removals = list(_removals(client, image, layout.min_insync_replicas))
+            if not removals:
+                break
+            await asyncio.gather(*map(_removed, removals))
+        with closing(KafkaClient(layout.bootstrap_servers, TIMEOUT_S, harness.security)) as links:
+            waits = (_wait_for(links, broker, image.provenance.offset) for broker in layout.brokers)
+            await asyncio.gather(*waits)
+    harness.groups.clear()
+    harness.faults = [fault for fault in harness.faults if fault.outlives_clear]
+    harness.local.faults.noticed.clear()
+    for topic in parse_topics(harness.initial_topics):
+        config = {"cleanup_policy": topic.cleanup_policy} if topic.cleanup_policy else {}
+        await create_topic(
+            harness, topic.name, partitions=topic.partitions, replicas=topic.replicas, **config
+        )
 
 
 async def _image(client: ControllerClient) -> MetadataImage:
@@ -115,7 +127,7 @@ def _config_changes(
                     value=min_insync,
                 )
             )
-        if changes and kind is not ResourceType.TOPIC:  # Those of topics are deleted with them.
+        if changes and kind is not ResourceType.TOPIC:  # Configs go with their topics.
             yield admin_pb2.AlterConfigResource(
                 resource_type=records_pb2.ConfigResourceType.ValueType(kind),
                 resource_name=name,
@@ -128,10 +140,8 @@ async def _removed(call: Awaitable[Any]) -> None:
     try:
         response = await call
     except CommitUnknownError:
-        return  # The next image shows whether it is to be repeated.
-    for row in (*getattr(response, "results", ()), *getattr(response, "users", ())):
-        if row.error_code:
-            raise ApiError(ErrorCode(row.error_code), row.error_message)
+        return  # The next image shows whether a retry is needed.
+    check((*getattr(response, "results", ()), *getattr(response, "users", ())))
 
 
 async def _wait_for(links: KafkaClient, broker: NodeLayout, end: Offset) -> None:

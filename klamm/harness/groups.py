@@ -1,0 +1,106 @@
+"""Describes and configures consumer groups and share groups. Faults have no effect on it."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+from klamm.admin import configs, groups
+from klamm.admin.kafka_client import CoordinatorType, KafkaClient
+from klamm.common.faults.fault import OBSERVER
+from klamm.harness.harness import TIMEOUT_S, Harness, Result
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    """A consumer group."""
+
+    state: str
+    """stable, empty, preparing_rebalancing, completing_rebalancing, assigning or reconciling."""
+    members: int
+    """The number of members."""
+    lag: int
+    """The number of records after the group's committed offsets, without deleted records."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedRecord:
+    """A record that was delivered to a share group, and is not finished."""
+
+    topic: str
+    partition: int
+    offset: int
+    state: str
+    """acquired, available or archiving."""
+    deliveries: int
+    """How often the record was delivered."""
+    client_id: str = ""
+    """The client id of the member that holds the record; empty if no member does."""
+
+
+async def group(harness: Harness, name: str) -> Group:
+    """The consumer group with this id. The result has the group's `state` ("stable", "empty",
+    "preparing_rebalancing", …), its number of `members`, and its `lag`: the number of records after
+    its committed offsets.
+
+    Raises:
+        ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
+    """
+    described, positions = await _request(harness, lambda client: groups.progress(client, name))
+    lag = sum(position.unread for position in positions)
+    now = Group(groups.snake_case(described.state), len(described.members), lag)
+    harness.groups[name] = f"group {name}: {now.state}, {now.members} members, lag {now.lag}"
+    return now
+
+
+async def coordinator(harness: Harness, group: str) -> str:
+    """The name of the broker that coordinates a consumer group. The group need not exist."""
+    found = await _request(harness, lambda client: client.coordinator(CoordinatorType.GROUP, group))
+    return f"broker-{found.broker_id}"
+
+
+async def configure_group(harness: Harness, /, name: str, **config: str | int) -> None:
+    """Set configs of a consumer group or share group. The group need not exist.
+
+    Args:
+        name: The group's id.
+        config: The group's configuration keys, with `_` for `.`: `share_delivery_count_limit=2`.
+
+    Raises:
+        ApiError: The brokers refuse a key or a value.
+    """
+    changes = [
+        configs.Change(key.replace("_", "."), configs.Operation.SET, str(value))
+        for key, value in config.items()
+    ]
+    resource = configs.Resource(configs.ResourceType.GROUP, name)
+    await _request(harness, lambda client: configs.alter(client, resource, changes))
+
+
+async def share_group(harness: Harness, name: str) -> list[SharedRecord]:
+    """The records that were delivered to the share group with this id, and are not finished. They
+    are ordered by topic, partition and offset.
+
+    A `SharedRecord` has `topic`, `partition`, `offset`, `state`, the number of `deliveries`, and
+    the `client_id` of the member that holds the record. The `state` is "acquired" by a member,
+    "available" for another delivery, or "archiving" while the record is written to the dead-letter
+    topic.
+    """
+    unfinished = [
+        SharedRecord(
+            topic=records.topic,
+            partition=records.partition,
+            offset=offset,
+            state=records.state,
+            deliveries=records.deliveries,
+            client_id=records.client_id,
+        )
+        for records in await harness.local.faults.look(name)
+        for offset in range(records.first, records.last + 1)
+    ]
+    return sorted(unfinished, key=lambda record: (record.topic, record.partition, record.offset))
+
+
+async def _request(harness: Harness, work: Callable[[KafkaClient], Awaitable[Result]]) -> Result:
+    # A paused broker accepts connections, and would keep the client waiting.
+    brokers = sorted(map(harness.local.node, harness.brokers), key=lambda broker: broker.paused)
+    servers = ",".join(broker.layout.address for broker in brokers)
+    return await KafkaClient.call(servers, TIMEOUT_S, harness.security, work, client_id=OBSERVER)
