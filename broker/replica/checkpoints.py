@@ -17,7 +17,7 @@ from contextlib import suppress
 from broker.replica.isr import LossReports
 from broker.replica.partition import Partition
 from broker.replica.storage import PartitionStorage, Stored
-from klamm.common.ids import LOG_START, NO_NODE, Epoch, NodeId, Offset, TopicPartition
+from klamm.common.ids import LOG_START, NO_NODE, NodeId, Offset, TopicPartition
 from klamm.common.log.log import Log
 from klamm.common.metadata.image import PartitionImage, TopicImage
 from klamm.common.telemetry.logs import logger
@@ -28,6 +28,10 @@ LOST = 2**62
 """This bit is set in the checkpointed high watermark of a log that has lost records, until the
 controllers know. So the value is larger than any end offset that the log may have at the next
 start."""
+
+PERHAPS_LOST = 2**61
+"""Like LOST, for a log that cannot prove that it is complete: it has a damaged batch, or recovery
+has cut off what looked like an unfinished write."""
 
 Offsets = dict[TopicPartition, Offset]
 
@@ -41,11 +45,12 @@ def offsets_of(partitions: Iterable[Partition]) -> tuple[Offsets, Offsets]:
     }
 
 
-def end_up_to(leader_epoch: Epoch, log: Log) -> Offset:
-    """The end of the records that a log has up to a partition's leader epoch. No later ones can
-    exist, so if the log has any, the header of a batch is damaged: the checksum does not cover the
-    epoch."""
-    return log.epochs.end_of(leader_epoch).offset
+def _marks_of(log: Log) -> int:
+    """The bits to set in the high watermark of a log that was just opened."""
+    if log.recovery.lost_something:
+        return LOST
+    is_cut = any(cut.bytes_cut for cut in log.recovery.cuts)
+    return PERHAPS_LOST if is_cut or log.damaged_from is not None else 0
 
 
 class Checkpoints:
@@ -84,8 +89,8 @@ class Checkpoints:
         """No high watermarks were found: the broker has never run with this directory, or its
         contents are gone."""
         self._former: dict[TopicPartition, Offset] = {}
-        """The high watermarks that were on the disk at the start; with LOST set for logs that have
-        lost records."""
+        """The high watermarks that were on the disk at the start; with LOST or PERHAPS_LOST set
+        for logs that have lost records."""
         self._starts: Offsets = {}
         """Log start offsets that are larger than the first offset on the disk, because of
         DeleteRecords."""
@@ -108,9 +113,10 @@ class Checkpoints:
         boot_id = self._storage.read_boot_id()
         if boot_id and self._storage.clean_shutdown_epoch < 0:
             self._boot_id_written = boot_id
-        lost = [name for name, partition in logs.items() if partition.log.recovery.lost_something]
+        marks = {name: _marks_of(partition.log) for name, partition in logs.items()}
+        lost = [name for name in marks if marks[name]]
         for name in lost:
-            self._former[name] = Offset(self._former.get(name, 0) | LOST)
+            self._former[name] = Offset(self._former.get(name, 0) | marks[name])
         try:
             if lost:
                 # Now: by the next start, the log has been repaired, and is only shorter.
@@ -123,7 +129,7 @@ class Checkpoints:
     def take(self, name: TopicPartition, default: Offset) -> Offset:
         """Returns the partition's high watermark before the start, or `default`, and removes it
         from this object."""
-        return Offset(self._former.pop(name, default) % LOST)
+        return Offset(self._former.pop(name, default) % PERHAPS_LOST)
 
     def take_start(self, name: TopicPartition) -> Offset:
         """Returns the partition's log start offset before the start, if earlier records are still
@@ -143,8 +149,8 @@ class Checkpoints:
         Replicas in an ISR or ELR matter, since these count as complete. Others matter if there is
         no leader: an unclean election prefers those that have lost nothing. A loss is certain if a
         log cannot be opened, or ends below its last checkpointed high watermark. It is only
-        possible if the log does not exist, because the partition may be new, or if the machine has
-        restarted without a clean shutdown.
+        possible if the log does not exist, because the partition may be new; if the machine has
+        restarted without a clean shutdown; and see PERHAPS_LOST.
         """
         waiting = frozenset(self._storage.waiting)
         for topic in topics:
@@ -159,8 +165,8 @@ class Checkpoints:
     ) -> None:
         """Report what a log has lost that was opened after the others."""
         name = TopicPartition(topic.name, partition)
-        if stored is not None and stored.log.recovery.lost_something:
-            self._former[name] = Offset(self._former.get(name, 0) | LOST)
+        if stored is not None and (marks := _marks_of(stored.log)):
+            self._former[name] = Offset(self._former.get(name, 0) | marks)
         self._report_loss(me, topic, topic.partitions[partition], stored)
 
     def _report_loss(
@@ -179,12 +185,11 @@ class Checkpoints:
         name = TopicPartition(topic.name, image.partition)
         of_another = stored is not None and stored.topic_id != topic.topic_id
         is_there = stored is not None and not of_another
-        end = Offset(0) if stored is None else end_up_to(image.leader_epoch, stored.log)
+        end = Offset(0) if stored is None else stored.log.end_offset
         # A log that is there may have lost its checkpoint only.
-        committed = self._former.get(name, LOST if self._is_new and end == 0 else 0)
-        if stored is not None and end < stored.log.end_offset:
-            committed = Offset(LOST)
-        is_lost = committed > end and not of_another and not is_waiting
+        former = self._former.get(name, LOST if self._is_new and end == 0 else 0)
+        is_lost = (former & ~PERHAPS_LOST) > end and not of_another and not is_waiting
+        may_lack = former & PERHAPS_LOST or self._boot_id_written != self._boot_id
         if name in self._storage.damaged or is_lost:
             _log.error(
                 "committed records are lost: this replica has to fetch them again",
@@ -192,7 +197,7 @@ class Checkpoints:
                 end_offset=end,
             )
             self._losses.report(topic.topic_id, image.partition)
-        elif is_complete and (not is_there or self._boot_id_written != self._boot_id):
+        elif is_complete and (not is_there or may_lack):
             self._losses.report(topic.topic_id, image.partition, perhaps=True)
 
     def on_losses_received(self) -> None:

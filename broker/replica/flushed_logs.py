@@ -3,7 +3,7 @@
 The next start, also after a crash, reads it instead of several files for each partition. Each line
 is valid as long as the files of its log are unchanged, see `FlushedLog`.
 
-    {"version":0,"logs":[
+    {"version":1,"logs":[
     ["orders-0","52a0…",false,1766534400000000000,[[0,69,1766534400000000000,null]],[[0,0]],1],
     …
     null],"crc32c":"89ab01cd"}
@@ -18,7 +18,7 @@ from klamm.common.ids import Epoch, Offset, TopicId
 from klamm.common.log.checksummed_text import add_checksum, decode_json
 from klamm.common.log.flushed import FlushedLog, FlushedSegment
 
-_HEAD = b'{"version":0,"logs":[\n'
+_HEAD = b'{"version":1,"logs":[\n'
 _TAIL = b"null]}"
 
 

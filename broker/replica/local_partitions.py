@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 
-from broker.replica.checkpoints import Checkpoints, end_up_to, offsets_of
+from broker.replica.checkpoints import Checkpoints, offsets_of
 from broker.replica.context import ReplicaContext
 from broker.replica.partition import Partition
 from broker.replica.pending_partitions import PendingPartitions
@@ -151,11 +151,6 @@ class LocalPartitions:
                 descriptors.check_not_few()
                 self._checkpoints.forget(name)
                 return self._storage.create(name, topic.topic_id, config)
-            if (end := end_up_to(image.leader_epoch, stored.log)) < stored.log.end_offset:
-                _log.error("records with an unknown epoch removed", partition=name, end_offset=end)
-                descriptors.check_not_few()
-                stored.log.truncate_to(end)
-                stored.producers.on_truncated(stored.log, self._context.clock.monotonic_ms())
             return stored
         except (OSError, StorageError) as error:
             if stored is not None:

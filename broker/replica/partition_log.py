@@ -7,6 +7,7 @@ errors of `Log`. `Partition` decides what follows from them.
 """
 
 import random
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
@@ -137,6 +138,14 @@ class PartitionLog:
             return end
         return None
 
+    def end_of_response(self, fetch_offset: Offset) -> Offset:
+        """Up to which offset a follower gets records in one response: the end of the first one's
+        leader epoch. The leader checks only the epoch of the first batch, and the follower that all
+        others have the same."""
+        epochs = self.log.epochs
+        later = bisect_right(epochs.starts, fetch_offset)
+        return epochs.starts[later] if later < len(epochs.starts) else epochs.end_offset
+
     def end_of_epoch(self, epoch: Epoch, leader_epoch: Epoch) -> OffsetAndEpoch | None:
         """The largest leader epoch of this log up to `epoch`, and its end offset; None if `epoch`
         is not known to the leader (KIP-101)."""
@@ -238,6 +247,8 @@ def _from_within(records: memoryview, at: Offset) -> memoryview:
     header = peek_header(records)
     if header.records_count or not header.base_offset < at < header.next_offset:
         return records
+    if header.size_bytes > len(records) or not (verify_checksum(records) or is_lost(records)):
+        return records
     rest = empty_batch(at, header.last_offset, Epoch(header.leader_epoch))
     return memoryview(rest + records[header.size_bytes :])
 
@@ -247,7 +258,8 @@ def _whole_batches(
 ) -> tuple[int, list[tuple[BatchHeader, memoryview]]]:
     """Split off a batch that was cut short at the end of a response.
 
-    Returns the end position of the last whole batch, and all whole batches.
+    Returns the end position of the last whole batch, and all whole batches. A batch with another
+    leader epoch than the first one is left for the next fetch, with which the leader checks it.
 
     Raises:
         CorruptBatchError: A checksum does not match, or a batch's offsets do not continue those
@@ -256,6 +268,8 @@ def _whole_batches(
     batches: list[tuple[BatchHeader, memoryview]] = []
     end = 0
     for header, batch in iter_batches(records):
+        if batches and header.leader_epoch != batches[0][0].leader_epoch:
+            break
         if not verify_checksum(batch):
             raise CorruptBatchError(
                 f"the batch at offset {header.base_offset} has a wrong checksum"

@@ -43,16 +43,16 @@ def summaries(log: Log, now_ms: int) -> Iterator[SegmentSummary]:
 
 
 def _newest_ms(reader: SegmentReader, now_ms: int) -> int:
-    """The segment's largest timestamp; NO_TIMESTAMP if there is none, or if it is damaged. The
-    checksum is verified if it lies in the future: otherwise damage could keep this segment and all
-    later ones from expiring."""
+    """The segment's largest timestamp; NO_TIMESTAMP if there is none, or if the segment is
+    damaged. The checksum is verified if the timestamp lies in the future: otherwise damage could
+    keep this segment and all later ones from expiring."""
     try:
         newest_ms = reader.segment.max_timestamp_ms
         if newest_ms > now_ms:
             reader.read_youngest_batch()
     except CorruptLogError:
         return NO_TIMESTAMP
-    return newest_ms
+    return NO_TIMESTAMP if reader.segment.is_damaged else newest_ms
 
 
 def expired_before(

@@ -52,6 +52,7 @@ from klamm.common.ids import (
     parse_uuid,
 )
 from klamm.common.log import checkpoint
+from klamm.common.log.checksummed_text import decode_lines, encode_lines
 from klamm.common.log.files import NO_ROOM, Files
 from klamm.common.log.log import Log, LogConfig
 from klamm.common.telemetry.logs import logger
@@ -386,7 +387,11 @@ class PartitionStorage:
     def write_producers(
         self, name: TopicPartition, snapshot: bytes, *, durably: bool = True
     ) -> None:
-        """Write a snapshot of the producer state; see `ProducerStateManager.snapshot`."""
+        """Write a snapshot of the producer state; see `ProducerStateManager.snapshot`.
+
+        Not for a damaged log: its state may lack a transaction marker, and the snapshot would fit
+        the log again after its repair.
+        """
         path = self._path(name) / PRODUCERS_SNAPSHOT
         checkpoint.write_atomically(self._files, path, snapshot, durably=durably)
 
@@ -394,18 +399,14 @@ class PartitionStorage:
         """The offset up to which a partition was compacted, and the epoch of the record before it;
         None if it never was. Raises: OSError."""
         try:
-            ends = checkpoint.read_epochs(
-                self._files, self._path(name), checkpoint.CLEANER_CHECKPOINT
-            )
+            return checkpoint.read_cleaned(self._files, self._path(name))
         except checkpoint.CorruptCheckpointError as error:
             _log.warning("checkpoint damaged", error=error)
             return None
-        return OffsetAndEpoch(*ends[-1]) if ends else None
 
     def write_cleaned(self, name: TopicPartition, end: OffsetAndEpoch) -> None:
         """Write what `read_cleaned` reads."""
-        ends = [(end.epoch, end.offset)]
-        checkpoint.write_epochs(self._files, self._path(name), ends, checkpoint.CLEANER_CHECKPOINT)
+        checkpoint.write_cleaned(self._files, self._path(name), end)
 
     def write_recovery_points(self, offsets: Mapping[TopicPartition, Offset]) -> None:
         """Write the offsets up to which logs are flushed. After a crash, only what follows is
@@ -426,7 +427,8 @@ class PartitionStorage:
         state = stored.log.flushed()
         # Logs with this mark need the slower start, which reads it.
         mark = self._path(name) / f"{stored.topic_id.hex}{RECREATED_SUFFIX}"
-        if state is not None and not self._files.exists(mark):
+        # The next start has to find damage again.
+        if state is not None and stored.log.damaged_from is None and not self._files.exists(mark):
             row = FlushedPartition(stored.topic_id, stored.producers.has_state, state)
             self._flushed[str(name)] = flushed_logs.encode_line(str(name), row)
 
@@ -509,7 +511,7 @@ class PartitionStorage:
                 data.abandon()
                 return True
             has_any = data.end_offset > data.log_start_offset or stored.producers.table
-            if has_any:
+            if has_any and data.damaged_from is None:  # See `write_producers`.
                 self.write_producers(
                     name,
                     stored.producers.snapshot(data.epochs),
@@ -580,7 +582,8 @@ class PartitionStorage:
     def _topic_id(self, name: TopicPartition) -> TopicId | None:
         """The topic id in a partition's directory; None if there is none, or if the directory
         belongs to another partition."""
-        text = (self._read(self._path(name), PARTITION_METADATA) or b"").decode(errors="replace")
+        data = self._read(self._path(name), PARTITION_METADATA) or b""
+        text = _intact_copy(data).decode(errors="replace")
         lines = (line.partition(":") for line in text.splitlines())
         values = {key.strip(): value.strip() for key, _, value in lines}
         if values.get("partition", str(name.partition)) != str(name.partition):
@@ -629,9 +632,18 @@ def _short_name(name: TopicPartition) -> str:
 
 
 def _metadata(name: TopicPartition, topic_id: TopicId) -> bytes:
-    """The content of `partition.metadata`: Kafka's two lines, and one that Kafka ignores. Earlier
-    versions did not write that."""
-    return f"version: 0\ntopic_id: {format_uuid(topic_id)}\npartition: {name.partition}\n".encode()
+    """The content of `partition.metadata`: Kafka's two lines, the partition, and a checksum. All of
+    that twice, because nothing else says to which topic the log belongs."""
+    text = f"version: 0\ntopic_id: {format_uuid(topic_id)}\npartition: {name.partition}\n"
+    return 2 * encode_lines(text.encode())
+
+
+def _intact_copy(data: bytes) -> bytes:
+    """The lines of `partition.metadata` that have the right checksum; empty if none have."""
+    for copy in (data, data[: len(data) // 2], data[len(data) // 2 :]):
+        with suppress(ValueError):
+            return decode_lines(copy)  # All of a file that an earlier version wrote.
+    return b""
 
 
 def _epoch_file(broker_epoch: int) -> bytes:

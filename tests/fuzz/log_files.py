@@ -11,7 +11,8 @@ from typing import Any
 from controller.quorum.disk.known_voters import latest_voters
 from klamm.common.errors import ApiError, StorageError
 from klamm.common.ids import NO_EPOCH, Epoch, Offset
-from klamm.common.log.checkpoint import CLEAN_SHUTDOWN, LEADER_EPOCH_CHECKPOINT
+from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
+from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.common.log.index import CorruptIndexError, OffsetIndex, TimeIndex
 from klamm.common.log.log import Log, LogConfig
 from klamm.common.log.log_config import OnCorruption

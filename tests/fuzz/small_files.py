@@ -23,13 +23,11 @@ from controller.raft.voters import ReplicaKey
 from klamm.common.directory import META_PROPERTIES, MetaProperties, parse_meta
 from klamm.common.errors import StartError
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, TopicPartition
+from klamm.common.log import epoch_checkpoint
 from klamm.common.log.checkpoint import (
-    LEADER_EPOCH_CHECKPOINT,
     REPLICATION_OFFSET_CHECKPOINT,
     CorruptCheckpointError,
-    read_epochs,
     read_offsets,
-    write_epochs,
     write_offsets,
 )
 from klamm.common.log.epochs import EpochChain
@@ -71,14 +69,11 @@ def _files(path: Path, data: bytes) -> SimFiles:
 
 
 def check_epochs(data: bytes) -> bool:
-    files = _files(DIRECTORY / LEADER_EPOCH_CHECKPOINT, data)
     try:
-        starts = read_epochs(files, DIRECTORY)
+        contents = epoch_checkpoint.decode(data)
     except CorruptCheckpointError:
         return False
-    assert starts is not None
-    write_epochs(files, DIRECTORY, starts)
-    assert read_epochs(files, DIRECTORY) == starts
+    assert epoch_checkpoint.decode(epoch_checkpoint.encode(*contents[:2]))[:2] == contents[:2]
     return True
 
 
@@ -147,10 +142,8 @@ FILES: tuple[Callable[[bytes], bool], ...] = (
 
 
 def _grow_epochs(random: Random) -> bytes:
-    files = _files(DIRECTORY / LEADER_EPOCH_CHECKPOINT, b"")
     rows = sorted({random.choice((0, 1, 5, 2**31 - 1)) for _ in range(3)})
-    write_epochs(files, DIRECTORY, [(Epoch(row), Offset(row * 7)) for row in rows])
-    return files.content(DIRECTORY / LEADER_EPOCH_CHECKPOINT)
+    return epoch_checkpoint.encode(Offset(0), [(Epoch(row), Offset(row * 7)) for row in rows])
 
 
 def _grow_offsets(random: Random) -> bytes:

@@ -22,6 +22,7 @@
     cleaner        compaction. Pure
     snapshot       snapshot files beside a log
     epochs         start offsets of leader epochs, by which two logs are compared. Pure
+    epoch_checkpoint  the same on the disk, with checksums: it confirms the epochs of batches
     checkpoint     small files that are replaced atomically
     lost_sectors   tells what was not written before a power failure from other damage
     files          the interface to the file system, which the simulator replaces

@@ -3,25 +3,22 @@ one.
 
     write NAME.tmp ─▶ sync it ─▶ rename it to NAME ─▶ sync the directory
 
-Formats are Kafka's: text, with one entry per line.
+Formats are Kafka's, with a last line that has a checksum (`checksummed_text`).
 
-    leader-epoch-checkpoint            0 / count / "epoch start_offset"…
-    cleaner-offset-checkpoint          the same, with one epoch and an offset in it
+    cleaner-offset-checkpoint          0 / 1 / "epoch offset"
     replication-offset-checkpoint,     0 / count / "topic partition offset"…
     recovery-point-offset-checkpoint,
     log-start-offset-checkpoint
-    .kafka_cleanshutdown               one line of JSON, written by the broker
 """
 
-from collections.abc import Iterable, Mapping
-from itertools import pairwise
+from collections.abc import Mapping
 from pathlib import Path
 
 from klamm.common.errors import KlammError
-from klamm.common.ids import Epoch, Offset, TopicPartition
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
+from klamm.common.log.checksummed_text import decode_lines, encode_lines
 from klamm.common.log.files import Files
 
-LEADER_EPOCH_CHECKPOINT = "leader-epoch-checkpoint"
 CLEANER_CHECKPOINT = "cleaner-offset-checkpoint"
 REPLICATION_OFFSET_CHECKPOINT = "replication-offset-checkpoint"
 RECOVERY_POINT_CHECKPOINT = "recovery-point-offset-checkpoint"
@@ -97,37 +94,21 @@ def read_whole(files: Files, path: Path) -> bytes | None:
         file.close()
 
 
-def write_epochs(
-    files: Files,
-    directory: Path,
-    starts: Iterable[EpochStart],
-    name: str = LEADER_EPOCH_CHECKPOINT,
-    *,
-    durably: bool = True,
-) -> None:
-    """Write a checkpoint of epochs and offsets: the log's leader-epoch-checkpoint, or another
-    one."""
-    lines = [f"{epoch} {offset}" for epoch, offset in starts]
-    write_atomically(files, directory / name, _encode(lines), durably=durably)
+def write_cleaned(files: Files, directory: Path, end: OffsetAndEpoch) -> None:
+    """Write up to which offset a log was compacted, with the epoch of the record before it."""
+    write_atomically(files, directory / CLEANER_CHECKPOINT, _encode([f"{end.epoch} {end.offset}"]))
 
 
-def read_epochs(
-    files: Files, directory: Path, name: str = LEADER_EPOCH_CHECKPOINT
-) -> tuple[EpochStart, ...] | None:
-    """Read what `write_epochs` has written. None if the file does not exist.
+def read_cleaned(files: Files, directory: Path) -> OffsetAndEpoch | None:
+    """Read what `write_cleaned` has written. None if the file does not exist.
 
     Raises:
-        CorruptCheckpointError: The file is damaged, or its epochs or offsets are not in order.
+        CorruptCheckpointError: The file is damaged.
     """
-    path = directory / name
-    rows = _rows(files, path, 2)
-    if rows is None:
-        return None
-    starts = tuple((Epoch(_number(path, a)), Offset(_number(path, b))) for a, b in rows)
-    for (epoch, offset), (next_epoch, next_offset) in pairwise(starts):
-        if epoch >= next_epoch or offset >= next_offset:
-            raise CorruptCheckpointError(f"{path}: epochs do not ascend at {next_epoch}")
-    return starts
+    path = directory / CLEANER_CHECKPOINT
+    for epoch, offset in _rows(files, path, 2) or ():
+        return OffsetAndEpoch(Epoch(_number(path, epoch)), Offset(_number(path, offset)))
+    return None
 
 
 def write_offsets(files: Files, path: Path, offsets: Mapping[TopicPartition, Offset]) -> None:
@@ -140,8 +121,7 @@ def read_offsets(files: Files, path: Path) -> dict[TopicPartition, Offset]:
     """Read what `write_offsets` has written. Empty if the file does not exist.
 
     Raises:
-        CorruptCheckpointError: The file is damaged. Kafka's format has no checksum, so a changed
-            digit is not detected: callers must check offsets against the log.
+        CorruptCheckpointError: The file is damaged.
     """
     return {
         TopicPartition(topic, _number(path, partition)): Offset(_number(path, offset))
@@ -150,7 +130,7 @@ def read_offsets(files: Files, path: Path) -> dict[TopicPartition, Offset]:
 
 
 def _encode(lines: list[str]) -> bytes:
-    return "".join(f"{line}\n" for line in (_VERSION, len(lines), *lines)).encode()
+    return encode_lines("".join(f"{line}\n" for line in (_VERSION, len(lines), *lines)).encode())
 
 
 def _rows(files: Files, path: Path, columns: int) -> list[list[str]] | None:
@@ -158,9 +138,9 @@ def _rows(files: Files, path: Path, columns: int) -> list[list[str]] | None:
     if data is None:
         return None
     try:
-        lines = data.decode("ascii").split("\n")
-    except UnicodeDecodeError as error:
-        raise CorruptCheckpointError(f"{path} is not text") from error
+        lines = decode_lines(data).decode("ascii").split("\n")
+    except ValueError as error:
+        raise CorruptCheckpointError(f"{path} is damaged: {error}") from error
     if lines[-1] != "" or lines[0] != _VERSION or len(lines) < 3:
         raise CorruptCheckpointError(f"{path} is truncated, or does not have version {_VERSION}")
     rows = [line.split(" ") for line in lines[2:-1]]

@@ -13,6 +13,7 @@ from klamm.common.log.damaged_batch import (
     WINDOW_BYTES,
     Extent,
     extent_of,
+    extent_of_last,
     header_at,
     header_to_skip,
 )
@@ -22,35 +23,23 @@ from klamm.common.log.segment import Segment
 
 def find_damaged(segment: Segment, position: int) -> tuple[int, Offset]:
     """Where the damaged batch begins because of which a read has failed at `position`, and its base
-    offset. It is an earlier one if that one's offsets are damaged. Raises: CorruptLogError: As
-    `Segment.walk`."""
+    offset. It is the batch before if the length or the offsets of that one are damaged.
+
+    Raises:
+        CorruptLogError: As `Segment.walk`.
+    """
     start, expected = _batch_in_order(segment, position)
     before: tuple[int, BatchHeader] | None = None
     for at, header in segment.walk(start) if position else ():
-        if header.base_offset != expected:
-            return at, expected
         before, expected = (at, header), header.next_offset
         if at + header.size_bytes >= position:
             break
     behind = header_at(segment.read_some(position, HEADER_BYTES), 0)
-    if before is not None and behind is not None and behind.base_offset != expected:
+    if before is not None and (behind is None or behind.base_offset != expected):
         at, header = before
         if not verify_checksum(segment.read(at, at + header.size_bytes)):
             return at, Offset(header.base_offset)
     return position, expected
-
-
-def end_before(segment: Segment, position: int) -> Offset | None:
-    """The end offset of the batch before `position`: there the next one has to begin. None if
-    damage before it hides that."""
-    start, end = _batch_in_order(segment, position)
-    with suppress(CorruptLogError):
-        for at, header in segment.walk(start) if position else ():
-            if at >= position:
-                break
-            end = Offset(end + header.last_offset_delta + 1)
-        return end
-    return None
 
 
 def _batch_in_order(segment: Segment, position: int) -> tuple[int, Offset]:
@@ -69,10 +58,14 @@ def _batch_in_order(segment: Segment, position: int) -> tuple[int, Offset]:
 def find_extent(
     segment: Segment, position: int, base_offset: Offset, end_offset: Offset | None
 ) -> Extent | None:
-    """See `extent_of`. `end_offset` is that of the segment, if it is known."""
+    """See `extent_of`. `end_offset` is that of the segment; None at the end of a log that is being
+    recovered."""
     data = segment.read_some(position, WINDOW_BYTES)
     is_all = position + len(data) == segment.size_bytes
-    return extent_of(data, base_offset, end_offset if is_all else None)
+    extent = extent_of(data, base_offset, end_offset if is_all else None)
+    if extent is None and is_all and end_offset is None:
+        return extent_of_last(data, base_offset)
+    return extent
 
 
 def let_readers_skip(
@@ -80,7 +73,7 @@ def let_readers_skip(
     position: int,
     extent: Extent,
     base_offset: Offset,
-    epochs: tuple[Epoch, Epoch],
+    epoch: Epoch,
 ) -> tuple[BatchHeader, bool]:
     """Give a damaged batch a header with which readers can step over it; see `header_to_skip`.
     Durable after the next `sync`.
@@ -88,8 +81,9 @@ def let_readers_skip(
     Returns:
         The header, and whether the batch is whole with it.
     """
+    segment.is_damaged = True
     data = segment.read_some(position, extent.size_bytes)
-    header = header_to_skip(data, extent, base_offset, epochs)
+    header = header_to_skip(data, extent, base_offset, epoch)
     if header != data[:HEADER_BYTES]:
         segment.overwrite(position, header)
     return peek_header(header), verify_checksum(header + data[HEADER_BYTES:])
@@ -100,5 +94,5 @@ def append_damaged(segment: Segment, batch: bytes) -> BatchHeader:
     position, header = segment.size_bytes, peek_header(batch)
     segment.append(batch, [header])
     segment.verified.cut(position)
-    segment.end_unsynced = True
+    segment.end_unsynced = segment.is_damaged = True
     return header

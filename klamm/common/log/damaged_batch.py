@@ -78,9 +78,30 @@ def extent_of(data: bytes, base_offset: Offset, end_offset: Offset | None = None
     return Extent(*found)
 
 
-def header_to_skip(
-    data: bytes, extent: Extent, base_offset: Offset, epochs: tuple[Epoch, Epoch]
-) -> bytes:
+def extent_of_last(data: bytes, base_offset: Offset) -> Extent | None:
+    """Where the damaged batch ends that is the last one of a log; None if it is an unfinished
+    write, or no batch at all.
+
+    A batch whose length is too large looks like an unfinished write, but only the batch has the
+    right checksum. Otherwise nothing confirms the next offset, so the replica must not count as
+    complete.
+
+    Args:
+        data: The file from the start of the batch to its end, with at least a header.
+        base_offset: The end offset of the batch before it.
+    """
+    header = read_raw_header(data)
+    for count in (header.last_offset_delta + 1, header.records_count):
+        extent = Extent(len(data), Offset(base_offset + count))
+        if count > 0 and _repaired(data, extent, base_offset, Epoch(0)) is not None:
+            return extent
+    is_complete = HEADER_BYTES <= header.size_bytes <= len(data)
+    if is_complete and header.base_offset == base_offset and header.last_offset_delta >= 0:
+        return Extent(len(data), header.next_offset)
+    return None
+
+
+def header_to_skip(data: bytes, extent: Extent, base_offset: Offset, epoch: Epoch) -> bytes:
     """The header with which readers can step over a damaged batch.
 
     If only fields were damaged that follow from the batches around it, the batch is whole with this
@@ -89,11 +110,18 @@ def header_to_skip(
     Args:
         data: As for `extent_of`, which returned `extent`.
         base_offset: The offset at which the batch begins.
-        epochs: The leader epochs of the batches before and behind it.
+        epoch: The leader epoch of this offset.
     """
+    header = _repaired(data, extent, base_offset, epoch)
+    if header is not None:
+        return header
+    missing = missing_batch(base_offset, extent.next_offset, epoch)
+    return changed_header(missing, batch_length=extent.size_bytes - LENGTH_END)
+
+
+def _repaired(data: bytes, extent: Extent, base_offset: Offset, epoch: Epoch) -> bytes | None:
+    """The header with these values; None unless the checksum of the batch is right with it."""
     size_bytes, next_offset = extent
-    before, behind = epochs
-    epoch = Epoch(min(max(read_raw_header(data).leader_epoch, before), behind))
     header = changed_header(
         data,
         base_offset=base_offset,
@@ -102,10 +130,7 @@ def header_to_skip(
         magic=MAGIC,
         last_offset_delta=next_offset - base_offset - 1,
     )
-    if verify_checksum(header + data[HEADER_BYTES:size_bytes]):
-        return header
-    missing = missing_batch(base_offset, next_offset, epoch)
-    return changed_header(missing, batch_length=size_bytes - LENGTH_END)
+    return header if verify_checksum(header + data[HEADER_BYTES:size_bytes]) else None
 
 
 def missing_batch(base_offset: Offset, next_offset: Offset, leader_epoch: Epoch) -> bytes:

@@ -38,8 +38,11 @@ class EpochChain:
     def from_entries(
         cls, start: Offset, entries: Iterable[tuple[Epoch, Offset]], end: Offset
     ) -> "EpochChain":
-        """The epochs of a log between two offsets; see `entries`."""
-        epochs, starts = tuple(zip(*entries, strict=True)) or ((), ())
+        """The epochs of a log between two offsets; see `entries`. Epochs without records between
+        these offsets are omitted."""
+        first_offsets = {max(offset, start): epoch for epoch, offset in entries}
+        starts = tuple(offset for offset in first_offsets if offset < end)
+        epochs = tuple(first_offsets[offset] for offset in starts)
         return cls(OffsetAndEpoch(epoch=NO_EPOCH, offset=start), epochs, starts, end)
 
     @property
@@ -113,6 +116,10 @@ class EpochChain:
     def epoch_at(self, offset: Offset) -> Epoch:
         """The epoch of the record at `offset`, which must be in the log."""
         assert self.start_offset <= offset < self.end_offset, f"no record at {offset}"
+        return self.latest_at(offset)
+
+    def latest_at(self, offset: Offset) -> Epoch:
+        """The last epoch that begins at or before `offset`; NO_EPOCH if none does."""
         count = bisect_right(self.starts, offset)
         return self.epochs[count - 1] if count else NO_EPOCH
 

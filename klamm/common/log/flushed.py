@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from klamm.common.ids import Offset
 from klamm.common.log.checkpoint import EpochStart
+from klamm.common.log.epoch_checkpoint import EpochCheckpoint
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.files import Files
 from klamm.common.log.log_config import LogConfig
@@ -70,4 +71,7 @@ def reopen(
         segment.end_offset = following.base_offset
     start, end = segments[0].base_offset, flushed.end_offset
     segments[-1].end_offset = end
-    return Recovered(segments, EpochChain.from_entries(start, flushed.epochs, end), Recovery())
+    checkpoint = EpochCheckpoint(files, directory, recovery_point=end)
+    checkpoint.log_start_offset, checkpoint.is_synced = start, True
+    epochs = EpochChain.from_entries(start, flushed.epochs, end)
+    return Recovered(segments, epochs, Recovery(), checkpoint)

@@ -28,12 +28,11 @@ from klamm.common.errors import (
     ApiError,
     CorruptLogError,
     ErrorCode,
+    LostRecordsError,
     NoSpaceError,
     StorageError,
 )
 from klamm.common.ids import LOG_START, NO_EPOCH, Epoch, Offset, OffsetAndEpoch
-from klamm.common.log import checkpoint
-from klamm.common.log.checkpoint import EpochStart
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.failure import Failure
 from klamm.common.log.files import NO_ROOM, Buffer, Files, FileSlice
@@ -70,8 +69,8 @@ class Log:
         self._closed = False
         self._disk = threading.Lock()
         """Held while files are synced, closed or removed, but not by `append` and `read`."""
-        self._starts_written: tuple[EpochStart, ...] | None = None
-        """The contents of leader-epoch-checkpoint, if this process has written it."""
+        self._checkpoint = recovered.checkpoint
+        self._missing_from = recovered.report.missing_from
         self._changes = 0
         """Counts changes of files, and truncations: after these, the same end offset may belong to
         other records."""
@@ -146,7 +145,6 @@ class Log:
             return None
         log = cls(files, directory, config, recovered)
         log._segments.take_as_synced(log.end_offset)
-        log._starts_written = flushed.epochs
         log.saved_version = log.version
         return log
 
@@ -168,6 +166,23 @@ class Log:
     def has_failed(self) -> bool:
         """Whether a write or a sync has failed, so that the contents of the disk are unknown."""
         return self._failure.reason is not None
+
+    @property
+    def damaged_from(self) -> Offset | None:
+        """Where the first segment begins, or began, that is known to be damaged or missing; None if
+        there is none."""
+        if self._missing_from is not None:
+            return self._missing_from
+        damaged = (one for one in self._segments if one.is_damaged and one.size_bytes)
+        return next((segment.base_offset for segment in damaged), None)
+
+    def note_damage(self, error: CorruptLogError) -> bool:
+        """Remember the segment that an error of this log names. Returns whether that is news."""
+        for segment in self._segments:
+            if str(segment.path) == error.path and not segment.is_damaged:
+                segment.is_damaged = True
+                return True
+        return False
 
     @property
     def size_bytes(self) -> int:
@@ -201,6 +216,8 @@ class Log:
         active = self._segments.active
         size_bytes = active.size_bytes
         try:
+            if self._checkpoint is not None:
+                self._checkpoint.note_epochs(headers)
             if active.has_room(headers, len(batches), self.config):
                 active.append(batches, headers)
             else:
@@ -357,8 +374,10 @@ class Log:
                 return self._segments.durable_end
             self._check()
             end = self.end_offset
-            if not self._segments.is_synced(end):
-                with self._failure.attempting("sync", NO_DESCRIPTOR):
+            with self._failure.attempting("sync", NO_DESCRIPTOR):
+                if self._checkpoint is not None:
+                    self._checkpoint.sync()
+                if not self._segments.is_synced(end):
                     self._segments.sync(end)
             return end
 
@@ -388,22 +407,23 @@ class Log:
                 active.write_indexes()
 
     def checkpoint(self) -> Offset:
-        """Flush, and write leader-epoch-checkpoint. Returns the recovery point for `open`. Raises:
-        As `flush`."""
+        """Flush, and write down where the log begins. Returns the recovery point for `open`.
+
+        Raises:
+            NoSpaceError: The disk is full, or too many files are open.
+            StorageError: As `flush`.
+        """
         end = self.flush()
         with self._disk:
-            if self._closed:  # Meanwhile, by the deletion of a topic.
+            if self._closed or self._checkpoint is None:  # A topic may be deleted meanwhile.
                 return end
             self._check()
             with self._failure.attempting("write a checkpoint of", NO_ROOM):
-                self._write_epochs()  # If the disk is full, the old one stays.
+                self._checkpoint.note_log_start(self.log_start_offset)
+            with self._failure.attempting("sync", NO_DESCRIPTOR):
+                self._checkpoint.sync()
+            self._checkpoint.recovery_point = max(self._checkpoint.recovery_point, end)
         return end
-
-    def _write_epochs(self, *, durably: bool = True) -> None:
-        starts = self.epochs.entries
-        if starts != self._starts_written:
-            checkpoint.write_epochs(self._files, self.directory, starts, durably=durably)
-            self._starts_written = starts
 
     # Truncations and deletions.
 
@@ -425,6 +445,9 @@ class Log:
             with reading(segment):
                 position = segment.position_of(offset)
                 for _, header in segment.walk(position):
+                    if header.base_offset != offset:  # Only the checksum confirms where it ends.
+                        with suppress(LostRecordsError):
+                            self.read_verified(offset, 1)
                     offset = Offset(header.base_offset)
                     break
             self._segments.remove_replaced()
@@ -448,6 +471,7 @@ class Log:
             self._segments.remove_after(None)
             self._segments.begin(offset, self.config.index_interval_bytes)
             self._files.sync_directory(self.directory)
+            self._missing_from = None
             self._on_truncated(EpochChain().begin_at(OffsetAndEpoch(epoch=epoch, offset=offset)))
 
     def _on_truncated(self, epochs: EpochChain) -> None:
@@ -517,8 +541,8 @@ class Log:
         If the log has failed or is empty, the files are only closed.
 
         Args:
-            durably: If False, only the records are synced. After a power failure, `open` then has
-                to read them to rebuild the rest.
+            durably: If False, the indexes are not synced. After a power failure, `open` then has
+                to read the records to rebuild them.
 
         Raises:
             StorageError: This is not a clean shutdown.
@@ -531,8 +555,6 @@ class Log:
                     self.flush()
                 with self._failure.writing("write the indexes of"):
                     self._segments.active.write_indexes()
-                    if not durably:
-                        self._write_epochs(durably=False)
                 if durably:
                     self.checkpoint()
         finally:

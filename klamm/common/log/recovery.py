@@ -12,7 +12,11 @@ that was durable stays, in case no other replica has what follows it (`damaged_b
 of a segment is missing, a damaged batch is written there. If the end of a damaged batch cannot be
 found, the log is truncated, and reports that.
 
-There is one exception: unsynced data reaches the disk in any order. So in the last segment, and
+The leader epochs of a partition's batches come from its checkpoint (`epoch_checkpoint`), and a
+batch with another epoch is damaged. Only if the checkpoint is damaged or missing do they come from
+the batches, and the checkpoint is written anew.
+
+Unsynced data reaches the disk in any order. So in the last segment, and
 after the offset up to which the log is known to be durable, missing sectors are a torn tail even if
 whole batches follow (`lost_sectors`).
 
@@ -24,8 +28,8 @@ Recovery can be interrupted at any time, and repeated with the same result.
 Long because what counts as damage depends on everything that was found before.
 """
 
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
@@ -35,7 +39,8 @@ from klamm.common.ids import LOG_START, NO_EPOCH, Epoch, Offset
 from klamm.common.log import checkpoint
 from klamm.common.log.checkpoint import EpochStart
 from klamm.common.log.damage import append_damaged, find_extent, let_readers_skip
-from klamm.common.log.damaged_batch import header_at, missing_batch, whole_batch_in
+from klamm.common.log.damaged_batch import missing_batch, whole_batch_in
+from klamm.common.log.epoch_checkpoint import Contents, EpochCheckpoint
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.files import NO_ROOM, Files
 from klamm.common.log.index import RELATIVE_OFFSET_MAX
@@ -52,6 +57,10 @@ from klamm.common.log.tails import Tails
 
 DAMAGED_MAX = 100
 """Limit for the damaged batches that stay in a log. After that, it is truncated."""
+
+OBSOLETE_LINES_MAX = 100
+"""If leader-epoch-checkpoint has more lines than this that are no longer needed, it is written
+anew."""
 
 _SEGMENT_NAME_DIGITS = 20
 _NOT_SYNCED = "sectors of it were never written, and nobody knew it to be durable"
@@ -70,7 +79,8 @@ class Cut:
     """The base offset of the first whole batch after the damage, which was removed, too. None: a
     torn tail."""
     unfinished: bool = False
-    """See `Damage`."""
+    """The data looks like an unfinished write, or was not known to be durable. So it may be that
+    nothing is lost that was acknowledged, but that cannot be checked."""
 
     def __str__(self) -> str:
         what = "a torn tail" if self.followed_by is None else f"and offset {self.followed_by} on"
@@ -87,19 +97,11 @@ class Recovery:
     missing_from: Offset | None = None
     """Where the log began before its first segments disappeared; None: they did not."""
     damaged: tuple[CorruptLogError, ...] = ()
-    """Damaged batches that are still in the log."""
-
-    @property
-    def damaged_from(self) -> Offset | None:
-        """Where the first segment begins, or began, that is damaged or missing; None: there is
-        none."""
-        damaged = [Offset(int(Path(error.path).stem)) for error in self.damaged]
-        missing = [] if self.missing_from is None else [self.missing_from]
-        return min(damaged + missing, default=None)
+    """Damaged batches that are still in the log, or whose headers were repaired."""
 
     @property
     def lost_something(self) -> bool:
-        """Whether batches may be gone that this log had acknowledged."""
+        """Whether batches are gone that were durable."""
         is_cut = any(not cut.unfinished and cut.bytes_cut for cut in self.cuts)
         return is_cut or self.missing_from is not None
 
@@ -110,6 +112,8 @@ class Recovered(NamedTuple):
     segments: list[Segment]
     epochs: EpochChain
     report: Recovery
+    checkpoint: EpochCheckpoint | None
+    """None for the metadata log, in which the checksums of the batches cover their epochs."""
 
 
 class Recoverer:
@@ -136,9 +140,14 @@ class Recoverer:
         self._segments = [
             Segment(files, directory, base, config.index_interval_bytes) for base in bases
         ]
-        self._tails = Tails(self._segments, epochs_checksummed=config.epochs_checksummed)
+        self._tails = Tails(self._segments)
+        self._checkpoint = (
+            None if self._refuses else EpochCheckpoint(files, directory, recovery_point)
+        )
+        self._known: EpochChain | None = None
+        """The epochs in the checkpoint, without an end; None if they come from the batches."""
         self._starts: list[EpochStart] = []
-        """The epochs of the batches that were accepted so far."""
+        """The epochs of the batches that were scanned so far."""
         self._end = self._segments[0].base_offset
         """The end offset of these batches."""
         self._bytes_scanned = 0
@@ -156,34 +165,37 @@ class Recoverer:
             raise
 
     def _recover(self, clean_shutdown: bool) -> Recovered:
-        segments = self._segments
-        flushed = sum(segment.base_offset <= self._recovery_point for segment in segments) - 1
-        accepted = self._accept_flushed(len(segments) if clean_shutdown else max(flushed, 0))
+        segments, start = self._segments, self._segments[0].base_offset
+        written = None if self._checkpoint is None else self._checkpoint.read()
+        accepted = 0
+        if written is not None and written.starts and written.starts[0][1] <= start:
+            self._known = EpochChain.from_entries(start, written.starts, Offset(OFFSET_MAX))
+            flushed = sum(segment.base_offset <= self._recovery_point for segment in segments) - 1
+            count = len(segments) if clean_shutdown else max(flushed, 0)
+            accepted, self._end = self._tails.accept(count, self._known)
         if accepted < len(segments):
             self._scan_from(accepted)
         segments[-1].end_offset = self._end
+        starts = self._starts if self._known is None else self._known.entries
+        epochs = EpochChain.from_entries(start, starts, self._end)
+        # Whoever removes the first segments on purpose writes the new start first.
+        former_start = start if written is None else min(start, written.log_start_offset)
+        self._rewrite_checkpoint(written, former_start, epochs)
         report = Recovery(
             bytes_checked=self._tails.bytes_checked + self._bytes_scanned,
             cuts=tuple(self._cuts),
-            missing_from=None if self._refuses else self._find_former_start(),
+            missing_from=former_start if former_start < start else None,
             damaged=tuple(self._damaged),
         )
-        start = segments[0].base_offset
-        return Recovered(segments, EpochChain.from_entries(start, self._starts, self._end), report)
+        return Recovered(segments, epochs, report, self._checkpoint)
 
-    def _find_former_start(self) -> Offset | None:
-        """Where the log began before, if that was earlier than now. Whoever removes the first
-        segments writes the checkpoint of epochs first, so that it never names an earlier start."""
-        start = self._segments[0].base_offset
-        if start == LOG_START:
-            return None
-        try:
-            entries = checkpoint.read_epochs(self._files, self._directory)
-        except checkpoint.CorruptCheckpointError:
-            return None
-        if entries is None:
-            return LOG_START
-        return entries[0][1] if entries and entries[0][1] < start else None
+    def _rewrite_checkpoint(self, old: Contents | None, start: Offset, epochs: EpochChain) -> None:
+        """Write the checkpoint anew if it is damaged, lacks epochs, or has many obsolete lines."""
+        is_usable = old is not None and (self._known is not None or not epochs.epochs)
+        is_long = old is not None and old.lines > len(epochs.epochs) + OBSOLETE_LINES_MAX
+        if self._checkpoint is not None and (is_long or not is_usable):
+            with _unless_disk_is_full():
+                self._checkpoint.replace(start, epochs.entries)
 
     def _find_bases(self) -> list[Offset]:
         """The base offsets of all segments. Removes what a crash has left half written."""
@@ -195,21 +207,6 @@ class Recoverer:
             elif suffix == "log" and _is_base(stem):
                 bases.append(Offset(int(stem)))
         return bases
-
-    def _read_entries(self) -> tuple[EpochStart, ...] | None:
-        """Those of leader-epoch-checkpoint; None if it is missing or damaged."""
-        with suppress(checkpoint.CorruptCheckpointError):
-            return checkpoint.read_epochs(self._files, self._directory)
-        return None
-
-    def _accept_flushed(self, count: int) -> int:
-        """Accept up to `count` segments without reading them completely. Returns how many."""
-        entries = self._read_entries() if count else None
-        accepted = None if entries is None else self._tails.accept(count, entries)
-        if accepted is None:
-            return 0
-        self._starts, self._end = list(accepted.starts), accepted.end_offset
-        return accepted.segments
 
     def _scan_from(self, first: int) -> None:
         """Check every batch from segment `first` on, and truncate the log at the first damage."""
@@ -236,33 +233,19 @@ class Recoverer:
                 self._cut(at, damage)
                 return
             if at < len(self._segments) - 1:
-                self._write_indexes(segment)
-
-    def _write_indexes(self, segment: Segment) -> None:
-        """On a full disk, they are only in memory. Without the log, nothing could be deleted from
-        it to get space. Raises: OSError."""
-        try:
-            segment.write_indexes()
-        except OSError as error:
-            if error.errno not in NO_ROOM - NO_DESCRIPTOR:
-                raise
+                with _unless_disk_is_full():
+                    segment.write_indexes()
 
     def _resume(self, segment: Segment) -> int:
         """The position at which the scan can begin: earlier batches were durable at the last
         checkpoint. Their epochs are taken from the checkpoint."""
-        if self._recovery_point <= segment.base_offset:
+        if self._recovery_point <= segment.base_offset or self._known is None:
             return 0
-        entries = self._read_entries()
-        resumed = segment.resume_indexes(self._recovery_point) if entries else None
-        if not entries or resumed is None:
+        resumed = segment.resume_indexes(self._recovery_point)
+        if resumed is None:
             return 0
         position, header = resumed
-        starts = [entry for entry in entries if entry[1] < header.next_offset]
-        if not starts or starts[: len(self._starts)] != self._starts:
-            return 0
-        if starts[-1][0] != header.leader_epoch or not self._tails.begin_epochs_at(tuple(starts)):
-            return 0
-        self._starts, self._end = starts, header.next_offset
+        self._end = header.next_offset
         return position
 
     def _scan(self, segment: Segment) -> Damage | None:
@@ -284,30 +267,30 @@ class Recoverer:
         is_durable = self._known_durable is not None and end < self._known_durable
         if self._refuses or not is_durable:
             return None
-        if len(self._damaged) == DAMAGED_MAX:
+        if len(self._damaged) >= DAMAGED_MAX:
             return None
         next_base = None if following is None else following.base_offset
+        epoch = (
+            max(self._last_epoch, Epoch(0)) if self._known is None else self._known.latest_at(end)
+        )
+        error = CorruptLogError(str(segment.path), position, damage.reason)
         if segment.size_bytes - position < HEADER_BYTES:
             if next_base is None or next_base - segment.base_offset > RELATIVE_OFFSET_MAX:
                 return None
             segment.cut_tail(position)
-            epoch = max(self._last_epoch, Epoch(0))
             header = append_damaged(segment, missing_batch(end, next_base, epoch))
         else:
             extent = find_extent(segment, position, end, next_base)
             if extent is None or extent.next_offset - segment.base_offset > RELATIVE_OFFSET_MAX:
                 return None
-            behind = header_at(segment.read_some(position + extent.size_bytes, HEADER_BYTES), 0)
-            if behind is None and following is not None:
-                behind = _first_header(following)
-            last = max(self._last_epoch, Epoch(0))
-            epochs = last, last if behind is None else Epoch(max(last, behind.leader_epoch))
-            header, is_whole = let_readers_skip(segment, position, extent, end, epochs)
-            if is_whole:
+            is_first = not segment.is_damaged
+            header, is_whole = let_readers_skip(segment, position, extent, end, epoch)
+            if is_whole:  # Repaired headers are no reason to truncate, however many there are.
+                self._damaged += [error] if is_first else []
                 return position
             segment.note_batch(header, position)
         self._note_epoch(header)
-        self._damaged.append(CorruptLogError(str(segment.path), position, damage.reason))
+        self._damaged.append(error)
         self._end = header.next_offset
         return position + header.size_bytes
 
@@ -327,8 +310,7 @@ class Recoverer:
 
     def _scan_at(self, segment: Segment, start: int) -> Damage | None:
         checksummed = self._config.epochs_checksummed
-        behind = self._next_segment(segment.base_offset)
-        scan = Scan(segment, start, self._end, self._last_epoch, checksummed, behind)
+        scan = Scan(segment, start, self._end, self._last_epoch, checksummed, self._known)
         reported = verified = start
         for position, header in scan:
             self._note_epoch(header)
@@ -372,7 +354,7 @@ class Recoverer:
                 bytes_cut=segment.size_bytes - damage.position,
                 reason=damage.reason,
                 followed_by=followed_by,
-                unfinished=damage.unfinished and followed_by is None,
+                unfinished=(damage.unfinished and followed_by is None) or self._is_unflushed,
             )
         )
         segment.cut_tail(damage.position)
@@ -382,10 +364,14 @@ class Recoverer:
         the log syncs each segment before it begins the next one."""
         return segment.size_bytes > 0 or self._refuses
 
+    @property
+    def _is_unflushed(self) -> bool:
+        """Whether a power failure may have damaged what follows the batches accepted so far."""
+        return self._known_durable is not None and self._end >= self._known_durable
+
     def _was_not_synced(self, at: int, position: int, damaged: bytes) -> bool:
         """Whether a power failure may have lost this data, but not what was written after it."""
-        known = self._known_durable
-        if known is None or self._end < known or at < len(self._segments) - 1:
+        if not self._is_unflushed or at < len(self._segments) - 1:
             return False
         return was_not_written(damaged, position, self._end)
 
@@ -402,6 +388,7 @@ class Recoverer:
                     bytes_cut=size_bytes,
                     reason="the segment before it does not reach up to it",
                     followed_by=segment.base_offset if size_bytes else None,
+                    unfinished=self._is_unflushed,
                 )
             )
             segment.remove()
@@ -409,11 +396,15 @@ class Recoverer:
         self._files.sync_directory(self._directory)
 
 
-def _first_header(segment: Segment) -> BatchHeader | None:
-    """None if it is damaged."""
-    with suppress(CorruptLogError):
-        return next(segment.walk(0))[1]
-    return None
+@contextmanager
+def _unless_disk_is_full() -> Iterator[None]:
+    """Do without a file that can be written later: only an open log can delete segments to get
+    space."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in NO_ROOM - NO_DESCRIPTOR:
+            raise
 
 
 def _is_base(stem: str) -> bool:

@@ -1,12 +1,14 @@
 """Reads a segment batch by batch, and stops where something is wrong with one.
 
-A batch is right if its checksum matches, and its offsets and its epoch continue those before it.
+A batch is right if its checksum matches, and its offsets continue those before it, and it has the
+leader epoch that is known for these offsets.
 """
 
 from dataclasses import dataclass
 
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.damaged_batch import is_lost
+from klamm.common.log.epochs import EpochChain
 from klamm.common.log.index import RELATIVE_OFFSET_MAX
 from klamm.common.log.record_batch import (
     HEADER_BYTES,
@@ -26,8 +28,7 @@ class Damage:
     position: int
     reason: str
     unfinished: bool = False
-    """The file ends within a batch: the process was killed during the write, and has not
-    acknowledged the batch."""
+    """The file ends within a batch, as if the process had been killed during the write."""
 
 
 class Scan:
@@ -41,9 +42,10 @@ class Scan:
         offset: Offset,
         epoch: Epoch,
         epochs_checksummed: bool,
-        behind: Segment | None = None,
+        known_epochs: EpochChain | None = None,
     ) -> None:
-        """`behind` is the next segment."""
+        """`offset` is that of the first batch, and `epoch` that of the batch before it. Without
+        `known_epochs`, any epochs are right that do not descend."""
         self.position = position
         self.offset = offset
         self.epoch = epoch
@@ -51,7 +53,7 @@ class Scan:
         self.is_lost = False
         """Whether the last batch has only taken the place of lost ones."""
         self._segment = segment
-        self._behind = behind
+        self._known_epochs = known_epochs
         self._window = memoryview(b"")
         self._window_start = position
         self._epochs_checksummed = epochs_checksummed
@@ -100,33 +102,13 @@ class Scan:
             return f"offset {header.last_offset} is more than a segment holds"
         if self._epochs_checksummed and not is_epoch_intact(header):
             return f"epoch {header.leader_epoch}, and {header.base_sequence} under the checksum"
-        if header.leader_epoch < self.epoch:
+        if self._known_epochs is not None:
+            known = self._known_epochs.latest_at(self.offset)
+            if header.leader_epoch != known:
+                return f"epoch {header.leader_epoch}, and {known} in the checkpoint"
+        elif header.leader_epoch < self.epoch:
             return f"epoch {header.leader_epoch} after {self.epoch}"
-        if header.leader_epoch > self.epoch and self._is_alone_in_its_epoch(header):
-            return f"epoch {header.leader_epoch}, and earlier ones after it"
         return None
-
-    def _is_alone_in_its_epoch(self, header: BatchHeader) -> bool:
-        """Whether the next two batches, or the only one that follows, have earlier epochs. Then it
-        is the epoch of this one that is damaged: the checksum does not cover it."""
-        position, expected, alone = self.position, header, False
-        segment = self._segment
-        for _ in range(2):
-            position += expected.size_bytes
-            if position == segment.size_bytes and self._behind is not None:
-                segment, position = self._behind, 0
-            data = segment.read_some(position, HEADER_BYTES)
-            try:
-                following = peek_header(data) if len(data) == HEADER_BYTES else None
-            except CorruptBatchError:
-                following = None
-            if following is None or following.base_offset != expected.next_offset:
-                break
-            if following.leader_epoch >= header.leader_epoch:
-                return False
-            # If it is earlier than those before, too, it is that one which is damaged.
-            expected, alone = following, alone or following.leader_epoch >= self.epoch
-        return alone
 
     def _view(self, size: int) -> memoryview:
         """The next `size` bytes, which the file must have."""

@@ -16,7 +16,7 @@ from itertools import chain
 from pathlib import Path
 
 from klamm.common.errors import NO_DESCRIPTOR, CorruptLogError, NoSpaceError, StorageError
-from klamm.common.ids import Offset
+from klamm.common.ids import Epoch, Offset
 from klamm.common.log.files import Buffer, File, Files, FileSlice
 from klamm.common.log.index import (
     NO_TIMESTAMP,
@@ -92,11 +92,14 @@ class Segment:
         """The largest timestamp according to `FlushedLog`, until the indexes are loaded."""
         self._first_timestamp_ms: int | None = None
         self._memo: dict[Offset, int] = {}
-        """Cached positions of batches, by an offset in the batch."""
+        """Cached positions of batches, by their base offsets."""
         self.added_ms = 0
         """A test has made the segment older by this."""
         self.verified = Ranges()
         """Positions of batches that this process has verified or written."""
+        self.is_damaged = False
+        """Whether this process has found a damaged batch here, even if only its header was, and has
+        been repaired."""
 
     @property
     def index_path(self) -> Path:
@@ -191,7 +194,8 @@ class Segment:
             return known
         for position, header in self._walk_from(self._offset_index.at_or_before(offset)):
             if header.last_offset >= offset:
-                self.remember(offset, position)
+                if header.base_offset == offset:
+                    self.remember(offset, position)
                 return position
         raise CorruptLogError(str(self.path), self.size_bytes, f"no batch holds offset {offset}")
 
@@ -241,17 +245,19 @@ class Segment:
             )
         return data
 
-    def read_batches(self, start: int, end: int, offset: Offset) -> bytes:
-        """As `read`, for batches of which the first contains `offset`. That is checked, since an
-        index entry may be wrong, or a header damaged since.
+    def read_batches(self, start: int, end: int, offset: Offset, epoch: Epoch) -> bytes:
+        """As `read`, for batches of which the first contains `offset` and has this leader epoch.
+        That is checked at each read, since no checksum lets the reader do so.
         """
         data = self.read(start, end)
-        self._check_first(data, start, end, offset)
+        self._check_first(data, start, end, offset, epoch)
         return data
 
-    def slice_batches(self, start: int, end: int, offset: Offset) -> bytes | FileSlice:
+    def slice_batches(
+        self, start: int, end: int, offset: Offset, epoch: Epoch
+    ) -> bytes | FileSlice:
         """As `read_batches`, for a socket; see `File.slice`."""
-        self._check_first(self.read(start, start + HEADER_BYTES), start, end, offset)
+        self._check_first(self.read(start, start + HEADER_BYTES), start, end, offset, epoch)
         return self._file.slice(start, end - start, self.verified.clear)
 
     def read_some(self, start: int, size: int) -> bytes:
@@ -259,7 +265,7 @@ class Segment:
         return self._file.read_at(start, size)
 
     def remember(self, offset: Offset, position: int) -> None:
-        """Cache the position of the batch that contains `offset`, because a reader will need it
+        """Cache the position of the batch that begins at `offset`, because a reader will need it
         next."""
         if len(self._memo) >= MEMO_MAX:
             del self._memo[next(iter(self._memo))]
@@ -290,9 +296,10 @@ class Segment:
         """Yield the position and header of each batch from `position` on. Records are not read.
 
         Raises:
-            CorruptLogError: A batch is truncated or damaged.
+            CorruptLogError: A batch is truncated, or its header is damaged, or its base offset is
+                not the end offset of the batch before it.
         """
-        end = self.size_bytes
+        end, expected = self.size_bytes, None if position else self.base_offset
         window, window_start = b"", position
         while position < end:
             at = position - window_start
@@ -314,8 +321,11 @@ class Segment:
                 raise CorruptLogError(
                     str(self.path), position, f"unexpected offset {header.last_offset}"
                 )
+            if expected is not None and header.base_offset != expected:
+                reason = f"a batch begins at offset {header.base_offset}, expected {expected}"
+                raise CorruptLogError(str(self.path), position, reason)
             yield position, header
-            position += header.size_bytes
+            position, expected = position + header.size_bytes, header.next_offset
 
     def truncate(self, position: int, to: Offset) -> None:
         """Truncate the file at `position`, where the batch with offset `to` begins. Durable
@@ -425,9 +435,6 @@ class Segment:
         try:
             self.begin_indexes()
             for position, header in self.walk(0, REBUILD_WALK_BYTES):
-                if header.base_offset != self.end_offset:
-                    reason = f"a batch begins at {header.base_offset}, expected {self.end_offset}"
-                    raise CorruptLogError(str(self.path), position, reason)
                 self.note_batch(header, position)
         except BaseException:
             self._indexes, self.end_offset = None, end_offset
@@ -507,9 +514,9 @@ class Segment:
             self._files.rename(path, path.with_suffix(""))
         self.path = self.path.with_suffix("")
 
-    def _check_first(self, data: bytes, start: int, end: int, offset: Offset) -> None:
+    def _check_first(self, data: bytes, start: int, end: int, offset: Offset, epoch: Epoch) -> None:
         """Check that `data`, read from `start` on, begins with the whole batch that contains
-        `offset`."""
+        `offset`, and that this batch has the leader epoch `epoch`."""
         try:
             header = peek_header(data) if len(data) >= HEADER_BYTES else None
         except CorruptBatchError as error:
@@ -517,8 +524,12 @@ class Segment:
         reason = ""
         if header is None or start + header.size_bytes > end:
             reason = f"no complete batch at offset {offset}"
-        elif not header.base_offset <= offset <= header.last_offset:
+        elif not header.base_offset <= offset <= header.last_offset or (
+            header.base_offset < offset and offset in self._memo
+        ):
             reason = f"a batch begins at offset {header.base_offset}, expected {offset}"
+        elif header.leader_epoch != epoch:
+            reason = f"offset {offset} has epoch {header.leader_epoch}, expected {epoch}"
         if reason:
             self.forget_positions()
             raise CorruptLogError(str(self.path), start, reason)
@@ -538,14 +549,17 @@ class Segment:
         return self.walk(0 if entry is None else entry.position)
 
     def _is_true(self, entry: TimeEntry) -> bool:
-        """Whether there is a batch with this offset and timestamp."""
+        """Whether there is a batch with this offset and timestamp. If not, its checksum tells
+        whether the batch or the index is damaged."""
         if not self.base_offset <= entry.last_offset < self.end_offset:
             return False
-        for _, header in self.walk(self.position_of(entry.last_offset)):
-            return (header.last_offset, header.max_timestamp_ms) == (
-                entry.last_offset,
-                entry.timestamp_ms,
+        for position, header in self.walk(self.position_of(entry.last_offset)):
+            if entry == TimeEntry(header.max_timestamp_ms, header.last_offset):
+                return True
+            self.is_damaged |= not verify_checksum(
+                self.read(position, position + header.size_bytes)
             )
+            break
         return False
 
     def _has_younger(self, youngest: TimeEntry) -> bool:

@@ -9,12 +9,11 @@ The log of a partition returns the batches before the first damaged one; the met
 
 from klamm.common.errors import CorruptLogError, LostRecordsError
 from klamm.common.ids import Offset
-from klamm.common.log.damage import end_before, find_damaged, find_extent, let_readers_skip
+from klamm.common.log.damage import find_damaged, find_extent, let_readers_skip
 from klamm.common.log.damaged_batch import is_lost
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.files import FileSlice
 from klamm.common.log.log_config import LogConfig, OnCorruption
-from klamm.common.log.record_batch import peek_header
 from klamm.common.log.segment import Segment, reading
 from klamm.common.log.verify import find_damage
 
@@ -62,7 +61,7 @@ class SegmentReader:
                 if len(data) < bytes_min:
                     return data
                 end = first + len(data)
-            return segment.slice_batches(first, end, start)
+            return segment.slice_batches(first, end, start, self._epochs.latest_at(start))
 
     def read_batch(self, position: int) -> bytes:
         """The batch that begins at a position in the file."""
@@ -106,8 +105,8 @@ class SegmentReader:
             extent = find_extent(segment, position, base_offset, segment.end_offset)
             if extent is None:
                 raise error
-            epochs = (self._epochs.epoch_at(base_offset),) * 2
-            header, is_whole = let_readers_skip(segment, position, extent, base_offset, epochs)
+            epoch = self._epochs.latest_at(base_offset)
+            header, is_whole = let_readers_skip(segment, position, extent, base_offset, epoch)
             return base_offset, base_offset if is_whole else header.next_offset
 
     def _find(
@@ -131,7 +130,7 @@ class SegmentReader:
             end = first + header.size_bytes
             if header.next_offset <= stop:
                 return first, end
-            self._verify(first, segment.read_batches(first, end, start), start)
+            self._read(first, end, start, verify=True)
             return first, first
 
     def _find_end(
@@ -147,12 +146,12 @@ class SegmentReader:
         if end - first > max_bytes:
             whole = segment.whole_batches_end(first, first + max(max_bytes, 0))
             return segment.batch_end(first) if whole == first and min_one_batch else whole
-        if end > first:
-            segment.remember(stop, end)
-        else:
+        if stop == segment.end_offset:
+            segment.remember(stop, end)  # The next batch will begin there.
+        if end == first:
             # This batch ends after `stop`, or its header is damaged.
             behind = segment.batch_end(first)
-            self._verify(first, segment.read_batches(first, behind, start), start)
+            self._read(first, behind, start, verify=True)
         return end
 
     def _read(self, first: int, end: int, start: Offset, *, verify: bool = False) -> bytes:
@@ -161,7 +160,7 @@ class SegmentReader:
         if first == end:
             return b""
         segment = self.segment
-        data = segment.read_batches(first, end, start)
+        data = segment.read_batches(first, end, start, self._epochs.latest_at(start))
         if not verify and segment.verified.covers(first, end):
             return data
         try:
@@ -180,10 +179,6 @@ class SegmentReader:
         segment, checksummed = self.segment, self._config.epochs_checksummed
         epochs = None if checksummed else self._epochs
         damage = find_damage(data, start, epochs_checksummed=checksummed, epochs=epochs)
-        # No checksum covers where a batch begins. For the others, `find_damage` compares that.
-        begin, expected = peek_header(data).base_offset, end_before(segment, position)
-        if expected not in (None, begin) and (damage is None or damage[0] > 0):
-            damage = 0, f"a batch begins at offset {begin}, expected {expected}"
         if damage is not None:
             at, reason = damage
             segment.forget_positions()

@@ -313,7 +313,7 @@ class Records(Scenario):
                 ends = {(copy.log.end_offset, copy.high_watermark) for copy in copies if copy}
                 if len(row.isr) < len(BROKERS) or not all(copies) or len(ends) != 1:
                     return False
-                if any(copy.damaged_from is not None for copy in copies if copy):
+                if any(copy.log.damaged_from is not None for copy in copies if copy):
                     return False
         return True
 

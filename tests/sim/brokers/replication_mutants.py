@@ -67,13 +67,13 @@ def _cut_to_high_watermark(self: Partition, image: PartitionImage) -> bool:
 
 
 def _drop_in_any_epoch(self: Partition, image: PartitionImage) -> bool:
-    if self.damaged_from is not None:
+    if self.log.damaged_from is not None:
         self.follower = None
     return _become_follower(self, image)
 
 
 def _drop_in_the_isr(self: Partition, image: PartitionImage) -> bool:
-    if self.damaged_from is not None:
+    if self.log.damaged_from is not None:
         image = image._replace(isr=(image.leader,), elr=())
     return _become_follower(self, image)
 

@@ -184,7 +184,7 @@ def test_records_that_changed_on_the_disk_count_as_damaged(
         file.seek(HEADER_BYTES)
         file.write(b"\xff" * 4)
     assert looked_up(replicas, NOW_MS).error_code == ErrorCode.CORRUPT_MESSAGE
-    assert the_partition(replicas).damaged_from == 0
+    assert the_partition(replicas).log.damaged_from == 0
 
 
 def test_a_search_opens_a_limited_number_of_batches_with_false_timestamps(

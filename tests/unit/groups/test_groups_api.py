@@ -133,7 +133,7 @@ async def test_a_damaged_offset_is_skipped_only_if_no_other_replica_is_complete(
     one.groups.partitions.close()
     one.groups.partitions.follow(one.replicas.image)
     async with asyncio.timeout(DEADLINE_S):
-        while held.damaged_from is None:
+        while held.log.damaged_from is None:
             assert await heartbeat(one, "nobody") == LOADING
             await asyncio.sleep(0.001)
     held._complete = complete

@@ -7,9 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from klamm.common.ids import Epoch, Offset, TopicPartition
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
 from klamm.common.log import checkpoint
 from klamm.common.log.checkpoint import CorruptCheckpointError
+from klamm.common.log.checksummed_text import encode_lines
 from tests.sim.disk import PowerCutError, SimFiles
 
 DIRECTORY = Path("/data")
@@ -22,24 +23,30 @@ def files() -> SimFiles:
     return made
 
 
-def test_kafkas_format() -> None:
+def test_kafkas_format_with_a_checksum() -> None:
     disk = files()
     offsets = {TopicPartition("b", 0): Offset(7), TopicPartition("a", 10): Offset(1)}
     checkpoint.write_offsets(disk, PATH, offsets)
-    assert disk.content(PATH) == b"0\n2\na 10 1\nb 0 7\n"
+    assert disk.content(PATH) == encode_lines(b"0\n2\na 10 1\nb 0 7\n")
     assert checkpoint.read_offsets(disk, PATH) == offsets
-    starts = ((Epoch(1), Offset(0)), (Epoch(4), Offset(20)))
-    checkpoint.write_epochs(disk, DIRECTORY, starts)
-    assert disk.content(DIRECTORY / "leader-epoch-checkpoint") == b"0\n2\n1 0\n4 20\n"
-    assert checkpoint.read_epochs(disk, DIRECTORY) == starts
+    end = OffsetAndEpoch(Epoch(4), Offset(20))
+    checkpoint.write_cleaned(disk, DIRECTORY, end)
+    assert checkpoint.read_cleaned(disk, DIRECTORY) == end
 
 
-def test_missing_and_empty_files() -> None:
+def test_missing_files() -> None:
+    assert checkpoint.read_offsets(files(), PATH) == {}
+    assert checkpoint.read_cleaned(files(), DIRECTORY) is None
+
+
+def test_every_flipped_bit_is_detected() -> None:
     disk = files()
-    assert checkpoint.read_offsets(disk, PATH) == {}
-    assert checkpoint.read_epochs(disk, DIRECTORY) is None
-    checkpoint.write_epochs(disk, DIRECTORY, ())
-    assert checkpoint.read_epochs(disk, DIRECTORY) == ()
+    checkpoint.write_offsets(disk, PATH, {TopicPartition("a", 0): Offset(1)})
+    for bit in range(8 * len(disk.content(PATH))):
+        disk.damage(PATH, bit // 8, 1 << bit % 8)
+        with pytest.raises(CorruptCheckpointError):
+            checkpoint.read_offsets(disk, PATH)
+        disk.damage(PATH, bit // 8, 1 << bit % 8)
 
 
 @pytest.mark.parametrize(
@@ -67,14 +74,6 @@ def test_damage_is_an_error(data: bytes) -> None:
     disk.replace_content(PATH, data)
     with pytest.raises(CorruptCheckpointError, match=str(PATH)):
         checkpoint.read_offsets(disk, PATH)
-
-
-@pytest.mark.parametrize("data", [b"0\n2\n4 0\n4 9\n", b"0\n2\n4 0\n5 0\n", b"0\n2\n4 9\n5 8\n"])
-def test_epochs_that_do_not_ascend_are_refused(data: bytes) -> None:
-    disk = files()
-    disk.replace_content(DIRECTORY / checkpoint.LEADER_EPOCH_CHECKPOINT, data)
-    with pytest.raises(CorruptCheckpointError, match="do not ascend"):
-        checkpoint.read_epochs(disk, DIRECTORY)
 
 
 @given(st.binary(max_size=60))

@@ -99,7 +99,7 @@ def test_a_batch_that_claims_to_end_behind_the_log_is_damaged() -> None:
     log.close()
     log = open_log(files, clean_shutdown=True)
     files.damage(PATH, len(files.content(PATH)) // 2 + 7, 1)
-    with pytest.raises(CorruptLogError, match="behind the log"):
+    with pytest.raises(CorruptLogError, match="begins at offset 5, expected 4"):
         log.read(Offset(6), 1)
     assert log.skip_damage(Offset(6)) == 6
 

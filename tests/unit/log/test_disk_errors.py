@@ -56,7 +56,7 @@ def start_at_nine(log: Log) -> None:
         ("remove", start_at_nine),
         ("sync_directory", start_at_nine),
         ("open", start_at_nine),
-        ("rename", Log.checkpoint),
+        ("sync", Log.checkpoint),
         ("sync", Log.close),
     ],
 )

@@ -92,5 +92,5 @@ def test_an_epoch_that_goes_back_is_found() -> None:
     log.append(sealed(2, epoch=4))
     path = log_path(DIRECTORY, Offset(0))
     files.replace_content(path, sealed(0, epoch=5) + sealed(2, epoch=4))
-    with pytest.raises(CorruptLogError, match="epoch 4"):
+    with pytest.raises(CorruptLogError, match="epoch 5, expected 3"):
         log.read_verified(Offset(0), 10_000)

@@ -241,7 +241,7 @@ async def test_a_damaged_log_is_not_compacted(tmp_path: Path) -> None:
     size_bytes = opened.size_bytes
     await world.compact()
     assert opened.size_bytes == size_bytes
-    assert world.partition.damaged_from == 0
+    assert world.partition.log.damaged_from == 0
 
 
 @pytest.mark.parametrize("number", [0, 3])
@@ -258,7 +258,7 @@ async def test_a_batch_that_is_damaged_everywhere_does_not_prevent_compaction(
     before, end = log.size_bytes, log.end_offset
     for _ in range(2):
         await world.compact()
-    assert world.partition.damaged_from is not None
+    assert world.partition.log.damaged_from is not None
     assert log.size_bytes < before / 2
     assert log.end_offset == end
     for at in range(header.base_offset, header.next_offset):

@@ -132,7 +132,7 @@ class TestLosses:
         again.publish(partition_image(isr=(TWO,), leader=TWO, leader_epoch=3))
         assert (held.log.log_start_offset, held.log.end_offset, held.high_watermark) == (0, 0, 0)
 
-    async def test_a_record_of_an_epoch_that_never_was_is_removed(self, replicas: Replicas) -> None:
+    async def test_a_record_of_an_epoch_that_never_was_is_a_loss(self, replicas: Replicas) -> None:
         """Otherwise the log would seem to be newer than that of the leader."""
         await self.broker_with(replicas, b"1", b"2")
         (path,) = (replicas.directory / "orders-0").glob("*.log")
@@ -142,6 +142,21 @@ class TestLosses:
         again = await self.back(replicas)
         assert again.losses.reported == [(0, None, False)]
         assert partition(again).log.end_offset == partition(again).high_watermark == 1
+
+    async def test_an_unfinished_write_is_a_possible_loss(self, tmp_path: Path) -> None:
+        """It cannot be told from a damaged length that is followed by one. After a possible loss,
+        the last known leader is still elected if no replica is complete."""
+        before = Replicas(tmp_path, boot_id="monday")
+        await self.broker_with(before, b"1", b"2")
+        (path,) = (tmp_path / "orders-0").glob("*.log")
+        append(before, b"never acknowledged")
+        path.write_bytes(path.read_bytes()[:-3])
+        for _ in range(2):  # It is killed again before the controllers know.
+            after = Replicas(tmp_path, boot_id="monday")
+            await after.manager.load()
+            after.publish(partition_image(leader=NO_NODE))
+            assert after.losses.reported == [(0, None, True)]
+            assert partition(after).log.end_offset == partition(after).high_watermark == 2
 
     @pytest.mark.parametrize("clean", [True, False])
     async def test_unsynced_records_may_be_lost_when_the_machine_restarts(
@@ -207,7 +222,8 @@ class TestDamage:
         path.write_bytes(data)
         again.publish(partition_image(isr=(ME,)))
         assert [self.read(again, number) for number in range(3)] == whole
-        assert again.losses.reported == [(0, None, False)]
+        partition(again).on_time_passed(0)
+        assert set(again.losses.reported) == {(0, None, False)}
 
     async def test_with_other_replicas_a_damaged_leader_resigns_and_fetches_again(
         self, replicas: Replicas
@@ -270,7 +286,7 @@ class TestDamage:
         again.losses.reported.clear()
         held.verify_from(held.verify_from(Offset(0), 1), 1)
         held.on_time_passed(again.clock.monotonic_ms())
-        assert held.damaged_from == 0
+        assert held.log.damaged_from == 0
         assert again.losses.reported == []
         again.publish(partition_image(isr=(ME,), leader_epoch=2))
         held.on_time_passed(again.clock.monotonic_ms())

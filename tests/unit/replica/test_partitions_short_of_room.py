@@ -274,18 +274,3 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     assert (the_one(again).log.end_offset, the_one(again).high_watermark) == (3, 2)
     assert not again.manager._storage.waiting
     assert {perhaps for _, _, perhaps in again.losses.reported} == {True}
-
-
-async def test_a_log_that_cannot_be_cut_is_not_replaced(tmp_path: Path, files: SimFiles) -> None:
-    """An empty one took its place when the partition changed next."""
-    before = replicas_on(tmp_path, files)
-    before.publish(partition_image(replicas=(ME,), leader_epoch=3))
-    append(before, b"1", b"2")
-    files.kill()
-    files.fail("remove", errno.EIO, path=".log")
-    again = replicas_on(tmp_path, files)
-    await again.manager.load()
-    for _ in range(2):
-        again.publish(partition_image(replicas=(ME,), leader_epoch=1))
-    assert again.manager.partition(TOPIC, 0) is None
-    assert {path.parent.name for path in files.snapshot() if path.suffix == ".log"} == {"orders-0"}

@@ -1,0 +1,170 @@
+"""The file `leader-epoch-checkpoint`: the leader epochs of a partition's batches, with checksums.
+
+The checksum of a batch does not cover its leader epoch, and replicas truncate their logs by epochs.
+So the epoch in a batch counts only if this file confirms it.
+
+    0000000000 0000000000000000000 5d27a1c4     batches from offset 0 on have epoch 0
+    0000000002 0000000000000000170 0b96e3f1     batches from offset 170 on have epoch 2
+         start 0000000000000000100 c47e0a52     the log begins at offset 100: retention
+
+A line is appended before the first batch of its epoch is written, and synced when the log is
+flushed. So a change of the leader needs no fsync, and the file covers every batch that was flushed,
+and after `kill -9` all others, too. A line replaces earlier lines with the same or a higher offset,
+so a truncation of the log does not change the file.
+
+Kafka's file has the same purpose, but no checksum, and is replaced as a whole.
+"""
+
+import threading
+from collections.abc import Iterable
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+from crc32c import crc32c
+
+from klamm.common.ids import LOG_START, Epoch, Offset
+from klamm.common.log.checkpoint import (
+    CorruptCheckpointError,
+    EpochStart,
+    read_whole,
+    write_atomically,
+)
+from klamm.common.log.files import Files
+from klamm.common.log.record_batch import BatchHeader
+
+LEADER_EPOCH_CHECKPOINT = "leader-epoch-checkpoint"
+
+LINE_BYTES = 40
+"""All lines have this length. That tells an unfinished last line from a damaged one."""
+
+_START = "start"
+
+
+class Contents(NamedTuple):
+    """What the file says."""
+
+    log_start_offset: Offset = LOG_START
+    """Where the log began when segments were last deleted on purpose."""
+    starts: tuple[EpochStart, ...] = ()
+    """Each epoch with its first offset. They may begin before the log, or after its end."""
+    lines: int = 0
+
+
+def decode(data: bytes) -> Contents:
+    """Decode the file. An unfinished last line is ignored.
+
+    Raises:
+        CorruptCheckpointError: A line is damaged, or the file has Kafka's format.
+    """
+    if data.startswith(b"0\n"):
+        raise CorruptCheckpointError("it has no checksums")
+    log_start, starts, count = LOG_START, list[EpochStart](), len(data) // LINE_BYTES
+    for at in range(0, count * LINE_BYTES, LINE_BYTES):
+        line = data[at : at + LINE_BYTES]
+        name, number = line[:10].strip().decode(errors="replace"), line[11:30]
+        is_known = name == _START or (name.isascii() and name.isdigit())
+        if not (is_known and number.isdigit() and line == _with_checksum(line[:31])):
+            raise CorruptCheckpointError(f"line {at // LINE_BYTES + 1} is damaged")
+        if name == _START:
+            log_start = Offset(int(number))
+            continue
+        epoch, offset = Epoch(int(name)), Offset(int(number))
+        while starts and (starts[-1][1] >= offset or starts[-1][0] > epoch):
+            starts.pop()
+        if not starts or starts[-1][0] != epoch:
+            starts.append((epoch, offset))
+    return Contents(log_start, tuple(starts), count)
+
+
+def encode(log_start_offset: Offset, starts: Iterable[EpochStart]) -> bytes:
+    """The shortest file that says where a log and its epochs begin."""
+    return _start_line(log_start_offset) + b"".join(_epoch_line(*start) for start in starts)
+
+
+class EpochCheckpoint:
+    """The file of one log. `note_log_start` and `sync` may be called in another thread.
+
+    All methods raise OSError if the disk fails or is full.
+    """
+
+    def __init__(self, files: Files, directory: Path, recovery_point: Offset = LOG_START) -> None:
+        self.recovery_point = recovery_point
+        """The next start may take offsets below this one for flushed. If a truncation lets an epoch
+        begin there, its line is synced at once."""
+        self.log_start_offset: Offset | None = None
+        """The log start offset in the file; None if it is unknown."""
+        self.is_synced = False
+        self._files = files
+        self._path = directory / LEADER_EPOCH_CHECKPOINT
+        self._last: EpochStart | None = None
+        """The last epoch that this process has written."""
+        self._is_name_synced = False
+        self._appending = threading.Lock()
+
+    def read(self) -> Contents | None:
+        """Returns None if the file is damaged. A missing file counts as empty."""
+        try:
+            contents = decode(read_whole(self._files, self._path) or b"")
+        except CorruptCheckpointError:
+            return None
+        self.log_start_offset = contents.log_start_offset
+        return contents
+
+    def replace(self, log_start_offset: Offset, starts: Iterable[EpochStart]) -> None:
+        """Write the file anew, durably."""
+        write_atomically(self._files, self._path, encode(log_start_offset, starts))
+        self.log_start_offset = log_start_offset
+
+    def note_epochs(self, headers: Iterable[BatchHeader]) -> None:
+        """Write the epochs of batches that are about to be appended, unless the file has them."""
+        for header in headers:
+            last = self._last
+            if last is None or header.leader_epoch != last[0] or header.base_offset < last[1]:
+                start = Epoch(header.leader_epoch), Offset(header.base_offset)
+                self._last = None
+                self._append(_epoch_line(*start))
+                if header.base_offset < self.recovery_point:
+                    self.sync()
+                self._last = start
+
+    def note_log_start(self, offset: Offset) -> None:
+        """Write where the log begins, unless the file has it."""
+        if offset != self.log_start_offset:
+            self._append(_start_line(offset))
+            self.log_start_offset = offset
+
+    def sync(self) -> None:
+        """Make all lines durable."""
+        if self.is_synced:
+            return
+        self.is_synced = True  # A line that is appended during the sync resets it.
+        try:
+            if (file := self._files.open_existing(self._path)) is not None:
+                with closing(file):
+                    file.sync()
+                if not self._is_name_synced:
+                    self._files.sync_directory(self._path.parent)
+                    self._is_name_synced = True
+        except OSError:
+            self.is_synced = False
+            raise
+
+    def _append(self, line: bytes) -> None:
+        with self._appending, closing(self._files.open(self._path)) as file:
+            if unfinished := file.size % LINE_BYTES:  # After a power failure, or on a full disk.
+                file.truncate(file.size - unfinished)
+            file.append(line)
+        self.is_synced = False
+
+
+def _epoch_line(epoch: Epoch, offset: Offset) -> bytes:
+    return _with_checksum(f"{epoch:010d} {offset:019d} ".encode())
+
+
+def _start_line(offset: Offset) -> bytes:
+    return _with_checksum(f"{_START:>10} {offset:019d} ".encode())
+
+
+def _with_checksum(text: bytes) -> bytes:
+    return text + f"{crc32c(text):08x}\n".encode()
