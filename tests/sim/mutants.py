@@ -17,6 +17,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.sim.brokers import flip_mutants, flips
 from tests.sim.brokers import mutants as brokers
 from tests.sim.brokers.replay import run_seed as run_brokers
 from tests.sim.driver import mutants as driver
@@ -38,7 +39,7 @@ WRECKED = (AttributeError, NameError, TypeError)
 @dataclass(frozen=True, slots=True)
 class Simulator:
     name: str
-    """The name of its package in tests/sim."""
+    """The name of its package in tests/sim, or of its module in tests/sim/brokers."""
     run: Callable[[int, str], object]
     """Run one seed with a profile of faults. Raises an AssertionError if a check fails; its cause
     is the original error."""
@@ -54,8 +55,11 @@ def _run_quorum(seed: int, profile: str) -> None:
 QUORUM = Simulator("quorum", _run_quorum, 150, quorum.MUTANTS)
 DRIVER = Simulator("driver", run_driver, 60, driver.MUTANTS)
 BROKERS = Simulator("brokers", run_brokers, 60, brokers.MUTANTS)
+FLIPS = Simulator("flips", flips.run_case, 32, flip_mutants.MUTANTS)
 REGISTRY = tuple(
-    (simulator, mutant) for simulator in (QUORUM, DRIVER, BROKERS) for mutant in simulator.mutants
+    (simulator, mutant)
+    for simulator in (QUORUM, DRIVER, BROKERS, FLIPS)
+    for mutant in simulator.mutants
 )
 
 

@@ -10,6 +10,7 @@ import sys
 
 import pytest
 
+from tests.sim.brokers import flips
 from tests.sim.brokers.copies import Copies
 from tests.sim.brokers.replay import PROFILES, run_seed
 from tests.sim.brokers.world import BrokersWorld, FaultProfile
@@ -51,6 +52,19 @@ def test_without_faults_no_request_is_refused(seed: int) -> None:
         assert [application.refusals for application in scenario.applications] == [0, 0]
 
     run(seed, lambda loop: main(BrokersWorld(loop)))
+
+
+FLIPS = list(flips.cases())
+FLIP_PARTS = 50
+"""`make test` runs one of this many parts of the cases, and `make sim` all others."""
+
+
+@pytest.mark.parametrize(
+    "part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, FLIP_PARTS))]
+)
+def test_no_flipped_bit_costs_a_record(part: int) -> None:
+    for case in FLIPS[part::FLIP_PARTS]:
+        flips.run_case(case.bit, case.profile)
 
 
 HISTORY = """

@@ -15,6 +15,7 @@ members,
 share_members  the clients of these scenarios
 share_history  what members of a share group have seen, and what must hold for it
 fault_profiles the faults that happen meanwhile
+flips          flips one bit on one disk, in every place of a small partition
 replay         runs scenarios with faults from a seed, on the command line
 …mutants       planted bugs that the simulator must find
 

@@ -119,6 +119,8 @@ class Client:
         self.rack = ""
         """If it is set, the client reads from the follower that leaders name (KIP-392)."""
         self.reads_nearby = 0
+        self._server = NO_NODE
+        """The broker to which the last request went."""
         self._nearest: dict[tuple[str, int], NodeId] = {}
         self._leaders: dict[tuple[TopicId, int], tuple[int, int]] = {}
         """The largest leader epoch of each partition that was seen, with its leader."""
@@ -152,7 +154,7 @@ class Client:
                 fenced.current_leader_epoch = epoch
             self.attempts += 1
             near = self._nearest.pop((topic, index), None) if key is ApiKey.FETCH else None
-            server = leader if near is None else near
+            server = self._server = leader if near is None else near
             try:
                 answer = await world.network.ask(CLIENTS, server, key, version, message, REQUEST_S)
             except ConnectionError:
@@ -233,6 +235,8 @@ class Client:
         )
         while True:
             answer = await self.settle(topic, index, ApiKey.FETCH, 11, request, _of_fetch, row)
+            # No checksum lets a client notice a damaged leader epoch.
+            trusts_epochs = not self.world.brokers[self._server].is_damaged
             await self._validate(topic, index, offset, row.current_leader_epoch)
             data = answer.responses[0].partitions[0]
             if data.preferred_read_replica != NO_NODE:
@@ -248,8 +252,10 @@ class Client:
                 found, end = committed_records(records, data.aborted_transactions, offset)
                 if records:
                     *_, (last, _) = iter_batches(records)
-                    at = Position(end, last.leader_epoch, row.current_leader_epoch)
-                    self._positions[topic, index] = at
+                    epoch = last.leader_epoch if trusts_epochs else NO_EPOCH
+                    self._positions[topic, index] = Position(end, epoch, row.current_leader_epoch)
+                if not trusts_epochs:
+                    found = [record._replace(leader_epoch=NO_EPOCH) for record in found]
                 return found, end
             # A bit has flipped since they were read first. Brokers find it later.
             await asyncio.sleep(self.world.rng.uniform(*AGAIN_S))

@@ -58,14 +58,16 @@ class Controllers:
     def end(self) -> Offset:
         return self.image.provenance.offset
 
-    def create_topic(self, name: str, partitions: int, configs: Mapping[str, str]) -> None:
-        """Create a topic with a replica on each broker."""
+    def create_topic(
+        self, name: str, partitions: int, configs: Mapping[str, str], on: tuple[NodeId, ...] = ()
+    ) -> None:
+        """Create a topic with a replica on each of these brokers; by default on all."""
         self._topics += 1
         topic_id = TopicId(UUID(int=self._topics))
-        count = len(self._ids)
+        ids = on or self._ids
         rows = []
         for index in range(partitions):
-            replicas = tuple(self._ids[(index + number) % count] for number in range(count))
+            replicas = tuple(ids[(index + number) % len(ids)] for number in range(len(ids)))
             rows.append(
                 NewPartition(partition=index, replicas=replicas, isr=replicas, leader=replicas[0])
             )

@@ -26,9 +26,6 @@ HOUR_MS = 3_600_000
 MIN_INSYNC = 2
 """`min.insync.replicas` of all topics."""
 
-EPOCH_AT = range(12, 16)
-"""Position of the leader epoch in a batch. In Kafka's format, the checksum does not cover it."""
-
 
 def _batches(data: bytes) -> list[range]:
     """The positions of the batches in a segment, up to the first damaged one."""
@@ -155,8 +152,7 @@ class Faults(FaultProfile):
         if batches and self._may_lose(broker):
             broker.is_damaged = True
             path, batch = rng.choice(batches)
-            at = rng.choice([number for number in range(len(batch)) if number not in EPOCH_AT])
-            broker.own_disk.damage(path, batch[at], 1 << rng.randrange(8))
+            broker.own_disk.damage(path, rng.choice(batch), 1 << rng.randrange(8))
 
     def _cut(self) -> None:
         rng, victim = self.world.rng, self._victim()

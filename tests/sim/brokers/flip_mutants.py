@@ -1,0 +1,121 @@
+"""Planted bugs in which a broker acts on a value that no checksum confirms. Klamm has had most of
+them. `flips` must find each."""
+
+from collections.abc import Callable
+from typing import Any
+
+from broker.replica import checkpoints, partition_log, retention, storage
+from broker.replica.checkpoints import LOST
+from broker.replica.partition_log import _whole_batches
+from klamm.common.ids import Offset
+from klamm.common.log import checkpoint, damage
+from klamm.common.log.epoch_checkpoint import EpochCheckpoint
+from klamm.common.log.log import Log
+from klamm.common.log.record_batch import iter_batches
+from klamm.common.log.segment_reader import SegmentReader
+from tests.sim.planting import Mutant, Patch
+
+_close = storage.PartitionStorage._close
+
+
+def _with_any_epochs(records: memoryview, at: Offset) -> Any:
+    end, batches = 0, []
+    for _, batch in iter_batches(records):
+        batches += _whole_batches(batch, at)[1]
+        end, at = end + len(batch), batches[-1][0].next_offset
+    return end, batches
+
+
+def _end_of_the_log(self: partition_log.PartitionLog, _fetch_offset: Offset) -> Offset:
+    return self.log.end_offset
+
+
+def _only_certain_losses(log: Log) -> int:
+    return LOST if log.recovery.lost_something else 0
+
+
+def _with_a_snapshot(self: storage.PartitionStorage, name: Any, stored: storage.Stored) -> bool:
+    self.write_producers(name, stored.producers.snapshot(stored.log.epochs))
+    return _close(self, name, stored)
+
+
+def _as_in_the_headers(reader: SegmentReader, _now_ms: int) -> int:
+    return reader.segment.max_timestamp_ms
+
+
+def _without_the_checksum(data: bytes) -> bytes:
+    return data.partition(b"checksum")[0]
+
+
+def _nothing(*_: Any) -> None:
+    return None
+
+
+def _patches(*patches: Patch) -> Callable[[], list[Patch]]:
+    return lambda: list(patches)
+
+
+MUTANTS = (
+    Mutant(
+        "epochs come from the batches",
+        "a follower with a damaged epoch reports that whole leaders have lost records",
+        _patches((EpochCheckpoint, "read", _nothing)),
+        "killed/follower/last epoch",
+    ),
+    Mutant(
+        "followers copy any epoch",
+        "a follower takes the epochs of all batches in a response, of which the leader checks one",
+        _patches((partition_log, "_whole_batches", _with_any_epochs)),
+        "running/leader/plain epoch",
+    ),
+    Mutant(
+        "responses span epochs",
+        "a follower copies a batch whose damaged epoch is that of the batch before it",
+        _patches((partition_log.PartitionLog, "end_of_response", _end_of_the_log)),
+        "running/leader/last epoch",
+    ),
+    Mutant(
+        "longer batch is a torn write",
+        "a last batch whose length is too large is cut off, and the replica counts as complete",
+        _patches(
+            (damage, "extent_of_last", _nothing), (checkpoints, "_marks_of", _only_certain_losses)
+        ),
+        "all killed/leader/last length",
+    ),
+    Mutant(
+        "damaged replica is elected",
+        "a replica with a damaged abort marker leads, although others are complete",
+        _patches((checkpoints, "_marks_of", _only_certain_losses)),
+        "all killed/leader/middle payload",
+    ),
+    Mutant(
+        "snapshot of a damaged log",
+        "the producer state of a damaged log is saved, and used again after the repair",
+        _patches((storage.PartitionStorage, "_close", _with_a_snapshot)),
+        "all killed/leader/middle payload",
+    ),
+    Mutant(
+        "topic id without a checksum",
+        "a log with a damaged topic id is deleted, as if its topic had been",
+        _patches((storage, "_intact_copy", _without_the_checksum)),
+        "killed/only replica/partition.metadata",
+    ),
+    Mutant(
+        "damaged last batch is cut off",
+        "the only replica deletes a damaged last batch, and stays offline",
+        _patches((damage, "extent_of_last", _nothing)),
+        "killed/only replica/last payload",
+    ),
+    Mutant(
+        "checkpoints without checksums",
+        "records are deleted because of a damaged log start offset",
+        _patches((checkpoint, "decode_lines", _without_the_checksum)),
+        "all killed/leader/log-start-offset-checkpoint",
+    ),
+    Mutant(
+        "damaged timestamps expire",
+        "a segment is deleted because its largest timestamp is damaged",
+        _patches((retention, "_newest_ms", _as_in_the_headers)),
+        "killed/only replica/first max timestamp",
+    ),
+)
