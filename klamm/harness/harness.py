@@ -39,7 +39,7 @@ class Harness:
             loop: The event loop that runs `local`.
             initial_topics: The topics that a reset creates again; see `parse_topics`.
         """
-        self.local, self._loop, self.initial_topics = local, loop, initial_topics
+        self.local, self.loop, self.initial_topics = local, loop, initial_topics
         self.security = credentials.client_security_in(local.layout.directory)
         """How an administrator's client connects."""
         self.actions = deque[tuple[float, str]](maxlen=ACTIONS_MAX)
@@ -75,7 +75,7 @@ class Harness:
         Raises:
             TimeoutError: The operation took longer than `timeout_s`, and was cancelled.
         """
-        running = asyncio.run_coroutine_threadsafe(work, self._loop)
+        running = asyncio.run_coroutine_threadsafe(work, self.loop)
         try:
             return running.result(timeout_s)
         finally:
@@ -88,7 +88,7 @@ class Harness:
             TimeoutError: The operation took longer than `OPERATION_TIMEOUT_S`, and was cancelled.
         """
         async with asyncio.timeout(OPERATION_TIMEOUT_S):
-            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
+            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self.loop))
 
     def new_client(self) -> "ControllerClient":
         """A gRPC client of the controllers. It must be used in one event loop, and closed."""

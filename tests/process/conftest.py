@@ -40,7 +40,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
 def no_traceback(request: pytest.FixtureRequest) -> Iterator[None]:
     """Fail the test if a node has logged a traceback, even if its clients saw no error."""
     if "cluster" in request.fixturenames and getattr(request.node, "execution_count", 1) > 1:
-        request.getfixturevalue("cluster").restore()
+        request.getfixturevalue("cluster").heal()
     yield
     if "cluster" in request.fixturenames:
         it: Running = request.getfixturevalue("cluster")

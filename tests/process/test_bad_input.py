@@ -44,7 +44,7 @@ OVERSIZE = 100 * 1024 * 1024 + 1
 @pytest.fixture(scope="module")
 def leader(cluster: Running) -> str:
     """host:port of the partition's leader."""
-    cluster.create_topic(TOPIC, 1)
+    cluster.fresh_topic(TOPIC, 1)
     cluster.wait_in_sync()
     return cluster.address(f"broker-{cluster.topics(TOPIC)[0].partitions[0].leader_id}")
 

@@ -76,7 +76,7 @@ class Extra:
 
 @pytest.fixture(scope="module")
 def leader(cluster: Running) -> str:
-    cluster.create_topic(TOPIC, 1)
+    cluster.fresh_topic(TOPIC, 1)
     cluster.wait_in_sync()
     return cluster.address(f"broker-{cluster.topics(TOPIC)[0].partitions[0].leader_id}")
 

@@ -107,14 +107,14 @@ def test_confluent_kafka(one_broker: Callable[[], str], acks: str) -> None:
 
 def test_confluent_kafka_deletes_records(cluster: Running) -> None:
     """They are deleted on all replicas, and a consumer begins after them."""
-    cluster.create_topic("deleted", PARTITIONS)
-    confluent_send(cluster.bootstrap, "deleted")
-    admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+    cluster.fresh_topic("deleted", PARTITIONS)
+    confluent_send(cluster.bootstrap_servers, "deleted")
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
     before = confluent_kafka.TopicPartition("deleted", 0, 40)
     (done,) = admin.delete_records([before], request_timeout=PROCESSES_S).values()
     assert done.result(PROCESSES_S).low_watermark == 40
     consumer = confluent_kafka.Consumer(
-        {"bootstrap.servers": cluster.bootstrap, "group.id": "ends"}
+        {"bootstrap.servers": cluster.bootstrap_servers, "group.id": "ends"}
     )
     try:
         assert consumer.get_watermark_offsets(before, timeout=PROCESSES_S)[0] == 40
@@ -127,13 +127,13 @@ def test_confluent_kafka_compressed(
     cluster: Running, one_broker: Callable[[], str], codec: str
 ) -> None:
     topic = f"confluent-{codec}"
-    cluster.create_topic(topic, PARTITIONS)
+    cluster.fresh_topic(topic, PARTITIONS)
     confluent_send(one_broker(), topic, 20_000, compression_type=codec)
     assert_whole(confluent_read(one_broker(), topic, 20_000), 20_000)
 
 
 def test_confluent_kafka_idempotent(cluster: Running, one_broker: Callable[[], str]) -> None:
-    cluster.create_topic("confluent-idempotent", PARTITIONS)
+    cluster.fresh_topic("confluent-idempotent", PARTITIONS)
     confluent_send(one_broker(), "confluent-idempotent", enable_idempotence="true")
     assert_whole(confluent_read(one_broker(), "confluent-idempotent"))
 
@@ -149,7 +149,7 @@ def test_kafka_python(one_broker: Callable[[], str], acks: int | str) -> None:
 
 
 def test_kafka_python_idempotent(cluster: Running, one_broker: Callable[[], str]) -> None:
-    cluster.create_topic("kafka-python-idempotent", PARTITIONS)
+    cluster.fresh_topic("kafka-python-idempotent", PARTITIONS)
     kafka_python_send(one_broker(), "kafka-python-idempotent", 10_000, enable_idempotence=True)
     assert_whole(kafka_python_read(one_broker(), "kafka-python-idempotent", 10_000), 10_000)
 
@@ -159,7 +159,7 @@ def test_kafka_python_compressed(
     cluster: Running, one_broker: Callable[[], str], codec: str
 ) -> None:
     topic = f"kafka-python-{codec}"
-    cluster.create_topic(topic, PARTITIONS)
+    cluster.fresh_topic(topic, PARTITIONS)
     kafka_python_send(one_broker(), topic, 5_000, compression_type=codec)
     assert_whole(kafka_python_read(one_broker(), topic, 5_000), 5_000)
 
@@ -196,7 +196,7 @@ def kafka_python_read(bootstrap: str, topic: str, records: int = RECORDS) -> Rea
 @pytest.mark.parametrize("acks", [0, 1, "all"])
 async def test_aiokafka(cluster: Running, one_broker: Callable[[], str], acks: int | str) -> None:
     topic, records = f"aiokafka-{acks}", 20_000
-    cluster.create_topic(topic, PARTITIONS)
+    cluster.fresh_topic(topic, PARTITIONS)
     async with (
         asyncio.timeout(PROCESSES_S),
         aiokafka.AIOKafkaProducer(bootstrap_servers=one_broker(), acks=acks) as producer,

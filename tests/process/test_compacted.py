@@ -23,7 +23,11 @@ Found = list[tuple[int, bytes, bytes | None]]
 
 def by_confluent(cluster: Running) -> Found:
     consumer = Consumer(
-        {"bootstrap.servers": cluster.bootstrap, "group.id": "c", "enable.partition.eof": True}
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "group.id": "c",
+            "enable.partition.eof": True,
+        }
     )
     consumer.assign([TopicPartition(TOPIC, 0, 0)])
     found: Found = []
@@ -37,7 +41,7 @@ def by_confluent(cluster: Running) -> Found:
 
 
 def by_kafka_python(cluster: Running) -> Found:
-    reader = kafka.KafkaConsumer(bootstrap_servers=cluster.bootstrap.split(","))
+    reader = kafka.KafkaConsumer(bootstrap_servers=cluster.bootstrap_servers.split(","))
     partition = kafka.TopicPartition(TOPIC, 0)
     reader.assign([partition])
     reader.seek(partition, 0)
@@ -52,7 +56,7 @@ def by_kafka_python(cluster: Running) -> Found:
 async def by_aiokafka(cluster: Running) -> Found:
     partition = aiokafka.TopicPartition(TOPIC, 0)
     found: Found = []
-    async with aiokafka.AIOKafkaConsumer(bootstrap_servers=cluster.bootstrap) as reader:
+    async with aiokafka.AIOKafkaConsumer(bootstrap_servers=cluster.bootstrap_servers) as reader:
         reader.assign([partition])
         reader.seek(partition, 0)
         end = (await reader.end_offsets([partition]))[partition]
@@ -63,14 +67,16 @@ async def by_aiokafka(cluster: Running) -> Found:
 
 
 def test_every_client_gets_the_last_record_of_each_key(cluster: Running) -> None:
-    cluster.create_topic(
+    cluster.fresh_topic(
         TOPIC,
         1,
         cleanup_policy="compact",
         internal_segment_bytes="2000",
         min_cleanable_dirty_ratio="0.01",
     )
-    producer = Producer({"bootstrap.servers": cluster.bootstrap, "linger.ms": 0, "acks": "all"})
+    producer = Producer(
+        {"bootstrap.servers": cluster.bootstrap_servers, "linger.ms": 0, "acks": "all"}
+    )
     expected: dict[bytes, tuple[int, bytes | None]] = {}
     for offset in range(RECORDS):
         key = str(offset % KEYS).encode()

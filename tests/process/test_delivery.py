@@ -59,7 +59,7 @@ def test_what_a_killed_application_processes_again(
     cluster: Running, commits_first: bool, tmp_path: Path
 ) -> None:
     topic, path = f"payments-{commits_first}", tmp_path / "handled"
-    cluster.create_topic(topic, 1)
+    cluster.fresh_topic(topic, 1)
     producer = Producer({**cluster.client_settings})
     for value in range(RECORDS):
         producer.produce(topic, str(value))

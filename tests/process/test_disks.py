@@ -33,12 +33,12 @@ def wait_for_log(cluster: Running, name: str, other: str) -> None:
         theirs = (data_of(cluster, other) / LOG).read_bytes()
         return (data_of(cluster, name) / LOG).read_bytes().startswith(theirs)
 
-    cluster.until(same, f"{name} to have the log of {other}", PROCESSES_S)
+    cluster.wait_for(same, f"{name} to have the log of {other}", PROCESSES_S)
 
 
 def test_damaged_records_are_fetched_again(cluster: Running) -> None:
     """The damage is found at the start, logged and repaired. Damaged records are never sent."""
-    cluster.create_topic("before", 3)
+    cluster.fresh_topic("before", 3)
     active = cluster.active_controller()
     victim, other = (controller for controller in cluster.controllers if controller != active)
     wait_for_log(cluster, victim, other)
@@ -47,35 +47,35 @@ def test_damaged_records_are_fetched_again(cluster: Running) -> None:
     whole = path.read_bytes()
     at = len(whole) // 2
     path.write_bytes(whole[:at] + bytes([whole[at] ^ 16]) + whole[at + 1 :])
-    cluster.create_topic("meanwhile", 3)
-    cluster.start(victim)
+    cluster.fresh_topic("meanwhile", 3)
+    cluster.start_node(victim)
     wait_for_log(cluster, victim, other)
     assert path.read_bytes().startswith(whole)
     told = cluster.log(victim)
     assert "the metadata log was damaged" in told
     assert "no vote until the log is complete" in told
-    cluster.create_topic("after", 3)
+    cluster.fresh_topic("after", 3)
 
     async def has_its_vote_back() -> bool:
         return "log is complete again" in cluster.log(victim)
 
-    cluster.until(has_its_vote_back, f"{victim} to be whole", PROCESSES_S)
+    cluster.wait_for(has_its_vote_back, f"{victim} to be whole", PROCESSES_S)
     # The repaired controller votes again: without it there is no majority.
     cluster.kill(other)
-    cluster.create_topic("needed", 3)
+    cluster.fresh_topic("needed", 3)
     assert {topic.name for topic in cluster.topics()} >= {"before", "meanwhile", "after", "needed"}
-    cluster.start(other)
+    cluster.start_node(other)
     wait_for_log(cluster, other, victim)
 
 
 def test_an_active_controller_with_a_full_disk_resigns(cluster: Running) -> None:
     """Another controller accepts writes, and it recovers without a restart."""
-    cluster.create_topic("roomy", 3)
+    cluster.fresh_topic("roomy", 3)
     victim = cluster.controllers[0]
     cluster.stop(victim)
     data = data_of(cluster, victim)
     with small_disk(data):
-        cluster.start(victim)
+        cluster.start_node(victim)
         for _ in range(10):
             active = cluster.active_controller()
             if active == victim:
@@ -88,18 +88,18 @@ def test_an_active_controller_with_a_full_disk_resigns(cluster: Running) -> None
             wait_for_log(cluster, victim, other)
             cluster.stop(active)
             cluster.wait_active_controller(active)
-            cluster.start(active)
+            cluster.start_node(active)
         lives = cluster.log(victim).count("quorum opened")
         fill(data / "ballast")
         for number in range(6):
             create_when_possible(cluster, f"full-{number}")
         assert "the disk is full" in cluster.log(victim) or active != victim
-        cluster.create_topic("full", 3)
+        cluster.fresh_topic("full", 3)
         (data / "ballast").unlink()
         other = next(controller for controller in cluster.controllers if controller != victim)
         wait_for_log(cluster, victim, other)
         assert cluster.log(victim).count("quorum opened") == lives, "the controller was restarted"
-        cluster.create_topic("roomy-again", 3)
+        cluster.fresh_topic("roomy-again", 3)
         cluster.stop(victim)
 
 
@@ -118,4 +118,4 @@ def create_when_possible(cluster: Running, name: str) -> None:
         assert code in {0, ErrorCode.TOPIC_ALREADY_EXISTS, ErrorCode.KAFKA_STORAGE_ERROR}, answer
         return code != ErrorCode.KAFKA_STORAGE_ERROR
 
-    cluster.until(created, name, PROCESSES_S)
+    cluster.wait_for(created, name, PROCESSES_S)

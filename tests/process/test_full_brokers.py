@@ -59,8 +59,8 @@ def test_a_broker_with_a_full_disk_refuses_records_until_there_is_space(cluster:
     cluster.stop(VICTIM)
     data = Path(cluster.directory / VICTIM / "data")
     with small_disk(data):
-        cluster.start(VICTIM)
-        cluster.create_topic(TOPIC, PARTITIONS, 1)
+        cluster.start_node(VICTIM)
+        cluster.fresh_topic(TOPIC, PARTITIONS, 1)
         (topic,) = cluster.topics(TOPIC)
         led = next(
             partition.partition

@@ -40,7 +40,7 @@ def test_old_segments_are_deleted_on_a_full_disk(cluster: Running) -> None:
     victim, other = (controller for controller in cluster.controllers if controller != active)
     cluster.stop(victim)
     with small_disk(data_of(cluster, victim)):
-        cluster.start(victim)
+        cluster.start_node(victim)
         lives = cluster.log(victim).count("quorum opened")
         fill(data_of(cluster, victim) / "ballast", but_bytes=ROOM_BYTES)
         writer = cluster.do(open_writer(cluster))
@@ -49,13 +49,13 @@ def test_old_segments_are_deleted_on_a_full_disk(cluster: Running) -> None:
             await writer.write(5)
             return FULL in cluster.log(victim)
 
-        cluster.until(full, f"the disk of {victim} to be full", PROCESSES_S)
+        cluster.wait_for(full, f"the disk of {victim} to be full", PROCESSES_S)
 
         async def later() -> bool:
             await writer.write(1)
             return begins_at(cluster, victim) > 0
 
-        cluster.until(later, f"the log of {victim} to begin later", PROCESSES_S)
+        cluster.wait_for(later, f"the log of {victim} to begin later", PROCESSES_S)
         # From now on, each commit needs this controller, and the records that it lacked.
         cluster.kill(other)
 
@@ -64,9 +64,9 @@ def test_old_segments_are_deleted_on_a_full_disk(cluster: Running) -> None:
             return True
 
         for _ in range(20):
-            cluster.until(written, f"a write with {victim}", PROCESSES_S)
+            cluster.wait_for(written, f"a write with {victim}", PROCESSES_S)
         cluster.do(writer.close())
         assert values(cluster) == {writer.value}
         assert cluster.log(victim).count("quorum opened") == lives, "the controller was restarted"
-        cluster.start(other)
+        cluster.start_node(other)
         cluster.stop(victim)

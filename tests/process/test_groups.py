@@ -33,7 +33,7 @@ PROTOCOLS = pytest.mark.parametrize(
 
 
 def produce(cluster: Running, topic: str) -> None:
-    cluster.create_topic(topic, PARTITIONS, min_insync_replicas="2")
+    cluster.fresh_topic(topic, PARTITIONS, min_insync_replicas="2")
     producer = Producer({**cluster.client_settings, "acks": "all"})
     for value in range(RECORDS):
         producer.produce(topic, str(value).encode(), partition=value % PARTITIONS)
@@ -136,7 +136,7 @@ def test_no_committed_offset_goes_back_when_coordinators_die(
         assert not (
             {partition for partition, offset in committed.items() if found[partition] < offset}
         )
-        cluster.start(coordinator)
+        cluster.start_node(coordinator)
         cluster.wait_in_sync()
     member.close()
 
@@ -160,7 +160,7 @@ def _commit_next(member: Consumer, committed: dict[int, int]) -> None:
 
 
 def test_the_lag_is_exported_for_partitions_of_all_brokers(cluster: Running) -> None:
-    cluster.create_topic("lagging", PARTITIONS, replicas=1, min_insync_replicas="1")
+    cluster.fresh_topic("lagging", PARTITIONS, replicas=1, min_insync_replicas="1")
     producer = Producer({**cluster.client_settings})
     for value in range(RECORDS):
         producer.produce("lagging", str(value).encode(), partition=value % PARTITIONS)

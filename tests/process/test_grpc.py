@@ -195,7 +195,7 @@ def test_watch_returns_all_records(
     cluster: Running, channel: grpc.Channel, request: pytest.FixtureRequest
 ) -> None:
     name = f"watched-{request.node.callspec.params['channel']}"
-    cluster.create_topic(name, 2)
+    cluster.fresh_topic(name, 2)
     stub = metadata_pb2_grpc.MetadataServiceStub(channel)
     events: list[metadata_pb2.WatchEvent] = []
     call = stub.Watch(metadata_pb2.WatchRequest(from_offset=0), timeout=PROCESSES_S)

@@ -169,5 +169,5 @@ def test_a_broker_that_dies_with_the_active_controller_is_fenced(cluster: Runnin
     cluster.kill("broker-1")
     cluster.wait_fenced(1, SESSION_S / 2)
     for name in (active, "broker-1"):
-        cluster.start(name)
+        cluster.start_node(name)
     cluster.wait_in_sync()

@@ -35,7 +35,7 @@ WORDS = ("one", "two", "three", "four", "five")
 def counts(cluster: Running, topic: str) -> dict[str, int]:
     """The last count of each word, among committed records."""
     settings = {
-        "bootstrap.servers": cluster.bootstrap,
+        "bootstrap.servers": cluster.bootstrap_servers,
         "group.id": "judge",
         "isolation.level": "read_committed",
         "enable.partition.eof": True,
@@ -59,10 +59,10 @@ def counts(cluster: Running, topic: str) -> dict[str, int]:
 def test_kafka_streams_counts_each_word_once(cluster: Running, tmp_path: Path) -> None:
     source, target = "lines", "counts"
     for topic in (source, target):
-        cluster.create_topic(topic, PARTITIONS, min_insync_replicas="2")
-    producer = Producer({"bootstrap.servers": cluster.bootstrap})
+        cluster.fresh_topic(topic, PARTITIONS, min_insync_replicas="2")
+    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers})
     command = ["java", "-cp", f"{JARS}/*", "tests/java/WordCount.java"]
-    command += [cluster.bootstrap, source, target, str(tmp_path / "state")]
+    command += [cluster.bootstrap_servers, source, target, str(tmp_path / "state")]
     expected: Counter[str] = Counter()
 
     def send_more() -> None:
@@ -92,7 +92,7 @@ def test_kafka_streams_counts_each_word_once(cluster: Running, tmp_path: Path) -
                 send_more()
                 wait_for_counts()
                 for name in names:
-                    cluster.start(name)
+                    cluster.start_node(name)
                 cluster.wait_in_sync()
         finally:
             application.kill()
@@ -101,7 +101,7 @@ def test_kafka_streams_counts_each_word_once(cluster: Running, tmp_path: Path) -
 
 def test_a_share_consumer_accepts_releases_rejects_and_renews(cluster: Running) -> None:
     """Apache Kafka 4.4 has the same output."""
-    command = ["java", "-cp", f"{JARS}/*", "tests/java/ShareGroup.java", cluster.bootstrap]
+    command = ["java", "-cp", f"{JARS}/*", "tests/java/ShareGroup.java", cluster.bootstrap_servers]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PROCESSES_S)
     assert done.stdout.splitlines() == [
         "first: a x1, b x1, c x1, d x1",
@@ -117,7 +117,7 @@ def test_a_share_consumer_accepts_releases_rejects_and_renews(cluster: Running) 
 
 def test_kafka_reassign_partitions(cluster: Running, tmp_path: Path) -> None:
     topic, plan = "to-be-moved", tmp_path / "plan.json"
-    cluster.create_topic(topic, 1, replicas=1)
+    cluster.fresh_topic(topic, 1, replicas=1)
     (home,) = cluster.topics(topic)[0].partitions[0].replicas
     replicas = [home % 3 + 1, (home + 1) % 3 + 1]
     row = {"topic": topic, "partition": 0, "replicas": replicas}
@@ -125,7 +125,14 @@ def test_kafka_reassign_partitions(cluster: Running, tmp_path: Path) -> None:
 
     def tool(action: str) -> str:
         tool = "org.apache.kafka.tools.reassign.ReassignPartitionsCommand"
-        command = ["java", "-cp", f"{JARS}/*", tool, "--bootstrap-server", cluster.bootstrap]
+        command = [
+            "java",
+            "-cp",
+            f"{JARS}/*",
+            tool,
+            "--bootstrap-server",
+            cluster.bootstrap_servers,
+        ]
         command += [action, "--reassignment-json-file", str(plan)]
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
@@ -146,21 +153,21 @@ def kafka_tool(name: str, *options: str) -> str:
 
 
 def kafka_configs(cluster: Running, *options: str) -> str:
-    return kafka_tool("ConfigCommand", "--bootstrap-server", cluster.bootstrap, *options)
+    return kafka_tool("ConfigCommand", "--bootstrap-server", cluster.bootstrap_servers, *options)
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 def test_java_consumers_in_groups(cluster: Running, protocol: str, tmp_path: Path) -> None:
     topic, group = f"read-by-tools-{protocol}", f"tools-{protocol}"
-    cluster.create_topic(topic, PARTITIONS)
-    producer = Producer({"bootstrap.servers": cluster.bootstrap})
+    cluster.fresh_topic(topic, PARTITIONS)
+    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers})
     values = [f"value {line}" for line in range(LINES)]
     for value in values:
         producer.produce(topic, value)
     assert producer.flush(PROCESSES_S) == 0
     consumer = tmp_path / "consumer.properties"
     consumer.write_text(f"group.protocol={protocol}\nauto.offset.reset=earliest\n")
-    where = "--bootstrap-server", cluster.bootstrap, "--topic", topic, "--group"
+    where = "--bootstrap-server", cluster.bootstrap_servers, "--topic", topic, "--group"
     config = "--command-config", str(consumer)
 
     def console(maximum: int) -> list[str]:
@@ -182,6 +189,6 @@ def test_kafka_configs_and_quotas(cluster: Running) -> None:
     kafka_configs(cluster, "--alter", "--add-config", "producer_byte_rate=7", *whose)
     said = kafka_configs(cluster, "--describe", *whose)
     assert "producer_byte_rate=7.0" in said
-    here = ("--bootstrap-server", cluster.bootstrap, *whose)
+    here = ("--bootstrap-server", cluster.bootstrap_servers, *whose)
     assert kafka_command("kafka-configs", "--describe", *here) == said
     kafka_command("kafka-configs", "--alter", "--delete-config", "producer_byte_rate", *here)

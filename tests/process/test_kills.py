@@ -33,7 +33,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
 
 def workload(cluster: Running, topic: str, **config: str) -> Workload:
     """A producer to a new topic."""
-    cluster.create_topic(topic, PARTITIONS, min_insync_replicas="2")
+    cluster.fresh_topic(topic, PARTITIONS, min_insync_replicas="2")
     return Workload(
         cluster.client_settings,
         topic,
@@ -48,7 +48,7 @@ def kill_each(cluster: Running, load: Workload, *names: str) -> None:
         load.wait_acknowledged(GO_ON)
         cluster.kill(name)
         load.wait_acknowledged(GO_ON)
-        cluster.start(name)
+        cluster.start_node(name)
         cluster.wait_in_sync()
 
 
@@ -81,8 +81,8 @@ def test_the_active_controller_and_a_leader_killed_at_once(cluster: Running) -> 
         cluster.kill(controller)
         cluster.kill(leader)
         load.wait_acknowledged(GO_ON)
-        cluster.start(controller)
-        cluster.start(leader)
+        cluster.start_node(controller)
+        cluster.start_node(leader)
         cluster.wait_in_sync()
         load.wait_acknowledged(GO_ON)
     assert_clean(load.report())
@@ -123,7 +123,7 @@ def test_stopping_brokers_transfer_their_partitions_first(cluster: Running) -> N
             load.wait_acknowledged(GO_ON)
             cluster.stop(name)
             load.wait_acknowledged(GO_ON)
-            cluster.start(name)
+            cluster.start_node(name)
             cluster.wait_in_sync()
     assert_clean(load.report())
 

@@ -50,7 +50,7 @@ def produce(cluster: Running, topic: str, count: int = RECORDS) -> None:
 
 
 def created(cluster: Running, topic: str) -> None:
-    cluster.create_topic(topic, 1, min_insync_replicas="2")
+    cluster.fresh_topic(topic, 1, min_insync_replicas="2")
     produce(cluster, topic)
 
 
@@ -59,7 +59,7 @@ def partition(cluster: Running, topic: str) -> metadata_pb2.Partition:
 
 
 def all_is_there(cluster: Running, topic: str) -> None:
-    cluster.wait_led(topic)
+    cluster.leader(topic)
     values = [record.value for record in read_back(cluster.client_settings, topic, 1)]
     assert not (set(range(RECORDS)) - set(values))
 
@@ -79,7 +79,7 @@ def test_the_last_replica_in_sync_gets_a_new_disk(cluster: Running) -> None:
     cluster.kill(f"broker-{leader}")
     shutil.rmtree(data(cluster, leader))
     for other in (*others, leader):
-        cluster.start(f"broker-{other}")
+        cluster.start_node(f"broker-{other}")
     all_is_there(cluster, "new-disk")
 
 
@@ -87,7 +87,7 @@ def test_the_last_replica_in_sync_gets_an_older_copy_of_its_disk(
     cluster: Running, tmp_path: Path
 ) -> None:
     """The copy was made while it ran, and has everything that was on record then."""
-    cluster.create_topic("older", 1, min_insync_replicas="2")
+    cluster.fresh_topic("older", 1, min_insync_replicas="2")
     leader = partition(cluster, "older").leader_id
     shutil.copytree(data(cluster, leader), tmp_path / "copy")
     produce(cluster, "older")
@@ -96,10 +96,10 @@ def test_the_last_replica_in_sync_gets_an_older_copy_of_its_disk(
         cluster.kill(f"broker-{other}")
     shutil.rmtree(data(cluster, leader))
     shutil.copytree(tmp_path / "copy", data(cluster, leader))
-    cluster.start(f"broker-{leader}")
+    cluster.start_node(f"broker-{leader}")
     assert partition(cluster, "older").leader_id == -1
     for other in others:
-        cluster.start(f"broker-{other}")
+        cluster.start_node(f"broker-{other}")
     all_is_there(cluster, "older")
 
 
@@ -110,7 +110,7 @@ def test_a_disk_is_emptied_while_all_are_stopped(cluster: Running) -> None:
     for path in data(cluster, 1).iterdir():
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     for node_id in (1, 2, 3):
-        cluster.start(f"broker-{node_id}")
+        cluster.start_node(f"broker-{node_id}")
     all_is_there(cluster, "emptied")
 
 
@@ -124,7 +124,7 @@ def test_all_brokers_are_killed_and_a_log_is_damaged(cluster: Running, where: fl
     (path,) = (data(cluster, leader) / f"{topic}-0").glob("*.log")
     flip(path, where)
     for number in (leader, *(node_id for node_id in (1, 2, 3) if node_id != leader)):
-        cluster.start(f"broker-{number}")
+        cluster.start_node(f"broker-{number}")
     all_is_there(cluster, topic)
 
 
@@ -138,16 +138,16 @@ def test_all_logs_are_damaged_and_everything_around_the_leaders_damage_is_served
         (path,) = (data(cluster, node_id) / "flipped-thrice-0").glob("*.log")
         flip(path, node_id / 5)
     for node_id in (1, 2, 3):
-        cluster.start(f"broker-{node_id}")
+        cluster.start_node(f"broker-{node_id}")
     cluster.wait_in_sync()
     left = around_damage(cluster, "flipped-thrice")
     assert RECORDS - BATCH <= len(left) <= RECORDS
     cluster.kill(f"broker-{partition(cluster, 'flipped-thrice').leader_id}")
-    cluster.wait_led("flipped-thrice")
+    cluster.leader("flipped-thrice")
     assert around_damage(cluster, "flipped-thrice") == left
     for node_id in (1, 2, 3):
         cluster.kill(f"broker-{node_id}")
-        cluster.start(f"broker-{node_id}")
+        cluster.start_node(f"broker-{node_id}")
     cluster.wait_in_sync()
     assert around_damage(cluster, "flipped-thrice") == left
     produce(cluster, "flipped-thrice", 1)
@@ -196,13 +196,13 @@ def test_a_log_is_damaged_while_its_broker_is_stopped(cluster: Running) -> None:
     cluster.stop(f"broker-{leader}")
     (path,) = (data(cluster, leader) / "at-rest-0").glob("*.log")
     flip(path, 0.5)
-    cluster.start(f"broker-{leader}")
+    cluster.start_node(f"broker-{leader}")
     cluster.wait_in_sync()
     for other in others:
         cluster.stop(f"broker-{other}")
     assert partition(cluster, "at-rest").leader_id == leader
     for other in others:
-        cluster.start(f"broker-{other}")
+        cluster.start_node(f"broker-{other}")
     all_is_there(cluster, "at-rest")
 
 
@@ -220,7 +220,7 @@ def test_a_log_is_damaged_under_a_running_broker(cluster: Running, who: str) -> 
     async def whole_again() -> bool:
         return path.exists() and path.read_bytes().startswith(sound)
 
-    cluster.until(whole_again, "the damage to be mended", PROCESSES_S)
+    cluster.wait_for(whole_again, "the damage to be mended", PROCESSES_S)
     all_is_there(cluster, topic)
 
 
@@ -234,7 +234,7 @@ def test_the_end_of_a_log_is_missing(cluster: Running) -> None:
     async def on_record() -> bool:
         return all(f"cut 0 {RECORDS}\n" in checkpoint.read_text() for checkpoint in checkpoints)
 
-    cluster.until(on_record, "the checkpoints of all brokers", PROCESSES_S)
+    cluster.wait_for(on_record, "the checkpoints of all brokers", PROCESSES_S)
     for node_id in (1, 2, 3):
         cluster.kill(f"broker-{node_id}")
     (path,) = (data(cluster, leader) / "cut-0").glob("*.log")
@@ -242,13 +242,13 @@ def test_the_end_of_a_log_is_missing(cluster: Running) -> None:
     path.write_bytes(content[: len(content) // 2])
     (data(cluster, leader) / HIGH_WATERMARKS).write_text("0\n0\n")
     for number in (leader, *(node_id for node_id in (1, 2, 3) if node_id != leader)):
-        cluster.start(f"broker-{number}")
+        cluster.start_node(f"broker-{number}")
     cluster.wait_in_sync()
     all_is_there(cluster, "cut")
 
 
 def test_an_operator_elects_a_leader_if_no_replica_has_all_records(cluster: Running) -> None:
-    cluster.create_topic("decided", 1, min_insync_replicas="1")
+    cluster.fresh_topic("decided", 1, min_insync_replicas="1")
     produce(cluster, "decided", RECORDS // 2)
     leader = partition(cluster, "decided").leader_id
     others = [node_id for node_id in (1, 2, 3) if node_id != leader]
@@ -258,7 +258,7 @@ def test_an_operator_elects_a_leader_if_no_replica_has_all_records(cluster: Runn
     cluster.kill(f"broker-{leader}")
     shutil.rmtree(data(cluster, leader))
     for other in (*others, leader):
-        cluster.start(f"broker-{other}")
+        cluster.start_node(f"broker-{other}")
 
     found = partition(cluster, "decided")
     assert (found.leader_id, list(found.isr)) == (-1, [])
@@ -267,7 +267,7 @@ def test_an_operator_elects_a_leader_if_no_replica_has_all_records(cluster: Runn
     assert status == 0
     unclean = ("--election-type", "unclean", "--topic", "decided", "--partition", "0")
     assert f"kafka-leader-election --bootstrap-server … {' '.join(unclean)}" in told
-    where = ("--bootstrap-server", cluster.bootstrap)
+    where = ("--bootstrap-server", cluster.bootstrap_servers)
     said = kafka_command("kafka-leader-election", *where, *unclean)
     assert partition(cluster, "decided").leader_id in others, said
     shown = cluster.metrics(cluster.active_controller())

@@ -71,7 +71,7 @@ def copies(broker: Path) -> list[Path]:
 
 
 def test_partitions_leave_a_broker_although_their_new_broker_is_killed(cluster: Running) -> None:
-    cluster.create_topic(TOPIC, PARTITIONS, min_insync_replicas="2")
+    cluster.fresh_topic(TOPIC, PARTITIONS, min_insync_replicas="2")
     reassign(cluster, TOPIC, "--to", "1,2,3")
     reader = Reader(cluster.client_settings)
     with Workload(cluster.client_settings, TOPIC, PARTITIONS) as load:
@@ -83,7 +83,7 @@ def test_partitions_leave_a_broker_although_their_new_broker_is_killed(cluster: 
         assert held_by(cluster) == {1, 2, 3, 4}, (
             "the old replicas must stay until the new ones are in sync"
         )
-        cluster.start("broker-4")
+        cluster.start_node("broker-4")
         reassign(cluster, TOPIC, "--away-from", "1")
         assert held_by(cluster) == {2, 3, 4}
         load.wait_acknowledged(GO_ON)
@@ -96,4 +96,4 @@ def test_partitions_leave_a_broker_although_their_new_broker_is_killed(cluster: 
     async def deleted() -> bool:
         return not copies(cluster.directory / "broker-1")
 
-    cluster.until(deleted, "broker 1 to delete its copies", PROCESSES_S)
+    cluster.wait_for(deleted, "broker 1 to delete its copies", PROCESSES_S)

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from klamm.common.errors import ErrorCode, KlammError
+from klamm.harness.status import active_controller
 from klamm.v1 import admin_pb2
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running, running
@@ -74,7 +75,7 @@ def limit_memory(pid: int) -> None:
 
 def test_an_active_controller_without_memory_ends(cluster: Running) -> None:
     load = cluster.do(open_creator(cluster))
-    cluster.until(load.create, "a topic", PROCESSES_S)
+    cluster.wait_for(load.create, "a topic", PROCESSES_S)
     victim = cluster.active_controller()
     pid = cluster.cluster.node(victim).pid
     assert pid is not None
@@ -85,7 +86,7 @@ def test_an_active_controller_without_memory_ends(cluster: Running) -> None:
         await load.create()
         return not cluster.cluster.node(victim).running
 
-    cluster.until(ended, f"{victim} to end", PROCESSES_S)
+    cluster.wait_for(ended, f"{victim} to end", PROCESSES_S)
     last_words = cluster.log(victim)[told:]
     reasons = ("out of memory", "Segmentation fault", "can't start new thread", "MemoryError")
     assert any(reason in last_words for reason in reasons), last_words
@@ -94,17 +95,17 @@ def test_an_active_controller_without_memory_ends(cluster: Running) -> None:
     path.rename(path.with_suffix(".ended"))
 
     async def another_leads() -> bool:
-        return await load.create() and await cluster._active_controller() != victim
+        return await load.create() and await active_controller(cluster.harness) != victim
 
-    cluster.until(another_leads, "the others to go on", PROCESSES_S)
-    cluster.start(victim)
+    cluster.wait_for(another_leads, "the others to go on", PROCESSES_S)
+    cluster.start_node(victim)
     # From now on, each commit needs the node that ran out of memory, and the data on its disk.
     other = next(controller for controller in cluster.controllers if controller != victim)
     cluster.kill(other)
-    cluster.until(load.create, f"a topic with {victim}", PROCESSES_S)
+    cluster.wait_for(load.create, f"a topic with {victim}", PROCESSES_S)
     cluster.do(load.close())
     names = {topic.name for topic in cluster.topics()}
     assert names >= set(load.acknowledged)
-    cluster.start(other)
+    cluster.start_node(other)
     for broker in cluster.brokers:
         cluster.kill(broker)  # Closing so many partitions cleanly takes a while.

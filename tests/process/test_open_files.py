@@ -78,7 +78,7 @@ def test_too_many_connections_are_closed_and_the_node_serves_others(
     cluster: Running, kind: str
 ) -> None:
     """Older connections are served, and new ones afterwards."""
-    cluster.create_topic(f"{kind}-before", 3)
+    cluster.fresh_topic(f"{kind}-before", 3)
     victim = cluster.active_controller() if kind == "controller" else cluster.brokers[0]
     pid = cluster.cluster.node(victim).pid
     assert pid is not None
@@ -94,11 +94,11 @@ def test_too_many_connections_are_closed_and_the_node_serves_others(
         async def refused() -> bool:
             return count_closed(connections) >= FLOOD - FILES
 
-        cluster.until(refused, "the flood to be sent away", PROCESSES_S)
+        cluster.wait_for(refused, "the flood to be sent away", PROCESSES_S)
         assert len(os.listdir(f"/proc/{pid}/fd")) < FILES
         assert cluster.do(create(client, f"{kind}-meanwhile"))
     cluster.do(client.close())
-    cluster.create_topic(f"{kind}-after", 3)
+    cluster.fresh_topic(f"{kind}-after", 3)
     cluster.wait_in_sync()
     assert cluster.cluster.node(victim).running, "the node has ended"
     assert "no connections are accepted" not in cluster.log(victim), (
@@ -108,20 +108,20 @@ def test_too_many_connections_are_closed_and_the_node_serves_others(
 
 def test_more_partitions_than_files(cluster: Running) -> None:
     """New ones wait until others are deleted. The existing ones are replicated all the time."""
-    cluster.create_topic("existing", 3)
+    cluster.fresh_topic("existing", 3)
     cluster.wait_in_sync()
-    cluster.create_topic("many", FILES)
+    cluster.fresh_topic("many", FILES)
     victim = cluster.brokers[0]
 
     async def short() -> bool:
         return "too many open files" in cluster.not_ready(victim)
 
-    cluster.until(short, "a partition to be refused", PROCESSES_S)
+    cluster.wait_for(short, "a partition to be refused", PROCESSES_S)
     producer = Producer({**cluster.client_settings, "acks": "all"})
     for _ in range(9):
         producer.produce("existing", b"x")
     assert producer.flush(PROCESSES_S) == 0
-    cluster.delete_topic("many")
+    cluster.delete_topics("many")
     cluster.wait_in_sync()
 
 
@@ -147,5 +147,5 @@ def test_a_broker_without_any_free_descriptor(cluster: Running) -> None:
             assert find() in {ErrorCode.NONE, ErrorCode.COORDINATOR_NOT_AVAILABLE}
         finally:
             resource.prlimit(pid, resource.RLIMIT_NOFILE, (FILES, FILES))
-        cluster.until(is_found, "the coordinator", PROCESSES_S)
+        cluster.wait_for(is_found, "the coordinator", PROCESSES_S)
     cluster.wait_in_sync()

@@ -26,7 +26,7 @@ class Client:
     def __init__(self, cluster: Running, client_id: str) -> None:
         self.waits_s: list[float] = []
         self.settings: dict[str, Any] = {
-            "bootstrap.servers": cluster.bootstrap,
+            "bootstrap.servers": cluster.bootstrap_servers,
             "client.id": client_id,
             "throttle_cb": self._throttled,
         }
@@ -64,9 +64,9 @@ def read_until_told_to_wait(client: Client) -> int:
 
 def test_only_clients_over_their_quota_are_throttled(cluster: Running) -> None:
     limits = f"producer_byte_rate={RATE},consumer_byte_rate={RATE}"
-    greedy_ones = ("--bootstrap-server", cluster.bootstrap, "--client", "greedy")
+    greedy_ones = ("--bootstrap-server", cluster.bootstrap_servers, "--client", "greedy")
     kafka_command("kafka-configs", *greedy_ones, "--alter", "--add-config", limits)
-    cluster.create_topic(TOPIC, 1)
+    cluster.fresh_topic(TOPIC, 1)
     try:
         greedy, free = Client(cluster, "greedy"), Client(cluster, "free")
         assert send(greedy) > 1

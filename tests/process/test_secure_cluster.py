@@ -28,15 +28,15 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def shared(directory: Path) -> Iterator[Cluster]:
-    with Cluster(controllers=3, brokers=3, secure=True, directory=directory) as cluster:
+def shared(directory: Path) -> Iterator[Running]:
+    with Running(controllers=3, brokers=3, secure=True, directory=directory) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="module")
-def cluster(shared: Cluster) -> Running:
+def cluster(shared: Running) -> Running:
     """Also used by other modules."""
-    return Running(shared.harness.local, shared.harness._loop)
+    return shared
 
 
 @pytest.fixture

@@ -71,7 +71,7 @@ def trim(cluster: Running) -> str:
         await writer.write(5)
         return all(begins_at(cluster, controller) > 0 for controller in cluster.controllers)
 
-    cluster.until(trimmed, "every log to begin later", PROCESSES_S)
+    cluster.wait_for(trimmed, "every log to begin later", PROCESSES_S)
     cluster.do(writer.close())
     return writer.value
 
@@ -99,7 +99,7 @@ def test_a_broker_starts_from_a_snapshot_and_serves(small: Running) -> None:
     name = small.brokers[1]
     small.stop(name)
     told = small.log(name).count(LOADED)
-    small.start(name)
+    small.start_node(name)
     small.wait_in_sync()
     assert small.log(name).count(LOADED) > told
     me = small.cluster.node(name).layout.node_id
@@ -121,14 +121,14 @@ def test_a_controller_that_was_down_catches_up_by_snapshot(small: Running) -> No
         await writer.write(5)
         return begins_at(small, active) > has
 
-    small.until(trimmed, "the active controller's log to begin later", PROCESSES_S)
-    writing = asyncio.run_coroutine_threadsafe(writer.write(100_000), small._loop)
-    small.start(laggard)
+    small.wait_for(trimmed, "the active controller's log to begin later", PROCESSES_S)
+    writing = asyncio.run_coroutine_threadsafe(writer.write(100_000), small.harness.loop)
+    small.start_node(laggard)
 
     async def installed() -> bool:
         return small.log(laggard).count(INSTALLED) > told
 
-    small.until(installed, f"{laggard} to install a snapshot", PROCESSES_S)
+    small.wait_for(installed, f"{laggard} to install a snapshot", PROCESSES_S)
     writer.ending = True
     writing.result(60)
     # The other two controllers depend on this one now, and it has all their records.
@@ -136,4 +136,4 @@ def test_a_controller_that_was_down_catches_up_by_snapshot(small: Running) -> No
     small.wait_active_controller(other_than=active)
     small.do(writer.close())
     assert values(small) == {writer.value}
-    small.start(active)
+    small.start_node(active)

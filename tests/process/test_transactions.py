@@ -98,7 +98,7 @@ def results(cluster: Running, topic: str) -> list[int]:
 def test_each_record_is_processed_exactly_once(cluster: Running, tmp_path: Path) -> None:
     source, target = "exactly-in", "exactly-out"
     for topic in (source, target):
-        cluster.create_topic(topic, PARTITIONS, min_insync_replicas="2")
+        cluster.fresh_topic(topic, PARTITIONS, min_insync_replicas="2")
     # With an idempotent producer. Otherwise, the input may have duplicates when a broker is killed.
     producer = Producer({**cluster.client_settings, "enable.idempotence": True})
     settings = json.dumps(cluster.client_settings)
@@ -140,7 +140,7 @@ def test_each_record_is_processed_exactly_once(cluster: Running, tmp_path: Path)
             application = subprocess.Popen(command, stderr=log)
             wait_for_results()
             for name in names:
-                cluster.start(name)
+                cluster.start_node(name)
             cluster.wait_in_sync()
     finally:
         application.kill()

@@ -51,7 +51,7 @@ def recover(directory: Path) -> str:
 
 def test_two_of_three_disks_are_wiped_and_nothing_acknowledged_is_lost(cluster: Running) -> None:
     for name in TOPICS:
-        cluster.create_topic(name, 1)
+        cluster.fresh_topic(name, 1)
     kept = cluster.active_controller()
     wiped = [controller for controller in cluster.controllers if controller != kept]
     for name in cluster.controllers:
@@ -67,10 +67,10 @@ def test_two_of_three_disks_are_wiped_and_nothing_acknowledged_is_lost(cluster: 
         return all(SAYS in cluster.log(name) for name in names)
 
     # They are a majority, and reach each other. They must not begin a new history.
-    cluster.until(the_wiped_wait, "the wiped ones to say that they have no vote", PROCESSES_S)
-    cluster.until(lambda: say_what_to_do(wiped), "them to say what is to be done", PROCESSES_S)
+    cluster.wait_for(the_wiped_wait, "the wiped ones to say that they have no vote", PROCESSES_S)
+    cluster.wait_for(lambda: say_what_to_do(wiped), "them to say what is to be done", PROCESSES_S)
     start(cluster, kept)
-    cluster.until(lambda: say_what_to_do([kept]), "the kept one to say so too", PROCESSES_S)
+    cluster.wait_for(lambda: say_what_to_do([kept]), "the kept one to say so too", PROCESSES_S)
     for name in cluster.controllers:
         assert NOBODY_LEADS in cluster.not_ready(name)
     assert all(NEW in cluster.not_ready(name) for name in wiped)
@@ -78,6 +78,6 @@ def test_two_of_three_disks_are_wiped_and_nothing_acknowledged_is_lost(cluster: 
     for name in cluster.controllers:
         cluster.stop(name)
     recover(cluster.directory / kept / "data")
-    cluster.start(kept)
+    cluster.start_node(kept)
     assert {topic.name for topic in cluster.topics()} == set(TOPICS)
-    cluster.create_topic("after", 1)
+    cluster.fresh_topic("after", 1)
