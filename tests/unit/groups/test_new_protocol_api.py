@@ -242,6 +242,15 @@ async def classic_member(one: OneBroker, *owned: int, **more: Any) -> tuple[str,
     return joined.member_id, joined.generation_id, [n for topic in topics for n in topic.partitions]
 
 
+@pytest.mark.parametrize("epoch", [5, -1])
+async def test_only_a_join_converts_a_classic_group(one: OneBroker, epoch: int) -> None:
+    member_id, generation, _ = await classic_member(one)
+    assert (await beat(one, member_epoch=epoch)).error_code == ErrorCode.GROUP_ID_NOT_FOUND
+    (listed,) = (await ask(one, ApiKey.LIST_GROUPS, ListGroupsRequest())).groups
+    assert listed.group_type.lower() == "classic"
+    assert await heartbeat(one, member_id, generation) is ErrorCode.NONE
+
+
 async def test_a_group_changes_to_the_new_protocol_and_back(one: OneBroker) -> None:
     member_id, generation, _ = await classic_member(one)
     assert await commit(one, member_id=member_id, generation_id_or_member_epoch=1) == 0
