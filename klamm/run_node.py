@@ -15,7 +15,8 @@ INSTALLED = Path(__file__).parent / "_nodes"
 """The directory of these packages in the wheel; see pyproject.toml."""
 
 
-PYTHON = (sys.executable, "-m", "klamm.run_node")
+PYTHON = (sys.executable, "-P", "-m", "klamm.run_node")
+"""`-P` keeps the working directory, which may be the user's project, off the import path."""
 
 
 def command(module: str, *arguments: str) -> tuple[str, ...]:

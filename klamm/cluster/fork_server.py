@@ -85,7 +85,7 @@ class ForkServer:
         broker, stdout = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with stdin, stdout:
             self._process = subprocess.Popen(  # noqa: S603 - this interpreter, our module
-                [sys.executable, "-m", __name__, " " * COMMAND_BYTES_MAX],
+                [sys.executable, "-P", "-m", __name__, " " * COMMAND_BYTES_MAX],
                 stdin=stdin.fileno(),
                 stdout=stdout.fileno(),
                 stderr=subprocess.DEVNULL,
@@ -167,7 +167,7 @@ atexit.register(fork_server.end)
 def main() -> None:
     """Standard input is a socket with the requests for controllers, and standard output one with
     those for brokers."""
-    _show_command(sys.orig_argv[:3])  # Without the argument that makes room for longer ones.
+    _show_command(sys.orig_argv[:-1])  # Without the argument that makes room for longer ones.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # grpcio reads this when it is imported.
     gc.disable()
     signal.signal(signal.SIGCHLD, _forget_ended)

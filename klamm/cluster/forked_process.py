@@ -58,11 +58,12 @@ async def start(
     Returns:
         None if the command has to be executed instead.
     """
-    if not can_fork() or tuple(command[:3]) != run_node.PYTHON:
+    words = len(run_node.PYTHON)
+    if not can_fork() or tuple(command[:words]) != run_node.PYTHON:
         return None
     try:
         started = await asyncio.to_thread(
-            fork_server.fork, command[3:], environment, log_file, directory
+            fork_server.fork, command[words:], environment, log_file, directory
         )
     except OSError:
         return None  # The command fails for the same reason, or works.

@@ -131,7 +131,7 @@ def start_detached(request: Request, say: Say, serve_http: ServeHttp | None = No
         _leave_terminal(log_file)
         if not FORKS_ARE_SAFE:
             words = [word for word in sys.argv[1:] if word not in ("--detach", "-d")]
-            os.execv(sys.executable, [sys.executable, "-m", "klamm.cli", *words])  # noqa: S606
+            os.execv(sys.executable, [sys.executable, "-P", "-m", "klamm.cli", *words])  # noqa: S606
         return run(request, say, serve_http)
     fork_server.leave()
     path, ended = request.directory / SUPERVISOR_FILE, False
