@@ -14,6 +14,7 @@ from tenacity import AsyncRetrying, retry_if_exception, wait_random_exponential
 from broker.api.context import BrokerServices, RequestContext
 from klamm.common.clock import SystemClock
 from klamm.common.errors import (
+    NOTHING_CHANGED,
     ApiError,
     CommitUnknownError,
     DefiniteError,
@@ -134,5 +135,5 @@ def _as_api_error(error: KlammError) -> ApiError:
             return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"it may have happened: {error}")
         case DefiniteError():
             # An error that clients retry after: another controller will be active soon.
-            return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"nothing was changed: {error}")
+            return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"{NOTHING_CHANGED}: {error}")
     return ApiError(ErrorCode.UNKNOWN_SERVER_ERROR, str(error))

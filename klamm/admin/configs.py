@@ -96,14 +96,19 @@ async def describe(
 async def of_brokers(client: KafkaClient) -> dict[str, str] | None:
     """The configuration of one of the brokers, with "" for unset keys; None if this user may not
     see it."""
-    broker = min(await client.brokers())
-    try:
-        rows = await describe(client, Resource(ResourceType.BROKER, str(broker)))
-    except ApiError as error:
-        if error.code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
-            return None
-        raise
-    return {row.name: row.value or "" for row in rows}
+
+    def request(broker_id: int) -> DescribeConfigsRequest:
+        own = DescribeConfigsResource(
+            resource_type=ResourceType.BROKER, resource_name=str(broker_id), configuration_keys=None
+        )
+        return DescribeConfigsRequest(resources=[own])
+
+    answers = await client.ask_all(ApiKey.DESCRIBE_CONFIGS, request)
+    result = answers[min(answers)].results[0]
+    if result.error_code == ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+        return None
+    check(result)
+    return {row.name: row.value or "" for row in result.configs}
 
 
 async def describe_topics(client: KafkaClient, topics: Iterable[str]) -> dict[str, list[Config]]:

@@ -22,7 +22,7 @@ from klamm.admin.kafka_client import (
     error_of,
 )
 from klamm.admin.offsets import Timestamp
-from klamm.common.errors import ApiError, ErrorCode, UnreachableError
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.protocol import consumer_protocol
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages import consumer_group_describe, describe_groups
@@ -125,13 +125,9 @@ async def list_groups(
     while True:
         found = []
         try:
-            for address in (await client.brokers()).values():
-                answer = await client.ask(address, ApiKey.LIST_GROUPS, request)
+            for answer in (await client.ask_all(ApiKey.LIST_GROUPS, lambda _: request)).values():
                 check(answer)
                 found += answer.groups
-        except UnreachableError as error:
-            # A broker that has just failed is listed until the controllers have noticed.
-            client.obstacle = str(error)
         except ApiError as error:
             if error.code not in (
                 ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,

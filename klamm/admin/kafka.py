@@ -21,7 +21,13 @@ from confluent_kafka.admin import AdminClient
 from klamm.admin import reachable
 from klamm.admin.librdkafka import PARTITIONER, security_settings
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.common.errors import CommandError, ErrorCode, KlammError, UnreachableError
+from klamm.common.errors import (
+    CommandError,
+    CommitUnknownError,
+    ErrorCode,
+    KlammError,
+    UnreachableError,
+)
 
 POLL_S = 0.1
 TOPIC_TRIES = 10
@@ -154,7 +160,7 @@ def failure(
             "advertised.listeners."
         )
     if error.code() == KafkaError._MSG_TIMED_OUT:  # noqa: SLF001
-        return UnreachableError(
+        return CommitUnknownError(
             "The records were not acknowledged in time. `klamm status` shows problems."
         )
     if error.code() in _GONE:

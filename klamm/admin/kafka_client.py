@@ -1,14 +1,23 @@
 """Sends requests of Kafka's protocol to the brokers of a cluster, of Klamm or of Apache Kafka.
 
-client.any          one of the bootstrap servers; brokers forward to the controller what is his
+client.any          one of the bootstrap servers; brokers forward metadata changes to the controller
 client.ask          one broker; `client.brokers` has the addresses of all
+client.ask_all      every broker that is not fenced
 client.ask_leaders  the leader of each partition
 client.coordinate   the coordinator of a group or a transactional id
+
+A paused broker accepts connections, but does not respond. So all methods but `ask` give a new
+connection only CONNECT_S, and then choose a broker again: the next bootstrap server, or the one
+that the metadata names by now.
+
+Long because choosing a broker, and telling whether a change may have happened, need one state.
 """
 
 import asyncio
 import ssl
+import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from dataclasses import fields, is_dataclass
 from enum import IntEnum
 from typing import Any, NamedTuple, Self, TypeVar
 
@@ -16,6 +25,8 @@ from klamm.admin import error_descriptions
 from klamm.common.config.listeners import parse_address
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import (
+    NOTHING_CHANGED,
+    UNKNOWN_OUTCOMES,
     ApiError,
     CommitUnknownError,
     ErrorCode,
@@ -40,6 +51,10 @@ VERSION_MAX = 32_767
 RETRY_PAUSE_S = 0.05
 """The pause before a retry, and between two attempts to connect."""
 
+CONNECT_S = 0.5
+"""How long a broker has to respond on a new connection, if another broker could take its place. It
+grows by half each time that it is exceeded, so that a slow broker is reached, too."""
+
 Address = tuple[str, int]
 
 Place = tuple[str, int]
@@ -61,6 +76,8 @@ class Coordinator(NamedTuple):
     host: str
     port: int
 
+
+_SEE_STATUS = ". `klamm status` shows problems."
 
 _QUERIES = (
     "DESCRIBE_",
@@ -94,6 +111,10 @@ _LEADER_CHANGES = frozenset(
     }
 )
 """Errors of a broker that does not know yet that it is the leader, or no longer is."""
+
+
+class _SlowBrokerError(UnreachableError):
+    """A broker has not responded on a new connection within its limit. It may only be slow."""
 
 
 class KafkaClient:
@@ -137,7 +158,8 @@ class KafkaClient:
         Raises:
             StartError: `servers` is invalid.
             UnreachableError: No broker responded in time.
-            CommitUnknownError: The same, but a request may have changed something.
+            CommitUnknownError: The same, but a change was sent; or a broker does not know whether
+                a change was made.
             ApiError: A request was refused.
         """
         client = cls(servers, timeout_s, security, client_id=client_id, on_refusal=on_refusal)
@@ -145,10 +167,9 @@ class KafkaClient:
             async with asyncio.timeout(timeout_s):
                 return await work(client)
         except TimeoutError as error:
-            why = f"No response within {timeout_s:g} s"
-            if client.obstacle:
-                why += f": {client.obstacle}"
-            raise UnreachableError(f"{why}. `klamm status` shows problems.") from error
+            raise client.outcome(client._timed_out()) from error
+        except UnreachableError as error:
+            raise client.outcome(error) from error.__cause__
         finally:
             client.close()
 
@@ -162,6 +183,7 @@ class KafkaClient:
         on_refusal: Callable[[str], None] | None = None,
     ) -> None:
         self._servers = bootstrap_addresses(servers)
+        self._timeout_s = timeout_s
         self._timeout_ms = round(timeout_s * 1_000)
         self._security = security
         self._client_id = client_id
@@ -169,6 +191,9 @@ class KafkaClient:
         self.obstacle = ""
         """Why the last request has to be repeated."""
         self._coordinators: dict[tuple[CoordinatorType, str], Coordinator] = {}
+        self._has_sent_change = False
+        self._connect_s: dict[Address, float] = {}
+        """The limit for the next connection, for brokers that have exceeded CONNECT_S."""
         self._links: dict[Address, KafkaLink] = {}
         self._versions: dict[Address, Mapping[int, int]] = {}
         """The highest version of each API that a broker supports."""
@@ -177,50 +202,94 @@ class KafkaClient:
         for link in self._links.values():
             link.close()
 
+    def outcome(self, error: UnreachableError) -> UnreachableError | CommitUnknownError:
+        """The error to report if no broker responds. UnreachableError says that nothing has
+        changed, so it becomes CommitUnknownError once this client has sent any change."""
+        return CommitUnknownError(str(error)) if self._has_sent_change else error
+
     # Any: the class of the response depends on the key, see the codec.
     async def ask(
-        self, address: Address, key: ApiKey, request: object, *, version_max: int = VERSION_MAX
+        self,
+        address: Address,
+        key: ApiKey,
+        request: object,
+        *,
+        version_max: int = VERSION_MAX,
+        replaceable: bool = False,
     ) -> Any:
         """The response of one broker, in the highest version that both support.
 
+        Args:
+            address: The broker.
+            key: The API.
+            request: The request.
+            version_max: The highest version of the request that may be used.
+            replaceable: Give up soon if a new connection gets no response; see CONNECT_S.
+
         Raises:
             UnreachableError: It does not respond.
-            CommitUnknownError: The same, but the request may have changed something.
+            CommitUnknownError: The request is a change, and was sent. There is no response, or the
+                response has an error such as REQUEST_TIMED_OUT.
             ApiError: It does not support this API, or refuses the user.
         """
-        link = self._links.get(address) or await self._connect(address)
+        link = self._links.get(address) or await self._connect(address, replaceable=replaceable)
         version = min(key.max_version, self._versions[address].get(key, -1), version_max)
         if version not in key.versions:
             raise ApiError(
                 ErrorCode.UNSUPPORTED_VERSION,
                 f"The broker at {_text(address)} does not support {key.title}",
             )
+        is_change = not (key.name.startswith(_QUERIES) or getattr(request, "validate_only", False))
+        self._has_sent_change |= is_change
         try:
-            return await link.ask(key, version, request, self._timeout_ms)
+            response = await link.ask(key, version, request, self._timeout_ms)
         except OSError as error:
             del self._links[address]
             why = f"The broker at {_text(address)} does not respond: {error}"
-            if not key.name.startswith(_QUERIES):
+            if is_change:
                 raise CommitUnknownError(why) from error
-            raise UnreachableError(f"{why}. `klamm status` shows problems.") from error
+            raise UnreachableError(why + _SEE_STATUS) from error
+        if is_change:
+            _check_outcome_known(response)
+        return response
 
     async def any(self, key: ApiKey, request: object) -> Any:
-        """The response of the first bootstrap server that can be reached. Raises the errors of
-        `ask`."""
+        """The response of the first bootstrap server that responds. One that is connected already
+        is asked first. Raises the errors of `ask`."""
+        began_s = time.monotonic()
         while True:
             refusals = []
-            for address in self._servers:
+            for address in sorted(self._servers, key=lambda server: server not in self._links):
                 try:
-                    return await self.ask(address, key, request)
+                    return await self.ask(address, key, request, replaceable=True)
                 except UnreachableError as error:
                     refusals.append(error)
-            cause = refusals[-1].__cause__
-            if self._on_refusal is None or isinstance(cause, ssl.SSLCertVerificationError):
-                raise refusals[-1]
-            if not self._links:
-                self._on_refusal(str(refusals[-1]))
-            self._on_refusal = _ignore
-            await asyncio.sleep(RETRY_PAUSE_S)
+            if not any(isinstance(error, _SlowBrokerError) for error in refusals):
+                cause = refusals[-1].__cause__
+                if self._on_refusal is None or isinstance(cause, ssl.SSLCertVerificationError):
+                    raise refusals[-1]
+                if not self._links:
+                    self._on_refusal(str(refusals[-1]))
+                self._on_refusal = _ignore
+            await self._wait_to_retry(began_s)
+
+    async def ask_all(self, key: ApiKey, request: Callable[[int], object]) -> dict[int, Any]:
+        """The response of each broker, by its id. `request` makes the request for a broker's id.
+
+        A broker that has just failed is waited for until the controllers have fenced it. Raises the
+        errors of `any`.
+        """
+        began_s = time.monotonic()
+        while True:
+            brokers = await self.brokers()
+            try:
+                return {
+                    broker_id: await self.ask(address, key, request(broker_id), replaceable=True)
+                    for broker_id, address in brokers.items()
+                }
+            except UnreachableError as error:
+                self.obstacle = str(error)
+            await self._wait_to_retry(began_s)
 
     async def brokers(self) -> dict[int, Address]:
         """The addresses of all brokers, by id. Raises the errors of `any`."""
@@ -267,13 +336,17 @@ class KafkaClient:
         Raises the errors of `any`; ApiError also if there is no such topic or partition.
         """
         found: dict[Place, Any] = {}
-        left = set(partitions)
+        left, began_s = set(partitions), time.monotonic()
         while left:
+            is_slow = False
             for address, topics in (await self._by_leader(left)).items():
                 try:
-                    answer = await self.ask(address, key, request(topics), version_max=version_max)
+                    answer = await self.ask(
+                        address, key, request(topics), version_max=version_max, replaceable=True
+                    )
                 except UnreachableError as error:  # There will be another leader.
                     self.obstacle = str(error)
+                    is_slow |= isinstance(error, _SlowBrokerError)
                     continue
                 rows = by_place(result(answer).topics)
                 found |= {
@@ -282,12 +355,12 @@ class KafkaClient:
                     if row.error_code not in _LEADER_CHANGES
                 }
             left -= found.keys()
-            if not waits:
+            if not waits and not is_slow:
                 break
             if left:
                 topic, partition = min(left)
                 self.obstacle = self.obstacle or f"{topic}-{partition} has no leader"
-                await asyncio.sleep(RETRY_PAUSE_S)
+                await self._wait_to_retry(began_s)
         return found
 
     async def _by_leader(self, partitions: Collection[Place]) -> dict[Address, Topics]:
@@ -317,6 +390,7 @@ class KafkaClient:
         if (kind, name) in self._coordinators:
             return self._coordinators[kind, name]
         find = FindCoordinatorRequest(key=name, key_type=kind, coordinator_keys=[name])
+        began_s = time.monotonic()
         while True:
             answer = await self.any(ApiKey.FIND_COORDINATOR, find)
             row = answer.coordinators[0] if answer.coordinators else answer
@@ -326,7 +400,7 @@ class KafkaClient:
                 self._coordinators[kind, name] = found
                 return found
             self.obstacle = f"{name} has no coordinator ({ErrorCode(row.error_code).name})"
-            await asyncio.sleep(RETRY_PAUSE_S)
+            await self._wait_to_retry(began_s)
 
     async def coordinate(
         self,
@@ -351,10 +425,13 @@ class KafkaClient:
 
         Raises the errors of `any`. ApiError also stands for the error code.
         """
+        began_s = time.monotonic()
         while True:
             _, host, port = await self.coordinator(kind, name)
             try:
-                answer = await self.ask((host, port), key, request, version_max=version_max)
+                answer = await self.ask(
+                    (host, port), key, request, version_max=version_max, replaceable=True
+                )
             except UnreachableError as error:  # There will be another coordinator.
                 self.obstacle = str(error)
             else:
@@ -365,24 +442,49 @@ class KafkaClient:
                 code = ErrorCode(row.error_code).name
                 self.obstacle = f"the coordinator of {name} is not ready ({code})"
             del self._coordinators[kind, name]
-            await asyncio.sleep(RETRY_PAUSE_S)
+            await self._wait_to_retry(began_s)
 
-    async def _connect(self, address: Address) -> KafkaLink:
+    async def _wait_to_retry(self, began_s: float) -> None:
+        """Pause before a retry. `began_s`: the `time.monotonic` of the first attempt.
+
+        Raises:
+            UnreachableError: The timeout has passed.
+        """
+        if time.monotonic() - began_s >= self._timeout_s:
+            raise self._timed_out()
+        await asyncio.sleep(RETRY_PAUSE_S)
+
+    def _timed_out(self) -> UnreachableError:
+        why = f"No response within {self._timeout_s:g} s"
+        if self.obstacle:
+            why += f": {self.obstacle.removesuffix(_SEE_STATUS)}"
+        return UnreachableError(why + _SEE_STATUS)
+
+    async def _connect(self, address: Address, *, replaceable: bool) -> KafkaLink:
+        limit_s = self._connect_s.get(address, CONNECT_S) if replaceable else None
         try:
-            link = await KafkaLink.connect(
-                self._client_id, *address, self._timeout_ms, self._security
-            )
-            # Version 0 is the only one that every broker understands.
-            answer: ApiVersionsResponse = await link.ask(
-                ApiKey.API_VERSIONS, 0, ApiVersionsRequest(), self._timeout_ms
-            )
+            async with asyncio.timeout(limit_s):
+                link = await KafkaLink.connect(
+                    self._client_id, *address, self._timeout_ms, self._security
+                )
+                try:
+                    # Version 0 is the only one that every broker understands.
+                    answer: ApiVersionsResponse = await link.ask(
+                        ApiKey.API_VERSIONS, 0, ApiVersionsRequest(), self._timeout_ms
+                    )
+                except BaseException:
+                    link.close()
+                    raise
+        except TimeoutError as error:
+            self._connect_s[address] = 1.5 * (limit_s or CONNECT_S)
+            raise _SlowBrokerError(f"The broker at {_text(address)} does not respond") from error
         except PermissionError as error:
             why = f"{_text(address)}: {str(error).rstrip('.')}"
             raise ApiError(ErrorCode.SASL_AUTHENTICATION_FAILED, why) from error
         except OSError as error:
             reason = str(error).rstrip(".") or "it closed the connection"
             why = f"The broker at {_text(address)} does not respond: {reason}"
-            raise UnreachableError(f"{why}. `klamm status` shows problems.") from error
+            raise UnreachableError(why + _SEE_STATUS) from error
         self._links[address] = link
         self._versions[address] = {row.api_key: row.max_version for row in answer.api_keys}
         return link
@@ -425,6 +527,23 @@ def check(row: Any) -> None:
 def error_of(code: int, message: str | None = None) -> ApiError:
     """The error for a code, with Kafka's description of it if there is no message."""
     return ApiError(ErrorCode(code), message or error_descriptions.describe(code).message)
+
+
+def _check_outcome_known(part: object) -> None:
+    """Look at the error codes in all parts of the response to a change.
+
+    Raises:
+        CommitUnknownError: One of them leaves open whether the change was made.
+    """
+    if isinstance(part, list):
+        for element in part:
+            _check_outcome_known(element)
+    elif is_dataclass(part):
+        if (code := getattr(part, "error_code", 0)) in UNKNOWN_OUTCOMES:
+            error = error_of(code, getattr(part, "error_message", None))
+            if not error.message.startswith(NOTHING_CHANGED):
+                raise CommitUnknownError(f"{error.message.rstrip('.')} ({error.code.name})")
+        _check_outcome_known([getattr(part, field.name) for field in fields(part)])
 
 
 def _text(address: Address) -> str:

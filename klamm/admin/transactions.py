@@ -76,8 +76,8 @@ async def list_transactions(
         transactional_id_pattern=pattern,
     )
     found = []
-    for broker_id, address in (await client.brokers()).items():
-        answer = await client.ask(address, ApiKey.LIST_TRANSACTIONS, request)
+    answers = await client.ask_all(ApiKey.LIST_TRANSACTIONS, lambda _: request)
+    for broker_id, answer in answers.items():
         if answer.error_code:
             raise error_of(
                 answer.error_code,

@@ -171,10 +171,7 @@ def run(arguments: Sequence[str] | None = None, network: Network | None = None) 
     except UnreachableError as error:
         return _say(error, UNREACHABLE)
     except CommitUnknownError as error:
-        return _say(
-            f"{error}. The change may have happened, or may still happen: check before a retry.",
-            FAILED,
-        )
+        return _say(error.with_advice(), FAILED)
     except ApiError as error:
         return _say(f"{error.message.rstrip('.')} ({error.code.name}).", FAILED)
     except KlammError as error:

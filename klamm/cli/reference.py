@@ -67,6 +67,9 @@ cluster, as for Kafka's tools. It is not needed for local clusters of `klamm up 
 | 3 | no controller or broker can be reached, or there is no leader | |
 | 130 | interrupted by Ctrl-C | interrupted during the start |
 
+If a change was sent and its outcome is unknown, the status is 1, and the message says that it may
+have happened.
+
 ## Commands
 """
 

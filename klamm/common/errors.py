@@ -166,6 +166,18 @@ class ErrorCode(IntEnum):
     CONTROLLER_ID_NOT_REGISTERED = 136
 
 
+UNKNOWN_OUTCOMES = frozenset(
+    {
+        ErrorCode.REQUEST_TIMED_OUT,
+        ErrorCode.NETWORK_EXCEPTION,
+        ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
+    }
+)
+"""After these errors, the requested change may have happened."""
+
+NOTHING_CHANGED = "nothing was changed"
+"""A broker's message for REQUEST_TIMED_OUT begins with this if the broker knows the outcome."""
+
 NO_DESCRIPTOR = frozenset({errno.EMFILE, errno.ENFILE})
 """Too many open files, in this process or the whole system. Nothing was done."""
 
@@ -236,7 +248,12 @@ class HandshakeError(UnreachableError):
 
 
 class CommitUnknownError(IndefiniteError):
-    """The records were appended, and may still be committed."""
+    """A change was sent or its records were appended, and they may still be committed."""
+
+    def with_advice(self) -> str:
+        """The message for the user of a command."""
+        advice = "The change may have happened, or may still happen: check before a retry."
+        return f"{str(self).rstrip('.')}. {advice}"
 
 
 class StorageError(IndefiniteError):

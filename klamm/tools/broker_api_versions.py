@@ -11,6 +11,9 @@ from klamm.tools.options import ToolParser
 if TYPE_CHECKING:
     from klamm.admin.kafka_client import KafkaClient
 
+BROKER_TIMEOUT_S = 5.0
+"""The timeout for one broker, so that a paused broker does not hide the others."""
+
 
 def main() -> None:
     command.main(run)
@@ -28,6 +31,8 @@ def run(arguments: Sequence[str]) -> int:
 
 
 async def _print(client: "KafkaClient") -> None:
+    import asyncio
+
     from klamm.admin.kafka_client import check
     from klamm.common.protocol.api import ApiKey
     from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
@@ -39,8 +44,12 @@ async def _print(client: "KafkaClient") -> None:
         )
         request = ApiVersionsRequest(client_software_name="klamm", client_software_version="1")
         try:
-            answer = await client.ask((broker.host, broker.port), ApiKey.API_VERSIONS, request)
+            async with asyncio.timeout(BROKER_TIMEOUT_S):
+                answer = await client.ask((broker.host, broker.port), ApiKey.API_VERSIONS, request)
             check(answer)
+        except TimeoutError:
+            print(f"{node} -> ERROR: no response within {BROKER_TIMEOUT_S:g} s")
+            continue
         except KlammError as error:
             print(f"{node} -> ERROR: {command.text_of(error)}")
             continue

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from klamm.common.collector import collect_rarely
-from klamm.common.errors import KlammError
+from klamm.common.errors import CommitUnknownError, KlammError
 
 if TYPE_CHECKING:
     from klamm.admin.kafka_client import KafkaClient
@@ -75,7 +75,9 @@ def request(
         work: Sends requests.
         limit_s: For everything together. By default, that of --command-config or TIMEOUT_S.
 
-    Raises the errors of `KafkaClient.run`; ToolError or StartError if --command-config, or a
+    If it is unknown whether a change was made, this says so, and exits with FAILED.
+
+    Raises the other errors of `KafkaClient.run`; ToolError or StartError if --command-config, or a
     certificate that it names, cannot be used.
     """
     from klamm.admin.kafka_client import KafkaClient
@@ -86,13 +88,18 @@ def request(
 
         tls.client_context(security.tls, tls.load(security.tls))  # Not to wait with wrong files.
     timeout_s = limit_s or timeout_s
-    return KafkaClient.run(
-        options.bootstrap_server,
-        timeout_s,
-        security,
-        work,
-        on_refusal=lambda reason: say(f"{reason} Waiting {timeout_s:g} s for a broker."),
-    )
+    try:
+        return KafkaClient.run(
+            options.bootstrap_server,
+            timeout_s,
+            security,
+            work,
+            on_refusal=lambda reason: say(f"{reason} Waiting {timeout_s:g} s for a broker."),
+        )
+    except CommitUnknownError as error:
+        # Not left to the tool: it would say that the change has failed, and some exit with 0.
+        say(f"Error: {error.with_advice()}")
+        sys.exit(FAILED)
 
 
 def client_config(path: str | None) -> "tuple[float, LinkSecurity]":

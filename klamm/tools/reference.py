@@ -20,6 +20,8 @@ Apache Kafka. Options, output and exit status are those of version {KAFKA_VERSIO
 
 - there are no stack traces and no lines of a log,
 - after a mistake, they name `--help` instead of printing it,
+- if a change was sent and its outcome is unknown, they say that it may have happened, and exit
+  with 1,
 - they cannot load Java classes, such as formatters and serializers of your own,
 - they connect to brokers, not to controllers: `--bootstrap-controller` is not supported.
 

@@ -47,11 +47,16 @@ def klamm(
 
 def kafka_command(name: str, *words: str) -> str:
     """Run one of Kafka's commands, such as `kafka-acls`. Returns its output. It must succeed."""
-    (entry,) = entry_points(group="console_scripts", name=name)
-    with patch("sys.argv", [name, *words]):
-        status, told, complaint = _run(entry.load())
+    status, told, complaint = run_kafka_command(name, *words)
     assert status == 0, told + complaint
     return told
+
+
+def run_kafka_command(name: str, *words: str) -> tuple[int, str, str]:
+    """Run one of Kafka's commands. Returns its exit status, standard output and standard error."""
+    (entry,) = entry_points(group="console_scripts", name=name)
+    with patch("sys.argv", [name, *words]):
+        return _run(entry.load())
 
 
 def _run(command: Callable[[], int], typed: str = "") -> tuple[int, str, str]:

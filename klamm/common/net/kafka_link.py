@@ -69,7 +69,11 @@ class KafkaLink(asyncio.BufferedProtocol):
                     lambda: cls(client_id), host, port, ssl=context
                 )
                 if security.login is not None:
-                    await link.authenticate(security.login, timeout_ms)
+                    try:
+                        await link.authenticate(security.login, timeout_ms)
+                    except BaseException:
+                        link.close()
+                        raise
         except TimeoutError as error:
             raise ConnectionError(
                 f"{host}:{port} did not connect within {timeout_ms} ms"

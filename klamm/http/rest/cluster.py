@@ -89,6 +89,9 @@ class RestRoute(APIRoute):
             except (
                 KlammError, TimeoutError, ValueError, HTTPException, RequestValidationError,
             ) as error:  # fmt: skip
+                client: KafkaClient | None = getattr(request.state, "client", None)
+                if client is not None and isinstance(error, UnreachableError):
+                    error = client.outcome(error)
                 status, code, message = status_of(error)
                 return JSONResponse({"error_code": code, "message": message}, status)
 
@@ -149,6 +152,7 @@ async def _connect(request: Request, cluster_id: str = THIS) -> AsyncIterator[Cl
         if cluster_id not in (THIS, answer.cluster_id):
             raise HTTPException(404, f"this is the cluster {answer.cluster_id}")
         root = f"{str(request.base_url).rstrip('/')}{PREFIX}/{answer.cluster_id}"
+        request.state.client = client
         yield Cluster(client, answer, root)
     finally:
         client.close()

@@ -3,14 +3,25 @@
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any
 
 import pytest
 
-from klamm.admin import groups, kafka_client, offsets
+from klamm.admin import groups, kafka_client, offsets, topics
 from klamm.admin.kafka_client import KafkaClient
-from klamm.common.errors import ApiError, ErrorCode, StartError, UnreachableError
+from klamm.common.config.security import PLAIN_TEXT
+from klamm.common.errors import (
+    NOTHING_CHANGED,
+    ApiError,
+    CommitUnknownError,
+    ErrorCode,
+    StartError,
+    UnreachableError,
+)
 from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
+from klamm.common.protocol.messages.create_topics import CreatableTopicResult, CreateTopicsResponse
 from klamm.common.protocol.messages.describe_cluster import (
     DescribeClusterBroker,
     DescribeClusterResponse,
@@ -32,13 +43,14 @@ from klamm.common.protocol.messages.offset_fetch import (
     OffsetFetchResponse,
     OffsetFetchResponseGroup,
 )
+from tests.deadline import DEADLINE_S
 
 
 class Brokers(KafkaClient):
     """Gives these answers to the requests, in order. Some are errors."""
 
     def __init__(self, *answers: object) -> None:
-        super().__init__("one:9092", 1)
+        super().__init__("one:9092", DEADLINE_S)
         self._answers = list(answers)
         self.asked: list[tuple[str, ApiKey]] = []
 
@@ -184,3 +196,51 @@ def test_a_broker_with_an_unknown_certificate_is_not_waited_for() -> None:
 
     with pytest.raises(UnreachableError):
         run(client, KafkaClient.brokers)
+
+
+class Link:
+    """A connection to a broker that needs `delay_s` for ApiVersions, and then gives `response`."""
+
+    def __init__(self, response: object, delay_s: float = 0) -> None:
+        self._response, self._delay_s = response, delay_s
+
+    async def connect(self, *_: object) -> "Link":
+        return self
+
+    async def ask(self, key: ApiKey, *_: object) -> object:
+        if key is not ApiKey.API_VERSIONS:
+            return self._response
+        await asyncio.sleep(self._delay_s)
+        rows = [ApiVersion(api_key=api, max_version=api.max_version) for api in ApiKey]
+        return ApiVersionsResponse(api_keys=rows)
+
+    def close(self) -> None:
+        pass
+
+
+def test_a_broker_that_is_slow_to_connect_is_reached(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(kafka_client, "CONNECT_S", 0.001)
+    monkeypatch.setattr(kafka_client, "KafkaLink", Link(cluster("one"), delay_s=0.02))
+    found = KafkaClient.run("one:9092", DEADLINE_S, PLAIN_TEXT, KafkaClient.brokers)
+    assert found == {0: ("one", 9092)}
+
+
+@pytest.mark.parametrize(
+    ("message", "validate_only", "expected"),
+    [
+        (None, False, CommitUnknownError),
+        (None, True, ApiError),
+        (f"{NOTHING_CHANGED}: there is no leader", False, ApiError),
+    ],
+)
+def test_request_timed_out_is_an_unknown_outcome_unless_nothing_can_have_changed(
+    monkeypatch: pytest.MonkeyPatch,
+    message: str | None,
+    validate_only: bool,
+    expected: type[Exception],
+) -> None:
+    row = CreatableTopicResult(error_code=ErrorCode.REQUEST_TIMED_OUT, error_message=message)
+    monkeypatch.setattr(kafka_client, "KafkaLink", Link(CreateTopicsResponse(topics=[row])))
+    create = partial(topics.create, name="orders", validate_only=validate_only)
+    with pytest.raises(expected):
+        KafkaClient.run("one:9092", DEADLINE_S, PLAIN_TEXT, create)
