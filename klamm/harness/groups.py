@@ -100,7 +100,5 @@ async def share_group(harness: Harness, name: str) -> list[SharedRecord]:
 
 
 async def _request(harness: Harness, work: Callable[[KafkaClient], Awaitable[Result]]) -> Result:
-    # A paused broker accepts connections, and would keep the client waiting.
-    brokers = sorted(map(harness.local.node, harness.brokers), key=lambda broker: broker.paused)
-    servers = ",".join(broker.layout.address for broker in brokers)
+    servers = harness.local.bootstrap_servers
     return await KafkaClient.call(servers, TIMEOUT_S, harness.security, work, client_id=OBSERVER)
