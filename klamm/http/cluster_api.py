@@ -57,7 +57,7 @@ class Node(Model):
 
 class ClusterState(Model):
     bootstrap_servers: str
-    """For Kafka clients."""
+    """The brokers' addresses, for Kafka clients."""
     nodes: list[Node]
     state: list[str]
     """The active controller, nodes that are down, partitions without a leader or with replicas that
@@ -78,20 +78,20 @@ class GroupState(Model):
     state: str
     members: int
     lag: int
-    """Records beyond the committed offsets."""
+    """The number of records after the group's committed offsets."""
 
 
 class FaultState(Model):
     id: int
     fault: dict[str, Any]
     hits: int
-    """How many requests it has affected."""
+    """The number of requests that the fault has affected."""
 
 
 class Cut(Model):
     node: str
     others: list[str] = []
-    """Names of nodes, or "clients". None stands for all."""
+    """Names of other nodes, or "clients". An empty list means all nodes and clients."""
 
 
 class CutState(Cut):
@@ -106,8 +106,8 @@ class Advance(Model):
     minutes: float = 0
     seconds: float = 0
     clients: bool = False
-    """Let it also pass for what clients have begun: sessions of group members, rebalances and
-    transactions can time out."""
+    """Also advance the clocks for the timeouts of clients, so that sessions of group members,
+    rebalances and transactions can time out."""
 
 
 NEEDS = {
@@ -118,31 +118,31 @@ NEEDS = {
     "lag_max": "group",
     "hits": "fault",
 }
-"""Fields of a condition that say something about another one."""
+"""The fields of a condition that are only valid together with another field."""
 
 
 class Condition(Model):
-    """What to wait for. All that is given must be true at once."""
+    """What to wait for. All given fields must be true at the same time."""
 
     topic: str | None = None
-    """All its partitions have leaders."""
+    """All partitions of this topic have leaders."""
     in_sync: bool = False
     """All replicas of the topic, or of all topics, are in sync."""
     partition: int = Field(0, ge=0)
-    """Of the topic, for `leader_not`."""
+    """The partition of the topic that `leader_not` refers to."""
     leader_not: str | None = None
-    """Another broker than this leads the partition."""
+    """The partition's leader is not the broker with this name."""
     group: str | None = None
     group_state: str | None = None
     """stable, empty, preparing_rebalancing, …"""
     members: int | None = None
     """The number of the group's members."""
     lag_max: int | None = None
-    """The group has at most so many records before it."""
+    """The group's lag is at most this."""
     fault: int | None = None
     """The id of a fault."""
     hits: int = Field(1, ge=1)
-    """The fault has affected so many requests."""
+    """The fault has affected at least this many requests."""
     timeout_s: float = Field(TIMEOUT_S, gt=0, le=WAIT_S_MAX)
 
     @model_validator(mode="after")
@@ -174,7 +174,8 @@ def node_routes(
 
     @routes.post("/{node}/{action}")
     async def change_node(node: str, action: Action) -> Node:
-        """Returns when it is done. A started node is ready then."""
+        """Kill, stop, pause, resume, start or restart a node. The response comes when the process
+        has ended, or when a started node is ready."""
         known = states()
         if node not in known:
             raise HTTPException(404, f"there is no {node}; there are {', '.join(known)}")
@@ -209,14 +210,18 @@ class Numbered(Generic[Item]):
         return list(self._items.items())
 
     def find(self, number: int) -> Item:
-        """Raises: HTTPException: There is none with this id."""
+        """The item with this id.
+
+        Raises:
+            HTTPException: There is no such item.
+        """
         if number not in self._items:
             there_are = ", ".join(map(str, self._items)) or "none"
             raise HTTPException(404, f"there is no {self._kind} {number}; there are {there_are}")
         return self._items[number]
 
     def remove(self, number: int) -> Item:
-        """Raises: HTTPException: As `find`."""
+        """Remove and return an item. Raises the errors of `find`."""
         item = self.find(number)
         self._items.pop(number, None)
         return item
@@ -255,12 +260,12 @@ def _fault_routes(harness: Harness, injected: Numbered[AsyncRequestFault]) -> AP
         """Let the next requests of clients fail that match all of `api` (Kafka's name, as
         "Produce"), `topic`, `partition`, `group`, `transactional_id`, `client_id` and `node`.
 
-        `then` says what happens: "request lost" (it is not carried out, and the connection closes),
-        "response lost" (it is carried out, and the connection closes), "request held" or "response
-        held" (until it is released), "request late" or "response late" (by `delay_ms`), "broker
-        killed" (when it has carried it out), or Kafka's name of an error. `after`: so many matching
-        requests are handled as usual first. `times`: so many are affected in the whole cluster,
-        null for all."""
+        `then` says what happens: "request lost" (the broker closes the connection without handling
+        the request), "response lost" (it handles the request, then closes the connection), "request
+        held" or "response held" (until the fault is released), "request late" or "response late"
+        (by `delay_ms`), "broker killed" (after it has handled the request), or Kafka's name of an
+        error. `after`: this many matching requests are handled as usual first. `times`: this many
+        requests fail in the whole cluster; null means all."""
         return _fault_state(*injected.add(await harness.call(faults.inject(harness, fault))))
 
     @routes.get("")
@@ -273,14 +278,14 @@ def _fault_routes(harness: Harness, injected: Numbered[AsyncRequestFault]) -> AP
 
     @routes.post("/{id}/release")
     async def release_fault(id_: Id) -> FaultState:
-        """Let the requests that it holds go on. It holds no others after that."""
+        """Release the requests and responses that the fault holds. It holds no later ones."""
         fault = injected.find(id_)
         await fault.release()
         return _fault_state(id_, fault)
 
     @routes.delete("/{id}")
     async def end_fault(id_: Id) -> FaultState:
-        """End it. What it holds goes on. Returns its last state."""
+        """End the fault, and release the requests that it holds. Returns its last state."""
         fault = injected.remove(id_)
         await fault.end()
         return _fault_state(id_, fault)
@@ -323,13 +328,13 @@ def _state_routes(harness: Harness) -> APIRouter:
 
     @routes.get("/active-controller")
     async def active_controller() -> Node:
-        """Waits until there is one."""
+        """The active controller. Waits until a controller is active."""
         name = await harness.call(status.active_controller(harness))
         return Node(name=name, state=harness.nodes[name])
 
     @routes.get("/topics/{topic}")
     async def describe_topic(topic: str) -> list[Partition]:
-        """Who leads the partitions of a topic."""
+        """The leader, in-sync replicas and replicas of each partition of a topic."""
         found = await harness.call(status.topics(harness, topic))
         if not found:
             raise HTTPException(404, f"there is no topic {topic}")
@@ -345,7 +350,7 @@ def _state_routes(harness: Harness) -> APIRouter:
 
     @routes.get("/groups/{group}")
     async def describe_group(group: GroupId) -> GroupState:
-        """Who coordinates a consumer group, and how far it is."""
+        """The coordinator, state, number of members and lag of a consumer group."""
         now = await harness.call(groups.group(harness, group))
         return GroupState(
             coordinator=await harness.call(groups.coordinator(harness, group)),
@@ -364,7 +369,7 @@ def _test_routes(
 
     @routes.post("/wait", status_code=204)
     async def wait(condition: Condition) -> None:
-        """Wait until something is true."""
+        """Wait until a condition is true. After its timeout, the status is 504."""
         fault = None if condition.fault is None else injected.find(condition.fault)
         if condition.leader_not is not None:
             check_known("leader_not", condition.leader_not, harness.brokers)
@@ -382,15 +387,17 @@ def _test_routes(
 
     @routes.post("/advance", status_code=204)
     async def advance(time: Advance) -> None:
-        """Make everything older that brokers have stored, as if this time had passed. Returns when
-        they have done what is due: retention, compaction, and the expiry of committed offsets,
-        producer ids and transactional ids. What is stored later is new."""
+        """Advance the brokers' clocks for stored data, as if this much time had passed. The
+        response comes when the brokers have applied retention and compaction, and have removed
+        expired committed offsets, producer ids and transactional ids. Data that is stored later has
+        its real age."""
         await harness.call(faults.advance(harness, **time.model_dump()))
 
     @routes.get("/timeline", name="timeline")
     async def list_timeline(since: float = 0.0) -> list[str]:
-        """What was done to the cluster, and how it reacted, in one line for each event. `since`: in
-        seconds since the Unix epoch."""
+        """What was done to the cluster, over HTTP or by commands such as `klamm kill`, and how the
+        cluster reacted: one line for each event. Events before `since`, in seconds since the Unix
+        epoch, are left out."""
         return (await harness.call(timeline(harness, since))).splitlines()
 
     @routes.post("/reset", status_code=204, name="reset")

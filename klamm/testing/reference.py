@@ -20,7 +20,7 @@ your application with pytest](../how-to/test-with-pytest.md) has examples. `asyn
 
 Nodes have the names `controller-1`, `controller-2`, …, `broker-1`, `broker-2`, …
 
-Every method has a timeout, and can raise the following errors. Those that Python lacks are in
+Every method has a timeout, and can raise the following errors. Klamm's own error classes are in
 `klamm.common.errors`.
 
 - `CommandError`: There is no node of that name.
@@ -77,7 +77,7 @@ def _parameters(method: Callable[..., object]) -> str:
     """The parameters with their defaults, without types, and without `self` or the harness."""
     nothing = inspect.Parameter.empty
     signature = inspect.signature(method)
-    _, *others = signature.parameters.values()
+    others = [*signature.parameters.values()][0 if inspect.ismethod(method) else 1 :]
     parameters = [other.replace(annotation=nothing) for other in others]
     return str(signature.replace(parameters=parameters, return_annotation=nothing))
 
