@@ -62,10 +62,12 @@ def test_help_lists_every_command_without_importing_it(capsys: pytest.CaptureFix
         assert run([name, "--help"]) == 0, "a listed command does not exist"
 
 
-def test_help_imports_no_large_libraries() -> None:
-    """gRPC, clients and tables are imported only when a command needs them."""
+@pytest.mark.parametrize("module", ["cli.app", "harness.lifecycle", "http.thread"])
+def test_help_and_up_import_no_large_libraries(module: str) -> None:
+    """gRPC, clients and tables are imported only when a command needs them. `klamm up` forks, which
+    gRPC does not survive."""
     script = (
-        "import sys, klamm.cli.app\n"
+        f"import sys, klamm.{module}\n"
         "heavy = {'grpc', 'google.protobuf', 'confluent_kafka', 'rich', 'asyncio.subprocess',"
         " 'prometheus_client', 'klamm.v1'}\n"
         "print(sorted(heavy & set(sys.modules)))"
