@@ -1,9 +1,11 @@
 """Tells a test what a request was to change that a fault affects: records, or a group's offsets."""
 
 from base64 import b64encode
+from functools import partial
 from typing import Any
 
 from broker.api.context import BrokerServices, RequestContext
+from klamm.common.faults.recorded import AffectedPartition
 from klamm.common.ids import TopicId
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.schema import ZERO_UUID
@@ -15,39 +17,34 @@ _COMMITS = (ApiKey.OFFSET_COMMIT, ApiKey.TXN_OFFSET_COMMIT)
 
 
 def affected_partitions(
-    services: BrokerServices, context: RequestContext, request: Any
-) -> list[dict[str, object]]:
-    """The partitions of a request, as `AffectedPartition` has them, but without `then`. Empty for
-    requests that change neither records nor offsets."""
+    services: BrokerServices, context: RequestContext, request: Any, then: str
+) -> list[AffectedPartition]:
+    """The records or committed offsets that a request would write, for each partition. `then` is
+    the fault's outcome. Empty for requests that write neither."""
+    affected = partial(AffectedPartition, then=then, client_id=context.client_id or "")
     if context.api_key is ApiKey.PRODUCE:
-        rows = [
-            (topic, row.index, {"batch": b64encode(row.records).decode()})
+        return [
+            affected(
+                topic=name,
+                partition=row.index,
+                offset=_end_offset(services, name, row.index),
+                batch=b64encode(row.records).decode(),
+            )
             for topic in request.topic_data
+            if (name := topic_name(services, topic.name, topic.topic_id))
             for row in topic.partition_data
             if 0 < len(row.records or b"") <= RECORDS_BYTES_MAX
         ]
-    elif context.api_key in _COMMITS:
-        rows = [
-            (
-                topic,
-                row.partition_index,
-                {"group": request.group_id, "offset": row.committed_offset},
-            )
-            for topic in request.topics
-            for row in topic.partitions
-        ]
-    else:
-        return []
     return [
-        {
-            "client_id": context.client_id or "",
-            "topic": name,
-            "partition": index,
-            "offset": _end_offset(services, name, index),
-            **more,
-        }
-        for topic, index, more in rows
+        affected(
+            topic=name,
+            partition=row.partition_index,
+            offset=row.committed_offset,
+            group=request.group_id,
+        )
+        for topic in (request.topics if context.api_key in _COMMITS else ())
         if (name := topic_name(services, topic.name, topic.topic_id))
+        for row in topic.partitions
     ]
 
 

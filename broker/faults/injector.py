@@ -21,7 +21,7 @@ from broker.api.declaration import Api, Role
 from broker.api.error_responses import error_response
 from broker.api.served import APIS
 from broker.faults.affected import affected_partitions, topic_name
-from broker.faults.link import Advance, Affected, FaultLink, Look
+from broker.faults.link import FaultLink, OnAdvance, OnLook
 from broker.faults.reads import Reads
 from broker.faults.responses import has_error, keep_innermost_errors, merge
 from broker.listener.dispatch import ConnectionFault
@@ -30,7 +30,8 @@ from broker.replica.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.faults.fault import OBSERVER, REQUEST_LOST, RESPONSE_LOST, Fault
 from klamm.common.faults.matching import SELECTORS, Affects, Place, divided
-from klamm.common.faults.recorded import ReadStart, RecordedRequest
+from klamm.common.faults.messages import SetFaults
+from klamm.common.faults.recorded import AffectedPartition, RecordedRequest
 from klamm.common.ids import TopicId
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.codec import decode_response
@@ -45,6 +46,8 @@ log = logger(__name__)
 CLIENTS = "clients"
 """Stands for all callers except other brokers."""
 
+Affected = list[AffectedPartition]
+
 Happens = Callable[[int, Affected], Awaitable[bool]]
 """Asks whether the fault with this number affects a request; see `FaultLink.happens`."""
 
@@ -55,51 +58,42 @@ class Faults:
     def __init__(self, table: MutableMapping[int, Api], authorizer: Authorizer | None) -> None:
         self._table, self._originals = table, dict(table)
         self._authorizer = authorizer
-        self._link: FaultLink | None = None
-        self._reads = Reads(self._notice)
-        self._cut: frozenset[str] = frozenset()
+        self._link = FaultLink(self.apply)
+        self._reads = Reads(self._link.send)
+        self._cut: tuple[str, ...] = ()
         self._cut_changed = asyncio.Event()
 
-    async def follow(self, socket: str, node: str, advance: Advance, look: Look) -> None:
+    async def follow(self, socket: str, node: str, advance: OnAdvance, look: OnLook) -> None:
         """Apply the faults of the cluster, and the time that tests add, from now on. Tell them
         about share groups."""
         try:
-            self._link = await FaultLink.connect(socket, node, self.apply, advance, look)
+            await self._link.connect(socket, node, advance, look)
         except OSError as error:
             log.warning("no faults can be injected", socket=socket, reason=str(error))
 
-    def apply(
-        self,
-        faults: Mapping[int, Fault],
-        cut: frozenset[str],
-        is_recording: bool,
-        notices_reads: bool,
-    ) -> None:
-        """Put these faults in force, and no others; see `FaultLink`."""
-        self._cut = cut
+    def apply(self, wanted: SetFaults) -> None:
+        """Replace the faults in force: wrap the handlers that need it, and restore the others."""
+        self._cut = wanted.cut
         self._cut_changed.set()
         self._cut_changed = asyncio.Event()
         for key, api in self._originals.items():
             of_api = {
                 number: fault
-                for number, fault in faults.items()
+                for number, fault in wanted.faults.items()
                 if fault.api in (None, api.key.title)
             }
-            if of_api or is_recording:
+            if of_api or wanted.is_recording:
                 api = APIS[key]
                 if of_api:
-                    api = _FaultyApi(api, of_api, self._happens).declaration
-                if is_recording:
+                    api = _FaultyApi(api, of_api, self._link.happens).declaration
+                if wanted.is_recording:
                     api = replace(api, handle=partial(self._handle_and_record, api))
                 api = api if self._authorizer is None else authorized(api, self._authorizer)
-            if notices_reads and api.key is ApiKey.FETCH:
+            if wanted.notices_reads and api.key is ApiKey.FETCH:
                 api = replace(api, handle=partial(self._read, api.handle))
-            if cut:
+            if wanted.cut:
                 api = replace(api, handle=partial(self._unless_cut, api.handle))
             self._table[key] = api
-
-    async def _happens(self, number: int, affected: Affected) -> bool:
-        return self._link is not None and await self._link.happens(number, affected)
 
     def _handle_and_record(
         self, api: Api, services: BrokerServices, context: RequestContext, request: Any
@@ -126,9 +120,8 @@ class Faults:
         answer: Answer | Awaitable[Answer],
     ) -> Answer:
         answer = await _wait_for_answer(answer)
-        if self._link is not None:
-            client_id, is_done = context.client_id or "", not has_error(answer)
-            self._link.record(RecordedRequest(api.key.title, client_id, places, is_done))
+        client_id, is_done = context.client_id or "", not has_error(answer)
+        self._link.send(RecordedRequest(api.key.title, client_id, places, is_done))
         return answer
 
     def _read(
@@ -138,10 +131,6 @@ class Faults:
         if not _is_of_application(context):
             return handle(services, context, request)
         return self._reads.handle(handle, services, context, request)
-
-    def _notice(self, start: ReadStart) -> None:
-        if self._link is not None:
-            self._link.notice(start)
 
     def _unless_cut(
         self, handle: Handler, services: BrokerServices, context: RequestContext, request: Any
@@ -265,7 +254,9 @@ class _FaultyApi:
         services: BrokerServices, context: RequestContext, affected: Any, fault: Fault
     ) -> Affected:
         """What the affected part of a request was to change. Not for each of countless requests."""
-        return [] if fault.times is None else affected_partitions(services, context, affected)
+        if fault.times is None:
+            return []
+        return affected_partitions(services, context, affected, fault.then)
 
     def _divided(
         self, services: BrokerServices, context: RequestContext, request: Any, fault: Fault

@@ -1,40 +1,24 @@
 """Tells brokers which faults are in force, and counts how often each has happened. Also tells them
 how much time a test has added.
 
-Runs in the process that started the brokers. Each broker keeps a connection to its Unix socket, and
-both sides send lines of JSON:
-
-    ─▶ {"node": "broker-1"}                                                 first of all
-    ◀─ {"version": 7, "faults": {"3": {"api": …}}, "cut": ["clients"]}      after each change
-    ─▶ {"applied": 7}
-    ─▶ {"ask": 12, "fault": 3, "affected": [{…}]}       a request matches fault 3; it was to change
-                                                        `AffectedPartition`s
-    ◀─ {"ask": 12, "happens": true}                     after its delay, or when it is released
-    ─▶ {"request": {"api": …}}                          a request was handled: `RecordedRequest`
-    ─▶ {"read": {"topic": …}}                           a client begins to read: `ReadStart`
-    ◀─ {"advance": 2, "by_ms": 60000, "stored": [[at, by], …], "clients": []}      time was added
-    ─▶ {"advanced": 2}                                  and everything that is due then is done
-    ◀─ {"look": 5, "group": "workers"}                  a test asks about a share group
-    ─▶ {"seen": 5, "records": [{…}]}                    `SharedRecords`
-
-`cut` has those to whom the broker does not respond. With `"is_recording": true`, it sends the
-requests that it handles; with `"notices_reads": true`, where clients begin to read.
-`stored` and `clients` are `AddedTime.calls`.
+Runs in the process that started the brokers. Each broker keeps a connection to the service's Unix
+socket; `klamm.common.faults.messages` has the messages.
 """
 
 import asyncio
-import json
 import time
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import Any, assert_never
 
 from klamm.common.errors import CommandError, StartError
+from klamm.common.faults import messages
 from klamm.common.faults.added_time import AddedTime
-from klamm.common.faults.fault import BROKER_KILLED, LINE_BYTES_MAX, Fault, InvalidFaultError
+from klamm.common.faults.fault import BROKER_KILLED, Fault, InvalidFaultError
 from klamm.common.faults.recorded import (
     AffectedPartition,
     ReadStart,
@@ -86,18 +70,18 @@ class InjectedFault:
 class _Broker:
     """The connection of a broker."""
 
-    def __init__(self, name: str, writer: asyncio.StreamWriter) -> None:
-        self.name, self._writer = name, writer
-        self.applied = 0
-        """The latest version that it has confirmed."""
-        self.advanced = 0
-        """The latest call of `advance` that it has confirmed."""
-        self.seen: tuple[int, list[SharedRecords]] = 0, []
-        """The latest call of `look` that it has answered, and the answer."""
+    def __init__(self, writer: asyncio.StreamWriter) -> None:
+        self.name, self._writer = "", writer
+        self.pending: dict[int, messages.Command] = {}
+        """The commands that the broker has not confirmed yet, by their numbers."""
+        self.seen: Sequence[SharedRecords] = ()
+        """The broker's response to the latest `Look`."""
 
-    def send(self, message: dict[str, object]) -> None:
+    def send(self, message: messages.ToBroker) -> None:
+        if not isinstance(message, messages.Decision):
+            self.pending[message.number] = message
         if not self._writer.is_closing():
-            self._writer.write(json.dumps(message).encode() + b"\n")
+            self._writer.write(messages.encode(message))
 
 
 class FaultService:
@@ -128,9 +112,8 @@ class FaultService:
         self._notices_reads = False
         self.noticed: list[AffectedPartition | ReadStart] = []
         """What faults have affected, and where clients have begun to read, in this order."""
-        self._version = self._last_number = 0
+        self._fault_numbers, self._commands = count(1), count(1)
         self._stored = self._clients = AddedTime()
-        self._advances = self._looks = 0
         self._advancing = asyncio.Lock()
         self._confirmed = asyncio.Event()
         """Set after each confirmation, and when a broker is gone."""
@@ -141,7 +124,7 @@ class FaultService:
             return
         try:
             self._server = await asyncio.start_unix_server(
-                self._serve, self.socket, limit=LINE_BYTES_MAX
+                self._serve, self.socket, limit=messages.LINE_BYTES_MAX
             )
             self._socket_inode = self.socket.stat().st_ino
         except OSError as error:
@@ -166,8 +149,7 @@ class FaultService:
         """
         if len(self._in_force()) >= FAULTS_MAX:
             raise InvalidFaultError("faults", f"at most {FAULTS_MAX} can be in force")
-        self._last_number += 1
-        self._faults[self._last_number] = injected = InjectedFault(fault, outlives_clear)
+        self._faults[next(self._fault_numbers)] = injected = InjectedFault(fault, outlives_clear)
         await self._apply()
         return injected
 
@@ -230,22 +212,24 @@ class FaultService:
             if not injected.fault.is_used_up(injected.matches)
         }
 
-    def _send_changes(self) -> None:
-        self._version += 1
+    def _send(self, command: Callable[[int, str], messages.Command]) -> int:
+        """Send a command to all brokers, and return its number. `command` makes it from this number
+        and a broker's name."""
+        number = next(self._commands)
         for broker in self._brokers:
-            broker.send(self._state(broker.name))
+            broker.send(command(number, broker.name))
+        return number
 
     async def _apply(self) -> None:
-        """Send the changes to all brokers, and wait until they are in force."""
-        self._send_changes()
-        version = self._version
-        await self._confirm(lambda broker: broker.applied >= version, "apply the faults")
+        """Send the current faults to all brokers, and wait until they are in force."""
+        await self._confirm(self._send(self._state), "apply the faults")
 
-    async def _confirm(self, is_done: Callable[[_Broker], bool], what: str) -> None:
-        """Wait until all brokers that run have confirmed something."""
+    async def _confirm(self, number: int, what: str) -> None:
+        """Wait until all running brokers have confirmed the command with this number. `what`
+        describes the command in the TimeoutError."""
 
         def missing() -> list[str]:
-            return [broker.name for broker in self._running() if not is_done(broker)]
+            return [broker.name for broker in self._running() if number in broker.pending]
 
         try:
             async with asyncio.timeout(APPLY_TIMEOUT_S):
@@ -279,11 +263,9 @@ class FaultService:
         """The records that a share group was given, and has not finished. Raises: TimeoutError: A
         broker does not respond."""
         async with self._advancing:
-            self._looks += 1
-            for broker in self._brokers:
-                broker.send({"look": self._looks, "group": group})
-            await self._confirm(lambda broker: broker.seen[0] == self._looks, "respond")
-            found = [records for broker in self._running() for records in broker.seen[1]]
+            number = self._send(lambda number, _: messages.Look(number, group))
+            await self._confirm(number, "respond")
+            found = [records for broker in self._running() for records in broker.seen]
         live = {(records.topic, records.partition) for records in found if not records.is_stored}
         return [
             records
@@ -292,84 +274,68 @@ class FaultService:
         ]
 
     async def _do_what_is_due(self, by_ms: int) -> None:
-        self._advances += 1
-        for broker in self._brokers:
-            broker.send({**self._added_time(), "by_ms": by_ms})
-        number = self._advances
-        await self._confirm(lambda broker: broker.advanced >= number, "do all that is due")
+        number = self._send(lambda number, _: self._added_time(number, by_ms))
+        await self._confirm(number, "do all that is due")
 
-    def _added_time(self) -> dict[str, object]:
-        return {
-            "advance": self._advances,
-            "stored": self._stored.calls,
-            "clients": self._clients.calls,
-        }
+    def _added_time(self, number: int, by_ms: int | None) -> messages.AdvanceTime:
+        return messages.AdvanceTime(number, self._stored, self._clients, by_ms)
 
-    def _state(self, broker: str) -> dict[str, object]:
+    def _state(self, number: int, broker: str) -> messages.SetFaults:
         faults = {
-            number: fault.to_dict()
-            for number, fault in self._in_force().items()
-            if fault.node in (None, broker)
+            key: fault for key, fault in self._in_force().items() if fault.node in (None, broker)
         }
-        return {
-            "version": self._version,
-            "faults": faults,
-            "cut": sorted(self._cut.get(broker, ())),
-            **({"is_recording": True} if self._is_recording else {}),
-            **({"notices_reads": True} if self._notices_reads else {}),
-        }
+        cut = tuple(sorted(self._cut.get(broker, ())))
+        return messages.SetFaults(number, faults, cut, self._is_recording, self._notices_reads)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        broker = None
+        broker = _Broker(writer)
         try:
-            broker = _Broker(json.loads(await reader.readline())["node"], writer)
-            self._brokers.add(broker)
-            added = self._added_time() if self._advances else {}
-            broker.send({**self._state(broker.name), **added})
             while line := await reader.readline():
-                message = json.loads(line)
-                if "ask" in message:
-                    affected = message.get("affected", ())
-                    self._on_match(broker, message["ask"], message["fault"], affected)
-                    continue
-                if "read" in message:
-                    self._notice([ReadStart(**message["read"])])
-                    continue
-                if "request" in message:
-                    if len(self._recorded) < RECORDED_MAX:
-                        self._recorded.append(RecordedRequest(**message["request"]))
-                    continue
-                if "seen" in message:
-                    seen = [SharedRecords(**records) for records in message["records"]]
-                    broker.seen = message["seen"], seen
-                broker.applied = message.get("applied", broker.applied)
-                broker.advanced = message.get("advanced", broker.advanced)
-                self._confirmed.set()
-        except (OSError, ValueError, KeyError, TypeError):
-            pass  # The broker was killed, or it was none.
+                self._on_message(broker, messages.decode(line))
+        except (OSError, ValueError, KeyError, TypeError, AttributeError):
+            pass  # The broker was killed, or the caller is not a broker.
         except asyncio.CancelledError:
             pass  # The process ends. Python 3.11 would print a traceback.
         finally:
             writer.close()
-            if broker is not None:
-                self._brokers.discard(broker)
+            self._brokers.discard(broker)
+            self._confirmed.set()
+
+    def _on_message(self, broker: _Broker, message: messages.ToService) -> None:
+        match message:
+            case messages.Hello():
+                broker.name = message.node
+                self._brokers.add(broker)
+                if self._stored.calls or self._clients.calls:
+                    broker.send(self._added_time(next(self._commands), None))
+                broker.send(self._state(next(self._commands), broker.name))
+            case messages.Done():
+                if isinstance(broker.pending.pop(message.number), messages.Look):
+                    broker.seen = message.records
                 self._confirmed.set()
+            case messages.Matched():
+                self._on_match(broker, message)
+            case ReadStart():
+                self._notice([message])
+            case RecordedRequest():
+                if len(self._recorded) < RECORDED_MAX:
+                    self._recorded.append(message)
+            case _:
+                assert_never(message)
 
     def _notice(self, more: Sequence[AffectedPartition | ReadStart]) -> None:
         self.noticed += more[: NOTICED_MAX - len(self.noticed)]
 
-    def _on_match(
-        self, broker: _Broker, ask: int, number: int, affected: Iterable[dict[str, Any]]
-    ) -> None:
-        """A request matches a fault. Answer whether it is affected, when it may go on."""
-        injected = self._faults.get(number)
+    def _on_match(self, broker: _Broker, matched: messages.Matched) -> None:
+        """Decide whether a fault affects a request that matches it. The decision is sent when the
+        request may continue."""
+        injected = self._faults.get(matched.fault)
         happens = injected is not None and injected.count(broker.name)
-        if injected is not None and happens:
-            then = injected.fault.then
-            self._notice([AffectedPartition(then=then, **row) for row in affected])
+        if happens:
+            self._notice(matched.affected)
         if injected is not None and injected.fault.is_used_up(injected.matches):
-            self._send_changes()
-        go_on = partial(broker.send, {"ask": ask, "happens": happens})
+            self._send(self._state)
+        go_on = partial(broker.send, messages.Decision(matched.number, happens))
         if injected is None or not happens:
             go_on()
         elif injected.fault.then == BROKER_KILLED:

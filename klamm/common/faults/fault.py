@@ -17,9 +17,6 @@ REQUEST_LOST, RESPONSE_LOST = "request lost", "response lost"
 REQUEST_HELD, RESPONSE_HELD = "request held", "response held"
 REQUEST_LATE, RESPONSE_LATE = "request late", "response late"
 
-LINE_BYTES_MAX = 8 * 1024 * 1024
-"""The longest line between a broker and the fault service. All faults in force fit into it."""
-
 BROKER_KILLED = "broker killed"
 
 OUTCOMES = (

@@ -1,7 +1,6 @@
 """The service that counts faults, and a broker that only sends lines."""
 
 import asyncio
-import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -13,7 +12,9 @@ from klamm.cluster import fault_service
 from klamm.cluster.fault_service import FAULTS_MAX, FaultService
 from klamm.cluster.state import socket_path
 from klamm.common.errors import CommandError, StartError
+from klamm.common.faults import messages
 from klamm.common.faults.fault import Fault, InvalidFaultError
+from klamm.common.faults.messages import Done, Hello
 from tests.deadline import DEADLINE_S
 
 LOST = Fault(api="Produce", then="request lost")
@@ -26,16 +27,16 @@ class FakeBroker:
     @classmethod
     async def connect(cls, service: FaultService, name: str) -> "FakeBroker":
         broker = cls(*await asyncio.open_unix_connection(service.socket))
-        await broker.send({"node": name})
+        await broker.send(Hello(name))
         return broker
 
-    async def send(self, message: dict[str, object]) -> None:
-        self._writer.write(json.dumps(message).encode() + b"\n")
+    async def send(self, message: messages.ToService) -> None:
+        self._writer.write(messages.encode(message))
         await self._writer.drain()
 
     async def receive(self) -> Any:
         async with asyncio.timeout(DEADLINE_S):
-            return json.loads(await self._reader.readline())
+            return messages.decode(await self._reader.readline())
 
     def close(self) -> None:
         self._writer.close()
@@ -58,11 +59,11 @@ async def service(tmp_path: Path, paused: set[str]) -> AsyncIterator[FaultServic
 async def test_a_fault_is_in_force_when_all_brokers_say_so(service: FaultService) -> None:
     one, two = [await FakeBroker.connect(service, f"broker-{number}") for number in (1, 2)]
     for broker in (one, two):
-        assert await broker.receive() == {"version": 0, "faults": {}, "cut": []}
+        assert (await broker.receive()).faults == {}
     adding = asyncio.create_task(service.add(LOST))
     state = await one.receive()
-    assert state == {"version": 1, "faults": {"1": LOST.to_dict()}, "cut": []}
-    await one.send({"applied": 1})
+    assert state.faults == {1: LOST}
+    await one.send(Done(state.number))
     assert await two.receive() == state
     assert not adding.done()
     two.close()  # It is killed.
@@ -93,19 +94,17 @@ async def test_time_is_added_when_all_brokers_have_done_what_is_due(
     paused.add("broker-2")
     advancing = asyncio.create_task(service.advance(5, clients=True))
     first = await one.receive()
-    ((at_ms, by_ms),) = first["clients"]
-    assert by_ms == 5
-    assert first == {"advance": 1, "by_ms": 0, "stored": [], "clients": [[at_ms, 5]]}
-    await one.send({"advanced": 1})
+    assert (first.by_ms, first.stored.total_ms, first.clients.total_ms) == (0, 0, 5)
+    await one.send(Done(first.number))
     second = await one.receive()
-    assert (second["advance"], second["by_ms"], second["stored"][0][1]) == (2, 5, 5)
+    assert (second.by_ms, second.stored.total_ms, second.clients) == (5, 5, first.clients)
     assert not advancing.done()
-    await one.send({"advanced": 2})
+    await one.send(Done(second.number))
     await advancing
     assert [await hung.receive(), await hung.receive()] == [first, second]
     again = await (await FakeBroker.connect(service, "broker-1")).receive()
-    del second["by_ms"]  # It has restarted, so the sum counts.
-    assert again == {"version": 0, "faults": {}, "cut": [], **second}
+    # It has restarted, so the sum counts.
+    assert (again.by_ms, again.stored, again.clients) == (None, second.stored, second.clients)
 
 
 async def test_there_are_limits(service: FaultService, tmp_path: Path) -> None:

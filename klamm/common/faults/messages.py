@@ -1,0 +1,144 @@
+"""The messages between the `FaultService` and a broker, and their encoding. Pure.
+
+Each message is one line of JSON: its fields, and `type`, the name of its class.
+
+    broker                                        service
+      ── Hello ─────────────────────────────────────▶   first of all
+      ◀── AdvanceTime (if time was added), SetFaults ─   before the broker serves clients
+
+      ◀── a Command: SetFaults, AdvanceTime or Look ──   at any time
+      ── Done ──────────────────────────────────────▶   when the command is carried out
+
+      ── Matched ───────────────────────────────────▶   a request matches a fault
+      ◀── Decision ───────────────────────────────────   when the request may continue
+
+      ── RecordedRequest, ReadStart ────────────────▶   if SetFaults asks for them
+"""
+
+import json
+from dataclasses import asdict, dataclass, field, is_dataclass
+from functools import cache
+from typing import Any, get_args, get_origin, get_type_hints
+
+from klamm.common.faults import recorded
+from klamm.common.faults.added_time import AddedTime
+from klamm.common.faults.fault import Fault
+
+LINE_BYTES_MAX = 8 * 1024 * 1024
+"""The size limit of an encoded message. All faults in force fit into it."""
+
+
+@dataclass(frozen=True, slots=True)
+class SetFaults:
+    """Replaces a broker's faults, and what it reports. The defaults switch everything off."""
+
+    number: int = 0
+    """Identifies the command in `Done`."""
+    faults: dict[int, Fault] = field(default_factory=dict)
+    """The faults in force, by their numbers."""
+    cut: tuple[str, ...] = ()
+    """The callers that get no responses: names of brokers, or "clients"."""
+    is_recording: bool = False
+    """Whether the broker sends a `RecordedRequest` for each request of a client."""
+    notices_reads: bool = False
+    """Whether the broker sends a `ReadStart` when a client begins to read a partition."""
+
+
+@dataclass(frozen=True, slots=True)
+class AdvanceTime:
+    """A test has added time. The broker does the work that is due because of it, such as retention
+    and expiry."""
+
+    number: int
+    """Identifies the command in `Done`."""
+    stored: AddedTime
+    """All time that was added to the age of stored data."""
+    clients: AddedTime
+    """All time that was added to the sessions, locks and transactions of clients."""
+    by_ms: int | None
+    """The milliseconds that this command adds to `stored`. None for a broker that has just
+    started."""
+
+
+@dataclass(frozen=True, slots=True)
+class Look:
+    """Asks for the records that were delivered to a share group, and are not finished."""
+
+    number: int
+    """Identifies the command in `Done`."""
+    group: str
+
+
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """The response to `Matched`. It is sent after the fault's delay, or when the test releases the
+    request."""
+
+    number: int
+    """The number of the `Matched` message."""
+    happens: bool
+    """Whether the fault affects the request."""
+
+
+@dataclass(frozen=True, slots=True)
+class Hello:
+    """A broker's first message."""
+
+    node: str
+    """The broker's name, such as "broker-1"."""
+
+
+@dataclass(frozen=True, slots=True)
+class Done:
+    """The broker has carried out a command."""
+
+    number: int
+    """The command's number."""
+    records: tuple[recorded.SharedRecords, ...] = ()
+    """The result of `Look`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Matched:
+    """A client's request matches a fault. The request waits for the `Decision`."""
+
+    number: int
+    """Identifies this message in the `Decision`."""
+    fault: int
+    """The fault's number in `SetFaults`."""
+    affected: list[recorded.AffectedPartition]
+    """The records or committed offsets that the request would write."""
+
+
+Command = SetFaults | AdvanceTime | Look
+ToBroker = Command | Decision
+ToService = Hello | Done | Matched | recorded.RecordedRequest | recorded.ReadStart
+
+_TYPES = {kind.__name__: kind for kind in get_args(ToBroker | ToService)}
+_field_types = cache(get_type_hints)
+
+
+def encode(message: ToBroker | ToService) -> bytes:
+    """The message as a line of JSON, with its line break."""
+    return json.dumps({"type": type(message).__name__, **asdict(message)}).encode() + b"\n"
+
+
+# Any: the caller knows the direction, and declares the result as `ToBroker` or `ToService`.
+def decode(line: bytes) -> Any:
+    """The inverse of `encode`.
+
+    Raises:
+        ValueError, KeyError, TypeError, AttributeError: The line is not a message.
+    """
+    values = json.loads(line)
+    return _build(_TYPES[values.pop("type")], values)
+
+
+def _build(kind: Any, value: Any) -> Any:
+    """Convert a value from JSON to the type `kind`. All items of a tuple have the same type."""
+    origin, inner = get_origin(kind), get_args(kind)
+    if isinstance(kind, type) and is_dataclass(kind):
+        return kind(**{name: _build(_field_types(kind)[name], value[name]) for name in value})
+    if origin is dict:
+        return {inner[0](key): _build(inner[1], item) for key, item in value.items()}
+    return origin(_build(inner[0], item) for item in value) if origin in (list, tuple) else value
