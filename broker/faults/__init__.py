@@ -5,8 +5,9 @@
     injector    wraps each handler, and makes matching requests fail, wait or get lost
     link        the connection to the process that started the broker, which counts the faults
     responses   merges a fault's errors with the results of the rest of a request
-    affected    reports what a failed request would have changed
+    affected    finds the records and offsets that an affected request would write
     reads       reports where clients begin to read
 
 The definition of a fault, and which requests match it, are in `klamm/common/faults`.
+`broker/api/under_way.py` refuses the batches that follow an injected NOT_LEADER_OR_FOLLOWER.
 """

@@ -1,4 +1,4 @@
-"""Tells a test what a request was to change that a fault affects: records, or a group's offsets."""
+"""Finds the records or committed offsets in a request that a fault affects, for a test's report."""
 
 from base64 import b64encode
 from functools import partial
@@ -11,7 +11,7 @@ from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.schema import ZERO_UUID
 
 RECORDS_BYTES_MAX = 64 * 1024
-"""Larger batches are left out."""
+"""The size limit for a reported batch. Larger batches are not reported."""
 
 _COMMITS = (ApiKey.OFFSET_COMMIT, ApiKey.TXN_OFFSET_COMMIT)
 
@@ -49,7 +49,7 @@ def affected_partitions(
 
 
 def topic_name(services: BrokerServices, name: str, topic_id: Any) -> str | None:
-    """The name of a topic that a request has the name or the id of. None: there is none."""
+    """The name of a topic that a request gives by name or by id. None if the id is unknown."""
     if topic_id == ZERO_UUID:
         return name
     known = services.image.topics.by_id.get(TopicId(topic_id))

@@ -3,9 +3,9 @@
     request ─▶ cut off? ─▶ authorized? ─▶ faults of the request ─▶ handler ─▶ faults of the response
                  waits                      error, lost, held, late              lost, held, late
 
-Only what this broker leads or coordinates is affected: for the rest, clients get
-NOT_LEADER_OR_FOLLOWER or NOT_COORDINATOR as usual. While there are no faults, the original handlers
-are in place, so that fault injection costs nothing. The same is true for recording requests.
+Faults affect only the partitions, groups and transactions that this broker leads or coordinates.
+For the others, clients get NOT_LEADER_OR_FOLLOWER or NOT_COORDINATOR as usual. While there are no
+faults and no recording, the original handlers are in place, so that fault injection costs nothing.
 """
 
 import asyncio
@@ -64,8 +64,8 @@ class Faults:
         self._cut_changed = asyncio.Event()
 
     async def follow(self, socket: str, node: str, advance: OnAdvance, look: OnLook) -> None:
-        """Apply the faults of the cluster, and the time that tests add, from now on. Tell them
-        about share groups."""
+        """Connect to the `FaultService`, and carry out its commands from now on; see
+        `FaultLink.connect`. If the service does not respond, the broker runs without faults."""
         try:
             await self._link.connect(socket, node, advance, look)
         except OSError as error:
@@ -127,7 +127,7 @@ class Faults:
     def _read(
         self, handle: Handler, services: BrokerServices, context: RequestContext, request: Any
     ) -> Answer | Awaitable[Answer]:
-        """Handle a Fetch request, and notice where the client reads."""
+        """Handle a Fetch request, and report the offsets at which the client begins to read."""
         if not _is_of_application(context):
             return handle(services, context, request)
         return self._reads.handle(handle, services, context, request)
@@ -143,8 +143,8 @@ class Faults:
     async def _after_cut(
         self, caller: str, handle: Callable[[], Answer | Awaitable[Answer]]
     ) -> Answer:
-        """Wait until the caller is not cut off any more, then answer. As after a network failure, a
-        client that has given up by then gets no response."""
+        """Wait until the caller is not cut off any more, then handle the request. As after a
+        network failure, a client that has given up by then gets no response."""
         while caller in self._cut:
             await self._cut_changed.wait()
         return await _wait_for_answer(handle())
@@ -160,7 +160,8 @@ class _FaultyApi:
 
     @property
     def declaration(self) -> Api:
-        """Requests that may wait before they are handled must not be overtaken by later ones."""
+        """The API with the wrapped handler. If a fault can hold a request, later requests of its
+        connection wait, so that they do not overtake it."""
         waits = bool(self._of_requests)
         return replace(
             self._api,
@@ -188,7 +189,8 @@ class _FaultyApi:
     async def _handle_faulty(
         self, services: BrokerServices, context: RequestContext, request: Any
     ) -> Answer:
-        """Apply the faults of requests, the oldest first, and handle what is left."""
+        """Apply the faults of requests, the oldest first, and handle the part of the request that
+        no fault has refused."""
         refused: list[Any] = []
         not_led: list[Any] = []
         for number, fault in self._of_requests.items():
@@ -241,7 +243,8 @@ class _FaultyApi:
     async def _answer_faulty(
         self, answer: Answer | Awaitable[Answer], faults: Mapping[int, tuple[Fault, Affected]]
     ) -> Answer:
-        """Only if the response has no error: otherwise the request was not carried out."""
+        """Apply the faults of responses. A response with an error is not affected, because its
+        request was not carried out."""
         answer = await _wait_for_answer(answer)
         if not has_error(answer):
             for number, (fault, partitions) in faults.items():
@@ -253,7 +256,8 @@ class _FaultyApi:
     def _partitions(
         services: BrokerServices, context: RequestContext, affected: Any, fault: Fault
     ) -> Affected:
-        """What the affected part of a request was to change. Not for each of countless requests."""
+        """The records or offsets that the affected part of a request would write. Empty for a fault
+        with `times=None`, which can affect any number of requests."""
         if fault.times is None:
             return []
         return affected_partitions(services, context, affected, fault.then)
@@ -300,14 +304,14 @@ def _refuse_what_is_under_way(
 
 
 def _is_of_application(context: RequestContext) -> bool:
-    """Whether a request is neither of another broker, nor of a test that looks at the cluster."""
+    """Whether an application has sent the request, and not a broker or a test's observer."""
     return context.client_id != OBSERVER and sending_broker(context.client_id) is None
 
 
 def _divided(
     services: BrokerServices, context: RequestContext, request: Any, affects: Affects
 ) -> tuple[Any, Any]:
-    """As `matching.divided`, with the names of topics that a request has the ids of."""
+    """As `matching.divided`, but `affects` gets topic names also if the request has topic ids."""
 
     def named(place: Place) -> bool:
         topic = place.get("topic")
@@ -324,7 +328,7 @@ async def _wait_for_answer(answer: Answer | Awaitable[Answer]) -> Answer:
 
 
 def _is_here(services: BrokerServices, role: Role, place: Place) -> bool:
-    """Whether this broker has the role that a request needs."""
+    """Whether this broker has `role` for the partition, group or transactional id in `place`."""
     try:
         match role:
             case Role.LEADER if "partition" in place:

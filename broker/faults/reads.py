@@ -1,6 +1,6 @@
-"""Tells a test where clients begin to read, and when they go back.
+"""Reports to a test the offsets at which clients begin to read, or to which they seek back.
 
-A group's committed offsets then show what none of its members can have read.
+Together with a group's committed offsets, the reports show which records the group has skipped.
 """
 
 from collections.abc import Awaitable, Callable
@@ -12,7 +12,8 @@ from broker.faults.affected import topic_name
 from klamm.common.faults.recorded import ReadStart
 
 POSITIONS_MAX = 10_000
-"""Partitions of a connection. Where it reads the others is told each time."""
+"""The limit for remembered fetch offsets per connection. For further partitions, every fetch is
+reported."""
 
 
 class Reads:
@@ -25,8 +26,8 @@ class Reads:
     def handle(
         self, handle: Handler, services: BrokerServices, context: RequestContext, request: Any
     ) -> Answer | Awaitable[Answer]:
-        """Handle a Fetch request of a client. In a fetch session, it only has the partitions whose
-        offset has changed."""
+        """Handle a Fetch request of a client. In a fetch session, the request has only the
+        partitions whose offset has changed."""
         positions = self._positions.setdefault(context.connection, {})
         for topic in request.topics:
             for row in topic.partitions:

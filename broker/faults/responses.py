@@ -1,4 +1,4 @@
-"""Responses to requests of which a fault affects only a part. Pure."""
+"""Builds the response to a request if a fault affects only a part of that request. Pure."""
 
 from dataclasses import fields, is_dataclass
 from typing import Any
@@ -19,7 +19,8 @@ def merge(results: Results, response: Any, more: Any) -> None:
 
 
 def keep_innermost_errors(results: Results | None, response: Any) -> None:
-    """Clear the error codes of everything that has results of its own, as of a whole response."""
+    """Keep error codes only at the innermost level: clear them in the response itself, and in each
+    row that has rows of its own."""
     rows = getattr(response, results.results) if results else ()
     if results and rows:
         if hasattr(response, "error_code"):

@@ -1,5 +1,5 @@
-"""Tells brokers which faults are in force, and counts how often each has happened. Also tells them
-how much time a test has added.
+"""Tells brokers which faults are in force, and counts how often each has happened. Also tells
+brokers how much time a test has added.
 
 Runs in the process that started the brokers. Each broker keeps a connection to the service's Unix
 socket; `klamm.common.faults.messages` has the messages.
@@ -32,13 +32,13 @@ FIRST_HITS_MAX = 10
 """How many hits of a fault are remembered with time and place."""
 
 RECORDED_MAX = 100_000
-"""How many requests are recorded. Later ones are not."""
+"""The limit for recorded requests. Later requests are not recorded."""
 
 NOTICED_MAX = 10_000
-"""How many affected partitions and reads are remembered, the first ones."""
+"""The limit for entries in `FaultService.noticed`. Later entries are dropped."""
 
 APPLY_TIMEOUT_S = 20.0
-"""Brokers apply a change within this time."""
+"""The timeout for brokers to confirm a command."""
 
 
 @dataclass(slots=True, eq=False)
@@ -47,18 +47,18 @@ class InjectedFault:
 
     fault: Fault
     outlives_clear: bool = False
-    """Whether only `remove` ends it."""
+    """Whether the fault stays in force after `clear`, so that only `remove` ends it."""
     matches: int = 0
-    """Requests that match, whether they were affected or not, until it is used up."""
+    """The number of requests that matched before the fault was used up, affected or not."""
     hits: int = 0
-    """Requests that were affected."""
+    """The number of requests that the fault has affected."""
     first_hits: list[tuple[float, str]] = field(default_factory=list)
-    """Time and broker of the first hits."""
+    """For each of the first hits: its time in seconds since 1970, and the broker's name."""
     waiting: list[Callable[[], None]] | None = field(default_factory=list)
-    """Let the requests that it holds go on. None once the test has released them."""
+    """One callback for each held request, which releases it. None after `release`."""
 
     def count(self, broker: str) -> bool:
-        """Count a request that matches. Returns whether it is affected."""
+        """Count a request that matches. Returns whether the fault affects the request."""
         happens = self.fault.fires(self.matches)
         self.matches += 1
         self.hits += happens
@@ -95,7 +95,7 @@ class FaultService:
     ) -> None:
         """
         Args:
-            socket: Is created by `start`.
+            socket: The path of the Unix socket, which `start` creates.
             is_paused: Whether a broker's process is paused, so that it cannot confirm changes.
             kill: Kills a broker's process.
         """
@@ -106,20 +106,25 @@ class FaultService:
         self._brokers: set[_Broker] = set()
         self._faults: dict[int, InjectedFault] = {}
         self._cut: dict[str, set[str]] = {}
-        """For each broker, those to whom it does not respond."""
+        """For each broker's name, the callers that get no responses from it."""
         self._is_recording = False
         self._recorded: list[RecordedRequest] = []
         self._notices_reads = False
         self.noticed: list[AffectedPartition | ReadStart] = []
-        """What faults have affected, and where clients have begun to read, in this order."""
+        """The writes that faults have affected, and the offsets at which clients have begun to
+        read, in the order of their arrival."""
         self._fault_numbers, self._commands = count(1), count(1)
         self._stored = self._clients = AddedTime()
         self._advancing = asyncio.Lock()
         self._confirmed = asyncio.Event()
-        """Set after each confirmation, and when a broker is gone."""
+        """Set after each confirmation, and when a broker disconnects."""
 
     async def start(self) -> None:
-        """Listen, unless it does already. Raises: StartError: The socket cannot be created."""
+        """Listen on the socket. Does nothing if the service is listening already.
+
+        Raises:
+            StartError: The socket cannot be created.
+        """
         if self._server is not None:
             return
         try:
@@ -144,8 +149,8 @@ class FaultService:
         """Put a fault in force at all brokers.
 
         Raises:
-            InvalidFaultError: There are too many.
-            TimeoutError: A broker does not confirm it.
+            InvalidFaultError: FAULTS_MAX faults are in force already.
+            TimeoutError: A broker does not confirm the change in time.
         """
         if len(self._in_force()) >= FAULTS_MAX:
             raise InvalidFaultError("faults", f"at most {FAULTS_MAX} can be in force")
@@ -154,58 +159,90 @@ class FaultService:
         return injected
 
     async def remove(self, *gone: InjectedFault) -> None:
-        """End faults. Requests that they hold go on. Raises: TimeoutError: As `add`."""
+        """End these faults, and release the requests that they hold.
+
+        Raises:
+            TimeoutError: A broker does not confirm the change in time.
+        """
         for injected in gone:
             await self.release(injected)
         self._faults = {key: fault for key, fault in self._faults.items() if fault not in gone}
         await self._apply()
 
     async def release(self, injected: InjectedFault) -> None:
-        """Let the requests that a fault holds go on, and hold no more."""
+        """Release the requests that a fault holds. The fault holds no requests after that."""
         waiting, injected.waiting = injected.waiting, None
         for go_on in waiting or ():
             go_on()
 
     async def cut(self, broker: str, caller: str) -> None:
-        """Let a broker not respond to `caller`. Raises: TimeoutError: As `add`."""
+        """Stop a broker's responses to `caller`: the name of a broker, or "clients".
+
+        Raises:
+            TimeoutError: A broker does not confirm the change in time.
+        """
         self._cut.setdefault(broker, set()).add(caller)
         await self._apply()
 
     async def join(self, broker: str, caller: str) -> None:
-        """End a `cut`. Raises: TimeoutError: As `add`."""
+        """End a `cut`: the broker responds to `caller` again.
+
+        Raises:
+            TimeoutError: A broker does not confirm the change in time.
+        """
         self._cut.get(broker, set()).discard(caller)
         await self._apply()
 
     async def clear(self) -> None:
-        """End all faults and cuts, but those that outlive it. Raises: TimeoutError: As `add`."""
+        """End all cuts, and all faults except the faults added with `outlives_clear`.
+
+        Raises:
+            TimeoutError: A broker does not confirm the change in time.
+        """
         ended = [fault for fault in self._faults.values() if not fault.outlives_clear]
         if ended or any(self._cut.values()):
             self._cut.clear()
             await self.remove(*ended)
 
     async def start_recording(self) -> None:
-        """Let the brokers record the requests of clients. Raises: TimeoutError: As `add`."""
+        """Let the brokers record the requests of clients.
+
+        Raises:
+            TimeoutError: A broker does not confirm the change in time.
+        """
         self._recorded, self._is_recording = [], True
         await self._apply()
 
     async def stop_recording(self) -> list[RecordedRequest]:
-        """Returns the requests since `start_recording` that have got a response, in the order of
-        the responses. Raises: TimeoutError: As `add`."""
+        """Stop recording. Returns the requests that got a response since `start_recording`, in the
+        order of the responses.
+
+        Raises:
+            TimeoutError: A broker does not confirm the change in time.
+        """
         self._is_recording = False
         await self._apply()  # What a broker has recorded arrives before its confirmation.
         return self._recorded
 
     async def notice_reads(self) -> None:
-        """Let the brokers tell where clients read. Raises: TimeoutError: As `add`."""
+        """Let the brokers report the offsets at which clients begin to read; see `noticed`.
+
+        Raises:
+            TimeoutError: A broker does not confirm the change in time.
+        """
         self._notices_reads = True
         await self._apply()
 
     async def catch_up(self) -> None:
-        """Wait until `noticed` has everything so far. Raises: TimeoutError: As `add`."""
+        """Wait until `noticed` has all reports that brokers have sent so far.
+
+        Raises:
+            TimeoutError: A broker does not confirm the change in time.
+        """
         await self._apply()  # As in `stop_recording`.
 
     def _in_force(self) -> dict[int, Fault]:
-        """The faults that can still happen. The others cost the brokers nothing."""
+        """The faults that are not used up, by their numbers. Only these are sent to brokers."""
         return {
             number: injected.fault
             for number, injected in self._faults.items()
@@ -243,25 +280,29 @@ class FaultService:
         return [broker for broker in self._brokers if not self._is_paused(broker.name)]
 
     async def advance(self, by_ms: int, *, clients: bool) -> None:
-        """Make everything older that brokers have stored, and with `clients` also what clients have
-        begun. Returns when the brokers have done what is due then.
+        """Advance the brokers' clocks for stored data by `by_ms` milliseconds. With `clients`, also
+        advance their clocks for sessions, locks and transactions. Returns when the brokers have
+        done the work that is due because of it, such as retention and expiry.
 
         Raises:
             CommandError: No broker runs.
-            TimeoutError: A broker has not done it in time.
+            TimeoutError: A broker does not finish that work in time.
         """
         if not self._running():
             raise CommandError("No broker runs, so there is none to do what is due.")
         async with self._advancing:
-            if clients:  # First, since what they leave behind is stored, and gets older as well.
+            if clients:  # First, because expiry stores records, which have to age as well.
                 self._clients = self._clients.plus(_now_ms(), by_ms)
                 await self._do_what_is_due(0)
             self._stored = self._stored.plus(_now_ms(), by_ms)
             await self._do_what_is_due(by_ms)
 
     async def look(self, group: str) -> list[SharedRecords]:
-        """The records that a share group was given, and has not finished. Raises: TimeoutError: A
-        broker does not respond."""
+        """The records that were delivered to a share group, and are not finished.
+
+        Raises:
+            TimeoutError: A broker does not respond in time.
+        """
         async with self._advancing:
             number = self._send(lambda number, _: messages.Look(number, group))
             await self._confirm(number, "respond")

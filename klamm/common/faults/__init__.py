@@ -3,11 +3,11 @@
 a test, or `klamm up` ──▶ FaultService ◀── one connection each ──▶ brokers
                            counts                                  match requests
 
-fault       the value: which requests, and what happens to them; also as JSON
+fault       the definition of a fault: the requests that it selects, and their outcome
 matching    finds the topics, partitions, groups … of a request that a fault affects
-recorded    a request of a client, for tests that want all of them
-messages    what the FaultService and brokers send each other, and its encoding
-added_time  how much older a test has made what brokers have stored
+recorded    brokers' reports to tests: requests, reads, affected writes, records of share groups
+messages    the messages between the FaultService and brokers, and their encoding
+added_time  the time that a test has added to the age of stored data
 
 The FaultService is in `klamm/cluster/fault_service.py`.
 """

@@ -1,10 +1,10 @@
-"""Time that a test adds to the age of what exists at that moment: `kafka.advance`. Pure.
+"""Time that a test adds to the age of the data that exists at that moment: `kafka.advance`. Pure.
 
     stored            advance(days=4)      stored      advance(days=4)      now
       ├──── 1 s ────────────┼─────── 1 s ────┼──────── 1 s ────┼────── 1 s ───┤
       └ 8 days and 4 s old                   └ 4 days and 2 s old
 
-No clock is changed, so what is stored later is new, and clients see the same timestamps as before.
+No clock is changed, so data that is stored later is new, and clients see unchanged timestamps.
 """
 
 from dataclasses import dataclass
@@ -13,19 +13,19 @@ ADDED_MS_MAX = 36_500 * 24 * 3_600_000
 """The limit for one call: a hundred years."""
 
 CALLS_MAX = 100
-"""So many calls are remembered. The two oldest ones become one: what was stored between them is
-then a little older than it should be."""
+"""The limit for remembered calls. Beyond it, the two oldest calls are merged, so data that was
+stored between them counts as older than it should."""
 
 
 @dataclass(frozen=True, slots=True)
 class AddedTime:
-    """All calls so far."""
+    """All calls of `advance` so far."""
 
     calls: tuple[tuple[int, int], ...] = ()
-    """When each was made, and how much it has added, in milliseconds. The oldest first."""
+    """For each call, the oldest first: its time since 1970, and the added time, in milliseconds."""
 
     def plus(self, now_ms: int, by_ms: int) -> "AddedTime":
-        """Add a call."""
+        """Returns a copy with one more call, which adds `by_ms` at the time `now_ms`."""
         calls = (*self.calls, (now_ms, by_ms))
         if len(calls) > CALLS_MAX:
             (_, first_ms), (second_at_ms, second_ms), *later = calls
@@ -33,10 +33,10 @@ class AddedTime:
         return AddedTime(calls)
 
     def since(self, moment_ms: int) -> int:
-        """By how much something from this moment is older than its timestamp says."""
+        """The milliseconds that were added to the age of data that was stored at `moment_ms`."""
         return sum(by_ms for at_ms, by_ms in self.calls if at_ms >= moment_ms)
 
     @property
     def total_ms(self) -> int:
-        """Never decreases."""
+        """The milliseconds that all calls have added. The sum never decreases."""
         return sum(by_ms for _, by_ms in self.calls)

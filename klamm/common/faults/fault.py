@@ -23,11 +23,11 @@ OUTCOMES = (
     *(REQUEST_LOST, RESPONSE_LOST, REQUEST_HELD, RESPONSE_HELD, REQUEST_LATE, RESPONSE_LATE),
     BROKER_KILLED,
 )
-"""What can happen to a request, besides an error."""
+"""The outcomes that a fault can have, besides an error code."""
 
 OBSERVER = "klamm-observer"
 """The client id with which a test, or the web page, looks at the cluster. Faults do not affect its
-requests: otherwise these would use them up."""
+requests, which would otherwise use up the faults."""
 
 TEST_PRODUCER = "klamm-test"
 """The client id with which a test itself produces records. A sweep tries no faults of these
@@ -45,11 +45,11 @@ _NUMBERS = {
     "after": (0, COUNT_MAX),
     "times": (1, COUNT_MAX),
 }
-"""The limits of numbers."""
+"""The minimum and maximum of each numeric field."""
 
 
 class InvalidFaultError(KlammError, ValueError):
-    """A field of a fault has an invalid value. The message has its name and what is allowed."""
+    """A field of a fault has an invalid value. The message names the field and its limits."""
 
     def __init__(self, field: str, why: str) -> None:
         super().__init__(f"{field}: {why}")
@@ -65,7 +65,7 @@ class Fault:
     """
 
     __pydantic_config__: ClassVar = {"extra": "forbid"}
-    """The HTTP API refuses unknown fields, too: a fault without them would affect other
+    """The HTTP API refuses unknown fields, too: ignoring a misspelled selector would affect other
     requests."""
     api: str | None = None
     """Kafka's name of the API: "Produce", "JoinGroup", …"""
@@ -75,13 +75,13 @@ class Fault:
     transactional_id: str | None = None
     client_id: str | None = None
     node: str | None = None
-    """The name of a broker."""
+    """The name of the broker that gets the request, such as "broker-1"."""
     then: str
     """One of OUTCOMES, or Kafka's name of an error."""
     delay_ms: int | None = None
-    """For "request late" and "response late"."""
+    """The delay in milliseconds, for "request late" and "response late"."""
     after: int = 0
-    """How many matching requests are handled as usual before."""
+    """How many matching requests are handled as usual before the fault begins."""
     times: int | None = 1
     """How many requests are affected, in the whole cluster; None for all."""
 
@@ -111,7 +111,11 @@ class Fault:
 
     @classmethod
     def from_dict(cls, values: Mapping[str, object]) -> "Fault":
-        """The inverse of `to_dict`. Raises: InvalidFaultError: A field is invalid or unknown."""
+        """The inverse of `to_dict`.
+
+        Raises:
+            InvalidFaultError: A field is invalid or unknown.
+        """
         known = [field.name for field in fields(cls)]
         for name in values:
             check_known(name, name, known)
@@ -121,14 +125,14 @@ class Fault:
         return cls(**given)
 
     def to_dict(self) -> dict[str, object]:
-        """The fields without those that have their defaults, for JSON."""
+        """The fields whose values differ from their defaults, for JSON."""
         values = {field.name: getattr(self, field.name) for field in fields(self)}
         defaults = {field.name: field.default for field in fields(self)}
         return {name: value for name, value in values.items() if value != defaults[name]}
 
     @property
     def error(self) -> ErrorCode | None:
-        """The error for the client, if `then` is one."""
+        """The error code for the client. None if `then` is one of OUTCOMES."""
         return None if self.then in OUTCOMES else ErrorCode[self.then]
 
     @property
@@ -141,15 +145,15 @@ class Fault:
 
     @property
     def is_of_response(self) -> bool:
-        """Whether it happens after the request was carried out."""
+        """Whether the fault happens after the request was carried out."""
         return self.then in (RESPONSE_LOST, RESPONSE_HELD, RESPONSE_LATE, BROKER_KILLED)
 
     def fires(self, matches: int) -> bool:
-        """Whether it affects a request before which `matches` others have matched."""
+        """Whether the fault affects the next matching request, after `matches` earlier matches."""
         return matches >= self.after and not self.is_used_up(matches)
 
     def is_used_up(self, matches: int) -> bool:
-        """Whether it affects no more requests after `matches` of them."""
+        """Whether the fault affects no more requests after `matches` requests have matched."""
         return self.times is not None and matches >= self.after + self.times
 
     def __str__(self) -> str:
@@ -163,7 +167,11 @@ class Fault:
 
 
 def check_known(field: str, value: object, known: Collection[object]) -> None:
-    """Raises: InvalidFaultError: `value` is not one of `known`."""
+    """Check the value of the field named `field`.
+
+    Raises:
+        InvalidFaultError: `value` is not one of `known`.
+    """
     if value not in known:
         there_are = ", ".join(map(str, known)) or "none"
         raise InvalidFaultError(field, f"there is no {value}; there are {there_are}")

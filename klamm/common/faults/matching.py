@@ -1,11 +1,11 @@
-"""Finds what a request is about, and divides it into what a fault affects and the rest. Pure.
+"""Divides a request into the part that a fault affects and the rest. Pure.
 
     Produce  topic_data[orders].partition_data[0, 1]         fault: topic orders, partition 0
         ─▶  affected  topic_data[orders].partition_data[0]   gets an error
         ─▶  the rest  topic_data[orders].partition_data[1]   is handled as usual
         ─▶  one response with both
 
-The names of fields in Kafka's schemas tell what they mean.
+Topics, partitions, groups and transactional ids are found by the field names in Kafka's schemas.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,7 +19,7 @@ from klamm.common.protocol.results import Results, results_of
 from klamm.common.protocol.schema import ZERO_UUID
 
 SELECTORS = ("topic", "partition", "group", "transactional_id")
-"""What requests can be selected by, besides who sends them and to whom."""
+"""The properties by which a fault selects requests, besides API, client id and broker."""
 
 _FIELDS = {
     "topic": "topic",
@@ -40,8 +40,8 @@ Affects = Callable[[Place], bool]
 
 
 def _selector(field: str, array: str) -> str | None:
-    """What a field of an element of `array` means. No field stands for the element itself, no array
-    for the request."""
+    """The selector that a field of an element of `array` holds, or None. An empty `field` stands
+    for the element itself, and an empty `array` for the request."""
     if not field:
         return next((name for name in SELECTORS if array.startswith(name)), None)
     if field == "name":
@@ -51,7 +51,7 @@ def _selector(field: str, array: str) -> str | None:
 
 @cache
 def selectors(api: ApiKey) -> frozenset[str]:
-    """Those of SELECTORS that requests of this API have, in some version."""
+    """The SELECTORS that requests of this API have, in some version."""
     found: set[str | None] = set()
     for version in (api.versions[0], api.versions[-1]):
         layout, results = message_layout(api, version, REQUEST), results_of(api, version)
@@ -65,7 +65,7 @@ def selectors(api: ApiKey) -> frozenset[str]:
 
 def divided(results: Results | None, request: Any, affects: Affects) -> tuple[Any, Any]:
     """Divide a request into the part that `affects` selects, and the rest. None stands for an empty
-    part. `results` are those of its API."""
+    part. `results` describes the arrays of the request's API."""
     return _divided(results, request, _place(request, ""), affects)
 
 
@@ -88,7 +88,7 @@ def _divided(
 
 
 def _place(message: Any, array: str) -> Place:
-    """What the fields of a request say, or those of an element of `array`."""
+    """The selectors' values in the fields of a request, or of an element of `array`."""
     if not is_dataclass(message):
         values = {"": message}
     else:
@@ -98,5 +98,5 @@ def _place(message: Any, array: str) -> Place:
 
 
 def _is_set(value: object) -> bool:
-    """Fields that a version lacks have their defaults."""
+    """Whether a field has a value. Fields that the request's version lacks are empty."""
     return value is not None and value not in ("", ZERO_UUID)

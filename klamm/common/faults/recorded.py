@@ -1,4 +1,4 @@
-"""What brokers tell a test about the requests of clients. Pure."""
+"""The reports that brokers send to a test about the requests of clients. Pure."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -12,15 +12,15 @@ class RecordedRequest:
     """Kafka's name of the API."""
     client_id: str
     places: Sequence[Mapping[str, object]]
-    """What it was about, as far as this broker was its leader or coordinator; see
-    `matching.Place`. Topics have their names."""
+    """The request's partitions, groups and transactional ids that this broker leads or
+    coordinates; see `matching.Place`. Topics are given by name."""
     is_done: bool
     """Whether the response had no error."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReadStart:
-    """A client begins to read a partition at this offset, or goes back to it. Its fields are
+    """A client begins to read a partition at this offset, or seeks back to it. Its fields are
     JSON."""
 
     client_id: str
@@ -31,36 +31,36 @@ class ReadStart:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AffectedPartition:
-    """What a request was to change in a partition, if a fault has affected it. Its fields are
-    JSON."""
+    """The records or the offset that a request would write for one partition, if a fault has
+    affected the request. Its fields are JSON."""
 
     then: str
-    """What has happened to the request; see `Fault`."""
+    """The fault's outcome; see `Fault.then`."""
     client_id: str
     topic: str
     partition: int
     offset: int
-    """The offset that a group was to commit. For Produce, the end of the log before it."""
+    """For a commit, the offset to commit. For Produce, the log end offset before the request."""
     group: str = ""
-    """Empty for Produce."""
+    """The id of the group that commits. Empty for Produce."""
     batch: str = ""
     """The records of Produce, in base64."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedRecords:
-    """Consecutive records that a share group was given, and has not finished. Its fields are
-    JSON."""
+    """Consecutive records that were delivered to a share group, and are not finished. Its fields
+    are JSON."""
 
     topic: str
     partition: int
     first: int
     last: int
     state: str
-    """Kafka's name: `acquired`, `available`, or `archiving`."""
+    """Kafka's name of the records' state: `acquired`, `available`, or `archiving`."""
     deliveries: int
     client_id: str = ""
-    """Who has acquired them."""
+    """The client id of the member that has acquired the records."""
     is_stored: bool = False
-    """Whether this is what the group's coordinator has stored. It counts only if the partition's
-    leader does not know more."""
+    """Whether the state comes from the group's coordinator. Such a state is used only if the
+    partition's leader reports no records."""
