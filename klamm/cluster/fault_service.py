@@ -16,15 +16,9 @@ from pathlib import Path
 from typing import Any, assert_never
 
 from klamm.common.errors import CommandError, StartError
-from klamm.common.faults import messages
+from klamm.common.faults import messages, recorded
 from klamm.common.faults.added_time import AddedTime
 from klamm.common.faults.fault import BROKER_KILLED, Fault, InvalidFaultError
-from klamm.common.faults.recorded import (
-    AffectedPartition,
-    ReadStart,
-    RecordedRequest,
-    SharedRecords,
-)
 
 FAULTS_MAX = 100
 
@@ -74,7 +68,7 @@ class _Broker:
         self.name, self._writer = "", writer
         self.pending: dict[int, messages.Command] = {}
         """The commands that the broker has not confirmed yet, by their numbers."""
-        self.seen: Sequence[SharedRecords] = ()
+        self.seen: Sequence[recorded.SharedRecords] = ()
         """The broker's response to the latest `Look`."""
 
     def send(self, message: messages.ToBroker) -> None:
@@ -108,9 +102,9 @@ class FaultService:
         self._cut: dict[str, set[str]] = {}
         """For each broker's name, the callers that get no responses from it."""
         self._is_recording = False
-        self._recorded: list[RecordedRequest] = []
+        self._recorded: list[recorded.RecordedRequest] = []
         self._notices_reads = False
-        self.noticed: list[AffectedPartition | ReadStart] = []
+        self.noticed: list[recorded.AffectedPartition | recorded.ReadStart] = []
         """The writes that faults have affected, and the offsets at which clients have begun to
         read, in the order of their arrival."""
         self._fault_numbers, self._commands = count(1), count(1)
@@ -213,7 +207,7 @@ class FaultService:
         self._recorded, self._is_recording = [], True
         await self._apply()
 
-    async def stop_recording(self) -> list[RecordedRequest]:
+    async def stop_recording(self) -> list[recorded.RecordedRequest]:
         """Stop recording. Returns the requests that got a response since `start_recording`, in the
         order of the responses.
 
@@ -297,7 +291,7 @@ class FaultService:
             self._stored = self._stored.plus(_now_ms(), by_ms)
             await self._do_what_is_due(by_ms)
 
-    async def look(self, group: str) -> list[SharedRecords]:
+    async def look(self, group: str) -> list[recorded.SharedRecords]:
         """The records that were delivered to a share group, and are not finished.
 
         Raises:
@@ -356,15 +350,15 @@ class FaultService:
                 self._confirmed.set()
             case messages.Matched():
                 self._on_match(broker, message)
-            case ReadStart():
+            case recorded.ReadStart():
                 self._notice([message])
-            case RecordedRequest():
+            case recorded.RecordedRequest():
                 if len(self._recorded) < RECORDED_MAX:
                     self._recorded.append(message)
             case _:
                 assert_never(message)
 
-    def _notice(self, more: Sequence[AffectedPartition | ReadStart]) -> None:
+    def _notice(self, more: Sequence[recorded.AffectedPartition | recorded.ReadStart]) -> None:
         self.noticed += more[: NOTICED_MAX - len(self.noticed)]
 
     def _on_match(self, broker: _Broker, matched: messages.Matched) -> None:

@@ -16,9 +16,8 @@ Each message is one line of JSON: its fields, and `type`, the name of its class.
 """
 
 import json
-from dataclasses import asdict, dataclass, field, is_dataclass
-from functools import cache
-from typing import Any, get_args, get_origin, get_type_hints
+from dataclasses import asdict, dataclass, field, fields, is_dataclass
+from typing import Any, get_args, get_origin
 
 from klamm.common.faults import recorded
 from klamm.common.faults.added_time import AddedTime
@@ -115,7 +114,6 @@ ToBroker = Command | Decision
 ToService = Hello | Done | Matched | recorded.RecordedRequest | recorded.ReadStart
 
 _TYPES = {kind.__name__: kind for kind in get_args(ToBroker | ToService)}
-_field_types = cache(get_type_hints)
 
 
 def encode(message: ToBroker | ToService) -> bytes:
@@ -138,7 +136,7 @@ def _build(kind: Any, value: Any) -> Any:
     """Convert a value from JSON to the type `kind`. All items of a tuple have the same type."""
     origin, inner = get_origin(kind), get_args(kind)
     if isinstance(kind, type) and is_dataclass(kind):
-        return kind(**{name: _build(_field_types(kind)[name], value[name]) for name in value})
+        return kind(**{each.name: _build(each.type, value[each.name]) for each in fields(kind)})
     if origin is dict:
         return {inner[0](key): _build(inner[1], item) for key, item in value.items()}
     return origin(_build(inner[0], item) for item in value) if origin in (list, tuple) else value
