@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from broker.replica.producer_state import NO_PRODUCER_ID, ProducerEpoch
@@ -76,12 +77,14 @@ class RefusedError(KlammError):
         self.code = code
 
 
-class Read(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Read:
     offset: int
     value: bytes
     """Empty if the record deletes its key."""
     key: bytes | None = None
-    leader_epoch: int = NO_EPOCH
+    leader_epoch: int = field(default=NO_EPOCH, compare=False)
+    """NO_EPOCH if it comes from a damaged disk."""
 
 
 class Position(NamedTuple):
@@ -255,7 +258,7 @@ class Client:
                     epoch = last.leader_epoch if trusts_epochs else NO_EPOCH
                     self._positions[topic, index] = Position(end, epoch, row.current_leader_epoch)
                 if not trusts_epochs:
-                    found = [record._replace(leader_epoch=NO_EPOCH) for record in found]
+                    found = [replace(record, leader_epoch=NO_EPOCH) for record in found]
                 return found, end
             # A bit has flipped since they were read first. Brokers find it later.
             await asyncio.sleep(self.world.rng.uniform(*AGAIN_S))
