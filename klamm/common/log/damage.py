@@ -14,32 +14,26 @@ from klamm.common.log.damaged_batch import (
     Extent,
     extent_of,
     extent_of_last,
-    header_at,
     header_to_skip,
 )
 from klamm.common.log.record_batch import HEADER_BYTES, BatchHeader, peek_header, verify_checksum
 from klamm.common.log.segment import Segment
 
 
-def find_damaged(segment: Segment, position: int) -> tuple[int, Offset]:
-    """Where the damaged batch begins because of which a read has failed at `position`, and its base
-    offset. It is the batch before if the length or the offsets of that one are damaged.
+def base_offset_at(segment: Segment, position: int) -> Offset:
+    """The offset at which the damaged batch at `position` has to begin.
 
     Raises:
-        CorruptLogError: As `Segment.walk`.
+        CorruptLogError: There is more damage before it, or no batch begins there.
     """
     start, expected = _batch_in_order(segment, position)
-    before: tuple[int, BatchHeader] | None = None
     for at, header in segment.walk(start) if position else ():
-        before, expected = (at, header), header.next_offset
-        if at + header.size_bytes >= position:
+        if at + header.size_bytes > position:
+            raise CorruptLogError(str(segment.path), at, f"no batch begins at byte {position}")
+        expected = header.next_offset
+        if at + header.size_bytes == position:
             break
-    behind = header_at(segment.read_some(position, HEADER_BYTES), 0)
-    if before is not None and (behind is None or behind.base_offset != expected):
-        at, header = before
-        if not verify_checksum(segment.read(at, at + header.size_bytes)):
-            return at, Offset(header.base_offset)
-    return position, expected
+    return expected
 
 
 def _batch_in_order(segment: Segment, position: int) -> tuple[int, Offset]:

@@ -40,7 +40,8 @@ SEARCH_OFFSETS_MAX = 2**31
 """If the offset of a batch exceeds the expected one by more than this, it does not belong to this
 log."""
 
-_ALL_BITS = 0xFFFF_FFFF
+_MISSING_BIT, _ALL_BITS = 1, 0xFFFF_FFFF
+"""The wrong bits in the checksums of a missing batch, and of a lost one."""
 
 
 class Extent(NamedTuple):
@@ -135,7 +136,7 @@ def _repaired(data: bytes, extent: Extent, base_offset: Offset, epoch: Epoch) ->
 
 def missing_batch(base_offset: Offset, next_offset: Offset, leader_epoch: Epoch) -> bytes:
     """A damaged batch that stands for missing ones."""
-    return _without_records(base_offset, next_offset, leader_epoch, wrong_bits=1)
+    return _without_records(base_offset, next_offset, leader_epoch, wrong_bits=_MISSING_BIT)
 
 
 def lost_batch(base_offset: Offset, next_offset: Offset, leader_epoch: Epoch) -> bytes:
@@ -150,6 +151,13 @@ def is_lost(data: bytes | memoryview) -> bool:
         return False
     batch = bytes(data[:HEADER_BYTES])
     return verify_checksum(changed_header(batch, crc=header.crc ^ _ALL_BITS))
+
+
+def is_placeholder(data: bytes) -> bool:
+    """Whether `data` begins with a header that was written in place of a damaged or lost batch."""
+    header = changed_header(data, batch_length=HEADER_BYTES - LENGTH_END)
+    crc = read_raw_header(header).crc
+    return is_lost(header) or verify_checksum(changed_header(header, crc=crc ^ _MISSING_BIT))
 
 
 def _without_records(

@@ -28,7 +28,6 @@ from klamm.common.errors import (
     ApiError,
     CorruptLogError,
     ErrorCode,
-    LostRecordsError,
     NoSpaceError,
     StorageError,
 )
@@ -445,9 +444,6 @@ class Log:
             with reading(segment):
                 position = segment.position_of(offset)
                 for _, header in segment.walk(position):
-                    if header.base_offset != offset:  # Only the checksum confirms where it ends.
-                        with suppress(LostRecordsError):
-                            self.read_verified(offset, 1)
                     offset = Offset(header.base_offset)
                     break
             self._segments.remove_replaced()

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from klamm.common.errors import NO_DESCRIPTOR, CorruptLogError, NoSpaceError, StorageError
 from klamm.common.ids import Epoch, Offset
+from klamm.common.log.damaged_batch import is_placeholder
 from klamm.common.log.files import Buffer, File, Files, FileSlice
 from klamm.common.log.index import (
     NO_TIMESTAMP,
@@ -192,10 +193,17 @@ class Segment:
         known = self._memo.get(offset)
         if known is not None:
             return known
-        for position, header in self._walk_from(self._offset_index.at_or_before(offset)):
+        walk = self._walk_from(self._offset_index.at_or_before(offset))
+        for position, header in walk:
+            if header.base_offset == offset:
+                self.remember(offset, position)
+                return position
             if header.last_offset >= offset:
-                if header.base_offset == offset:
-                    self.remember(offset, position)
+                try:
+                    next(walk, None)  # The next batch confirms where this one ends.
+                except CorruptLogError as error:
+                    if error.position == position:
+                        raise
                 return position
         raise CorruptLogError(str(self.path), self.size_bytes, f"no batch holds offset {offset}")
 
@@ -297,35 +305,39 @@ class Segment:
 
         Raises:
             CorruptLogError: A batch is truncated, or its header is damaged, or its base offset is
-                not the end offset of the batch before it.
+                not the end offset of the batch before it. The error has the position at which the
+                damaged batch begins.
         """
         end, expected = self.size_bytes, None if position else self.base_offset
-        window, window_start = b"", position
+        window, window_start, before = b"", position, position
         while position < end:
             at = position - window_start
             if len(window) < at + HEADER_BYTES:
                 window, window_start, at = self._file.read_at(position, window_bytes), position, 0
             if len(window) < HEADER_BYTES:
-                raise CorruptLogError(str(self.path), position, "a truncated header")
+                raise self._damage_at(position, before, "a truncated header")
             try:
                 header = peek_header(window, at)
             except CorruptBatchError as error:
-                raise CorruptLogError(str(self.path), position, str(error)) from error
+                raise self._damage_at(position, before, str(error)) from error
             if position + header.size_bytes > end:
-                raise CorruptLogError(
-                    str(self.path),
-                    position,
-                    f"only a part of the batch's {header.size_bytes} bytes is in the file",
-                )
+                reason = f"only a part of the batch's {header.size_bytes} bytes is in the file"
+                raise self._damage_at(position, before, reason)
             if not 0 <= header.last_offset - self.base_offset <= RELATIVE_OFFSET_MAX:
-                raise CorruptLogError(
-                    str(self.path), position, f"unexpected offset {header.last_offset}"
-                )
+                raise self._damage_at(position, before, f"unexpected offset {header.last_offset}")
             if expected is not None and header.base_offset != expected:
                 reason = f"a batch begins at offset {header.base_offset}, expected {expected}"
-                raise CorruptLogError(str(self.path), position, reason)
+                raise self._damage_at(position, before, reason)
             yield position, header
-            position, expected = position + header.size_bytes, header.next_offset
+            before, position, expected = position, position + header.size_bytes, header.next_offset
+
+    def _damage_at(self, position: int, before: int, reason: str) -> CorruptLogError:
+        """The error for a header that is wrong. The batch at position `before` has led to it, with
+        its length and its offsets. If its checksum does not confirm them, that batch is damaged."""
+        data = self._file.read_at(before, position - before)
+        if data and not verify_checksum(data) and not is_placeholder(data):
+            return CorruptLogError(str(self.path), before, "the checksum is not that of the bytes")
+        return CorruptLogError(str(self.path), position, reason)
 
     def truncate(self, position: int, to: Offset) -> None:
         """Truncate the file at `position`, where the batch with offset `to` begins. Durable

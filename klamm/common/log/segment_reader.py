@@ -9,7 +9,7 @@ The log of a partition returns the batches before the first damaged one; the met
 
 from klamm.common.errors import CorruptLogError, LostRecordsError
 from klamm.common.ids import Offset
-from klamm.common.log.damage import find_damaged, find_extent, let_readers_skip
+from klamm.common.log.damage import base_offset_at, find_extent, let_readers_skip
 from klamm.common.log.damaged_batch import is_lost
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.files import FileSlice
@@ -101,7 +101,7 @@ class SegmentReader:
             if isinstance(error, LostRecordsError):
                 _, lost = next(segment.walk(error.position))
                 return Offset(lost.base_offset), lost.next_offset
-            position, base_offset = find_damaged(segment, error.position)
+            position, base_offset = error.position, base_offset_at(segment, error.position)
             extent = find_extent(segment, position, base_offset, segment.end_offset)
             if extent is None:
                 raise error
