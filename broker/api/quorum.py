@@ -41,7 +41,8 @@ TIMEOUT_MS = 30_000
 async def describe_quorum(
     services: BrokerServices, context: RequestContext, request: DescribeQuorumRequest
 ) -> DescribeQuorumResponse:
-    """Return the state of the quorum, from the active controller (KIP-595)."""
+    """Return the state of the quorum, from the active controller (KIP-595). Without one, the error
+    is REQUEST_TIMED_OUT, as in Kafka, and its message says what to do."""
     asked = [
         (topic.topic_name, row.partition_index)
         for topic in request.topics
@@ -50,7 +51,7 @@ async def describe_quorum(
     if asked != [(METADATA_TOPIC, 0)]:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"only {METADATA_TOPIC}-0 has a quorum")
     try:
-        quorum = (await services.controllers.describe_quorum(TIMEOUT_MS)).quorum
+        quorum = await services.controllers.describe_quorum_by_leader()
     except KlammError as error:
         raise ApiError(code_of(error), str(error)) from error
     state = PartitionData(

@@ -20,6 +20,7 @@ import grpc.aio
 from controller.quorum.disk.store import LogStore
 from controller.quorum.driver import QuorumDriver
 from controller.quorum.endpoint_directory import EndpointDirectory
+from controller.quorum.explanations import explain_no_leader
 from controller.quorum.ports import (
     Peer,
     SnapshotPoint,
@@ -292,6 +293,14 @@ class Quorum:
         would soon move to the later epoch."""
         return self._peers.earlier_leader() if self.leader == NO_NODE else None
 
+    @property
+    def no_leader_reason(self) -> str:
+        """For people: why this controller knows no leader, and what to do; empty if it knows
+        one."""
+        if self.leader != NO_NODE:
+            return ""
+        return explain_no_leader(self.node_id, self.peers, self.unreachable, self.earlier_leader)
+
     def propose(
         self,
         epoch: Epoch,
@@ -417,7 +426,10 @@ class Quorum:
                     await asyncio.sleep(self._rng.uniform(0, pause_s))
                     pause_s = min(2 * pause_s, pause_s_max)
         except TimeoutError:
-            raise UnreachableError(f"no leader confirmed a read within {timeout_ms} ms") from None
+            why = f"no leader confirmed a read within {timeout_ms} ms"
+            if reason := self.no_leader_reason:
+                why += f": {reason}"
+            raise UnreachableError(why) from None
         return found
 
     async def _try_read_index(self, timeout_ms: int) -> Offset | None:

@@ -1,4 +1,5 @@
-"""Ends failed calls with a status. For NotControllerError, it includes the leader's address."""
+"""Ends failed calls with a status. For NotControllerError, it includes the leader's address, or
+why there is no leader."""
 
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -23,4 +24,6 @@ class ErrorResponder:
         if isinstance(error, NotControllerError) and error.leader != NO_NODE:
             peers = self._quorum.peers
             address = next((peer.address for peer in peers if peer.node_id == error.leader), "")
+        elif isinstance(error, NotControllerError):
+            error = NotControllerError(error.leader, error.epoch, self._quorum.no_leader_reason)
         await status.abort(context, error, address)

@@ -45,7 +45,7 @@ class Readiness:
         reasons: list[str] = []
         if self._quorum.leader == NO_NODE:
             reasons.append(f"no active controller is known in epoch {self._quorum.epoch}")
-            reasons += self._missing_voters()
+            reasons.append(self._quorum.no_leader_reason)
         if not self._caught_up and not self._is_caught_up():
             applied = self._metadata.image.provenance.offset
             reasons.append(
@@ -53,19 +53,6 @@ class Readiness:
                 f"{self._quorum.high_watermark}"
             )
         return reasons
-
-    def _missing_voters(self) -> list[str]:
-        if (led := self._quorum.earlier_leader) is not None:
-            why = (
-                f"the others follow controller {led[0]} in epoch {led[1]}, and do not accept this "
-                "one as a voter: if it was removed, empty its directory and restart it"
-            )
-            return [why]
-        if not (missing := self._quorum.unreachable):
-            return []
-        voters = len(self._quorum.peers)
-        names = ", ".join(f"{peer.node_id} at {peer.address}" for peer in missing)
-        return [f"{voters // 2 + 1} of {voters} voters are needed; not reached: {names}"]
 
     async def run(self) -> None:
         """Update the health service until cancelled."""

@@ -5,6 +5,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 from klamm.admin.kafka_client import KafkaClient, check
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.metadata.topic_names import METADATA_TOPIC
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, Listener
@@ -29,14 +30,15 @@ class Quorum(NamedTuple):
 
     @property
     def leader(self) -> ReplicaState:
-        """Raises: StopIteration: never, since the active controller is a voter."""
+        """The state of the active controller. `describe` has checked that it is a voter."""
         return next(
             voter for voter in self.state.current_voters if voter.replica_id == self.state.leader_id
         )
 
 
 async def describe(client: KafkaClient) -> Quorum:
-    """Raises the errors of `KafkaClient.any`; ApiError also if the user may not see it."""
+    """Raises the errors of `KafkaClient.any`; ApiError also if the quorum has no leader, or the
+    user may not see it."""
     cluster = await client.any(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest())
     check(cluster)
     topic = RequestTopicData(
@@ -46,6 +48,8 @@ async def describe(client: KafkaClient) -> Quorum:
     check(answer)
     state = answer.topics[0].partitions[0]
     check(state)
+    if all(voter.replica_id != state.leader_id for voter in state.current_voters):
+        raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "No voter leads the quorum. Try again.")
     listeners = {
         node.node_id: [
             Listener(name=row.name, host=row.host, port=row.port) for row in node.listeners

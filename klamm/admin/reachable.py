@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from klamm.admin.kafka_client import KafkaClient, check
 from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.common.errors import CommandError, UnreachableError
+from klamm.common.errors import CommandError, ErrorCode, UnreachableError
 from klamm.common.metadata.topic_names import METADATA_TOPIC
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
@@ -59,7 +59,8 @@ def controllers_of(
     """host:port of the controllers to which these brokers belong.
 
     Raises:
-        UnreachableError: No broker responds, or none of the controllers can be reached.
+        UnreachableError: No broker responds, the quorum has no leader, or none of the controllers
+            can be reached.
         ApiError: The brokers refuse the user, or have no controllers.
     """
     quorum = RequestTopicData(topic_name=METADATA_TOPIC, partitions=[RequestPartitionData()])
@@ -67,6 +68,8 @@ def controllers_of(
     async def work(client: KafkaClient) -> DescribeQuorumResponse:
         request = DescribeQuorumRequest(topics=[quorum])
         answer: DescribeQuorumResponse = await client.any(ApiKey.DESCRIBE_QUORUM, request)
+        if answer.error_code == ErrorCode.REQUEST_TIMED_OUT and answer.error_message:
+            raise UnreachableError(answer.error_message)  # The quorum has no leader.
         check(answer)
         return answer
 

@@ -227,8 +227,10 @@ class ApiError(DefiniteError):
 class NotControllerError(DefiniteError):
     """This node is not the active controller; nothing was appended. Try `leader`."""
 
-    def __init__(self, leader: NodeId = NO_NODE, epoch: Epoch = NO_EPOCH) -> None:
-        where = "the leader is unknown" if leader == NO_NODE else f"the leader is {leader}"
+    def __init__(self, leader: NodeId = NO_NODE, epoch: Epoch = NO_EPOCH, why: str = "") -> None:
+        """`why` says why no leader is known."""
+        unknown = why or "the leader is unknown"
+        where = unknown if leader == NO_NODE else f"the leader is {leader}"
         super().__init__(f"not the active controller of epoch {epoch}; {where}")
         self.leader = leader
         self.epoch = epoch

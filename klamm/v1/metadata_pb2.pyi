@@ -225,6 +225,9 @@ class FindControllerResponse(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     CONTROLLERS_FIELD_NUMBER: _builtins.int
+    NO_LEADER_REASON_FIELD_NUMBER: _builtins.int
+    no_leader_reason: _builtins.str
+    """For people: why this controller knows no leader, and what to do. Empty if it knows one."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """Contains the leader's id and epoch; the id is -1 if no leader was known in time."""
@@ -238,10 +241,11 @@ class FindControllerResponse(_message.Message):
         *,
         header: Global___ResponseHeader | None = ...,
         controllers: _abc.Iterable[Global___Controller] | None = ...,
+        no_leader_reason: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["controllers", b"controllers", "header", b"header"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["controllers", b"controllers", "header", b"header", "no_leader_reason", b"no_leader_reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -378,23 +382,29 @@ class MetadataServiceDescribeQuorumResponse(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     QUORUM_FIELD_NUMBER: _builtins.int
+    NO_LEADER_REASON_FIELD_NUMBER: _builtins.int
+    no_leader_reason: _builtins.str
+    """For people: why this controller knows no leader, and what to do. Empty if it knows one."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """The metadata offset and epoch for which the response is valid."""
 
     @_builtins.property
     def quorum(self) -> _quorum_pb2.DescribeQuorumResponse:
-        """The state as the leader sees it."""
+        """The state as the leader sees it. If no leader responds, it is what this controller knows: then
+        its responder_id is not its leader_id.
+        """
 
     def __init__(
         self,
         *,
         header: Global___ResponseHeader | None = ...,
         quorum: _quorum_pb2.DescribeQuorumResponse | None = ...,
+        no_leader_reason: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "quorum", b"quorum"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "quorum", b"quorum"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "no_leader_reason", b"no_leader_reason", "quorum", b"quorum"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

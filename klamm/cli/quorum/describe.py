@@ -68,7 +68,8 @@ def describe(
     ) -> "metadata.MetadataServiceDescribeQuorumResponse":
         return await controllers.describe_quorum(timeout_ms=connection.timeout_ms)
 
-    answer = connection.ask(question).quorum
+    response = connection.ask(question)
+    answer = response.quorum
     replicas, directory = replicas_json(answer), connection.target.directory
     if directory is not None:
         replicas = _with_names(replicas, directory)
@@ -83,7 +84,7 @@ def describe(
         if replication or not status:
             typer.echo(replication_text(described["replicas"], human_readable=human_readable))
     if answer.leader_id < 0:
-        raise UnreachableError("The quorum has no leader: `klamm status` shows more.")
+        raise UnreachableError(f"The quorum has no leader: {response.no_leader_reason}.")
 
 
 @app.command("transfer")

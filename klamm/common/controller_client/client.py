@@ -37,11 +37,16 @@ from klamm.common.rpc.transport import Transport
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import controller_pb2 as control
 from klamm.v1 import metadata_pb2 as metadata
+from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 
 Response = TypeVar("Response")
 
 TIMEOUT_MS = 30_000
 """The default for a call; the default of Kafka's `request.timeout.ms`."""
+
+ELECTION_WAIT_MS = 5_000
+"""How long a description of the quorum waits for a leader. With the default timeouts, a majority
+elects one sooner, and those who ask want to know if it does not."""
 
 READ_ATTEMPT_MS_MAX = 2_000
 """The longest wait for one controller's response to a query, before another one is asked."""
@@ -312,11 +317,33 @@ class ControllerClient:
     async def describe_quorum(
         self, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.MetadataServiceDescribeQuorumResponse:
+        """The leader's description of the quorum; without a leader, that of any controller."""
         request = metadata.MetadataServiceDescribeQuorumRequest()
         return await self._query(
             lambda node, timeout: node.metadata.DescribeQuorum(request, timeout=timeout),
             timeout_ms,
         )
+
+    async def describe_quorum_by_leader(
+        self, timeout_ms: int = ELECTION_WAIT_MS
+    ) -> DescribeQuorumResponse:
+        """The leader's description of the quorum, in which the leader is one of the voters.
+
+        Raises:
+            UnreachableError: There was no such leader in time. The message says what to do.
+        """
+        request = metadata.MetadataServiceDescribeQuorumRequest()
+
+        async def call(node: Node, timeout: float) -> DescribeQuorumResponse:
+            quorum = (await node.metadata.DescribeQuorum(request, timeout=timeout)).quorum
+            # A leader that is being removed is no voter any more, and resigns in a moment.
+            voters = [voter.node_id for voter in quorum.current_voters]
+            if quorum.responder_id == quorum.leader_id and quorum.leader_id in voters:
+                return quorum
+            self.controllers.try_another()
+            raise UnreachableError(f"no leader has described the quorum within {timeout_ms} ms")
+
+        return await self._query(call, timeout_ms)
 
     async def list_brokers(
         self, request: metadata.ListBrokersRequest, timeout_ms: int = TIMEOUT_MS
@@ -476,7 +503,15 @@ class ControllerClient:
 
         try:
             return await self._retrying(deadline_ms, idempotent=True)(attempt)
-        except (ConnectionLostError, CommitUnknownError) as error:
+        except HandshakeError:
+            raise
+        except (ConnectionLostError, CommitUnknownError, UnreachableError) as error:
+            if why := await self.controllers.ask_why_no_leader():
+                raise UnreachableError(
+                    f"no active controller within {timeout_ms} ms: {why}"
+                ) from error
+            if isinstance(error, UnreachableError):
+                raise
             raise UnreachableError(
                 f"no controller answered within {timeout_ms} ms: {error}"
             ) from error

@@ -47,6 +47,9 @@ LEARNED_ADDRESS_WAIT_MS = 200
 """How long to wait for the leader's own response, if its address is only known from other
 controllers. Outside of a container network such addresses may be unreachable."""
 
+REASON_WAIT_MS = 200
+"""How long to wait for the controllers to say why a query has failed."""
+
 ROUND_PAUSE_MS = (5, 100)
 """The pause between searches that found no leader: random, from 0 to the first value, which is
 doubled each time up to the second."""
@@ -78,6 +81,9 @@ class Controllers:
         self._tls_errors: dict[str, str] = {}
         """For each address that does not respond, why TLS fails there; empty if TLS is not the
         reason."""
+        self._no_leader_reasons: dict[str, str] = {}
+        """For each address that has responded to the last search, why that controller knows no
+        leader; empty if it knows one."""
         self._checks: set[asyncio.Task[None]] = set()
         self._closing: set[asyncio.Task[None]] = set()
         self._leader: Leader | None = None
@@ -155,6 +161,7 @@ class Controllers:
     def mark_unreachable(self, address: str) -> None:
         """A call to this address has failed: find out in the background whether TLS is the
         reason."""
+        self._no_leader_reasons.pop(address, None)
         if address not in self._tls_errors:
             self._tls_errors[address] = ""
             check = asyncio.create_task(self._explain(address), name=f"check TLS of {address}")
@@ -204,10 +211,31 @@ class Controllers:
             async with asyncio.timeout(timeout_ms / 1_000):
                 return await asyncio.shield(self._search)
         except TimeoutError:
-            tried = ", ".join(self._nodes)
-            raise UnreachableError(
-                f"no active controller within {timeout_ms} ms; asked {tried}"
-            ) from None
+            why = next(filter(None, self._no_leader_reasons.values()), "") or (
+                f"asked {', '.join(self._nodes)}. A majority of the controllers must run, and be "
+                "reachable"
+            )
+            raise UnreachableError(f"no active controller within {timeout_ms} ms: {why}") from None
+
+    async def ask_why_no_leader(self) -> str:
+        """Ask all controllers why there is no leader, for at most REASON_WAIT_MS.
+
+        Returns the reason of one of them, with what to do; nothing if one of them knows a leader,
+        or none responds.
+        """
+
+        async def ask(address: str) -> str | None:
+            request = pb.FindControllerRequest(after_epoch=NO_EPOCH)
+            try:
+                response = await self.node(address).metadata.FindController(
+                    request, timeout=REASON_WAIT_MS / 1_000
+                )
+            except grpc.aio.AioRpcError:
+                return None
+            return response.no_leader_reason
+
+        reasons = await asyncio.gather(*map(ask, self.addresses))
+        return "" if "" in reasons else next(filter(None, reasons), "")
 
     async def keep_refreshing(self) -> None:
         """Refresh the addresses every LEARN_INTERVAL_S and after `refresh_soon`, until
@@ -297,6 +325,7 @@ class Controllers:
             self.mark_unreachable(node.address)
             return None
         self.mark_reachable(node.address)
+        self._no_leader_reasons[node.address] = response.no_leader_reason
         header = response.header
         if header.leader_id == NO_NODE or header.epoch <= after:
             return None
@@ -327,6 +356,7 @@ class Controllers:
         learned = (other for other in others if other not in self._initial)
         node = self._nodes.pop(next(learned, others[0]))
         self._answered.discard(node.address)
+        self._no_leader_reasons.pop(node.address, None)
         self.mark_reachable(node.address)
         self._close(node)
 

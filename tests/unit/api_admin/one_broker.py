@@ -57,7 +57,7 @@ from klamm.common.protocol import codec, header
 from klamm.common.protocol.api import ApiKey
 from klamm.common.security.acls import Authorizer
 from klamm.v1 import admin_pb2 as pb
-from klamm.v1 import metadata_pb2, quorum_pb2
+from klamm.v1 import quorum_pb2
 from tests.deadline import DEADLINE_S
 from tests.unit.api.worlds import Losses
 
@@ -156,13 +156,10 @@ class FakeControllers:
 
         return change
 
-    async def describe_quorum(
-        self, timeout_ms: int = 0
-    ) -> metadata_pb2.MetadataServiceDescribeQuorumResponse:
+    async def describe_quorum_by_leader(self) -> quorum_pb2.DescribeQuorumResponse:
         await self._begin(None)
         voter = quorum_pb2.ReplicaState(node_id=1, directory_id=bytes(16), log_end_offset=7)
-        quorum = quorum_pb2.DescribeQuorumResponse(leader_id=1, current_voters=[voter])
-        return metadata_pb2.MetadataServiceDescribeQuorumResponse(quorum=quorum)
+        return quorum_pb2.DescribeQuorumResponse(leader_id=1, current_voters=[voter])
 
     async def change_voters(self, request: pb.ChangeVotersRequest, timeout_ms: int = 0) -> NoReturn:
         """There is no quorum behind this broker."""

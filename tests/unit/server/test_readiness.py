@@ -22,7 +22,7 @@ async def test_each_service_is_healthy_when_it_can_be_used() -> None:
 
     await serving._update()
     assert health.said == {QUORUM: True, METADATA: False, ADMIN: False, CONTROLLER: False}
-    assert len(serving.not_ready()) == 2
+    assert len(serving.not_ready()) == 3
 
     # There is a leader, but this controller is behind.
     quorum.elect(2)
@@ -45,17 +45,19 @@ async def test_each_service_is_healthy_when_it_can_be_used() -> None:
     quorum.leader = NO_NODE
     await serving._update()
     assert health.said == {QUORUM: True, METADATA: True, ADMIN: False, CONTROLLER: False}
-    assert serving.not_ready() == ["no active controller is known in epoch 2"]
+    assert serving.not_ready()[0] == "no active controller is known in epoch 2"
 
 
 async def test_without_a_majority_the_missing_voters_are_named() -> None:
     quorum = FakeQuorum()
     serving = Readiness(quorum, FakeMetadata(), Health())
     quorum.unreachable = quorum.peers[1:]
-    why = "2 of 3 voters are needed; not reached: 2 at c2:9093, 3 at c3:9093"
-    assert why in serving.not_ready()
+    why = "2 of 3 voters are needed, and controller 1 cannot reach 2 at c2:9093, 3 at c3:9093"
+    assert why in str(serving.not_ready())
+    quorum.unreachable = quorum.peers[2:]
+    assert "has not elected a leader yet" in str(serving.not_ready())
     quorum.elect(3)  # With a leader, missing voters are no reason any more.
-    assert why not in serving.not_ready()
+    assert "are needed" not in str(serving.not_ready())
 
 
 async def test_a_removed_voter_in_a_later_epoch_says_why_it_is_not_ready() -> None:
