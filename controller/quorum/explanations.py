@@ -1,4 +1,4 @@
-"""Messages for people: why a controller knows no leader, and what to do.
+"""Messages for people: why a controller knows no leader or has no vote, and what to do.
 
 They are part of error messages, also of brokers and commands, and of `/readyz`.
 """
@@ -6,7 +6,9 @@ They are part of error messages, also of brokers and commands, and of `/readyz`.
 from collections.abc import Sequence
 
 from controller.quorum.ports import Peer
-from klamm.common.ids import Epoch, NodeId
+from controller.raft.state import RaftState
+from klamm.common.errors import NOT_A_VOTER
+from klamm.common.ids import NO_NODE, Epoch, NodeId
 
 _RECOVER = "see `klamm quorum recover --help`"
 
@@ -48,4 +50,30 @@ def explain_no_leader(
         f"the quorum has not elected a leader yet: {needed}. If this lasts, too many of them are "
         "paused or have no vote, which their /readyz shows; if their disks are lost permanently, "
         f"{_RECOVER}"
+    )
+
+
+def explain_no_vote(state: RaftState) -> str:
+    """Why a controller has no vote, and how it gets one; empty if it has one."""
+    me = state.config.me
+    if state.recovering is not None:
+        return f"no vote until the log is whole again: {state.recovering.reason}"
+    if state.is_voter:
+        # Without a leader, a voter does not know what is committed.
+        if state.leader == NO_NODE or (state.vote_counts(me) and state.was_named(me)):
+            return ""
+        return "no vote until the leader has committed this controller's directory id"
+    if state.config.key in state.voters.removed:
+        return (
+            f"{NOT_A_VOTER}: it was removed. Stop it, or add it again with "
+            f"`klamm quorum add --id {me} --readmit`"
+        )
+    if me in state.voters.ids:
+        return (
+            f"{NOT_A_VOTER}: its disk is new, and voter {me} is still the former disk. If that is "
+            f"lost, run `klamm quorum replace --id {me}` before you stop another controller"
+        )
+    return (
+        f"{NOT_A_VOTER}: it is an observer. Add it with `klamm quorum add --id {me}` or "
+        "`kafka-metadata-quorum add-controller`"
     )

@@ -20,7 +20,7 @@ import grpc.aio
 from controller.quorum.disk.store import LogStore
 from controller.quorum.driver import QuorumDriver
 from controller.quorum.endpoint_directory import EndpointDirectory
-from controller.quorum.explanations import explain_no_leader
+from controller.quorum.explanations import explain_no_leader, explain_no_vote
 from controller.quorum.ports import (
     Peer,
     SnapshotPoint,
@@ -300,6 +300,11 @@ class Quorum:
         if self.leader != NO_NODE:
             return ""
         return explain_no_leader(self.node_id, self.peers, self.unreachable, self.earlier_leader)
+
+    @property
+    def no_vote_reason(self) -> str:
+        """For people: why this controller has no vote, and how it gets one; empty if it has one."""
+        return explain_no_vote(self._driver.state)
 
     def propose(
         self,

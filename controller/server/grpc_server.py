@@ -77,9 +77,8 @@ class GrpcServer:
 
     async def start(self) -> None:
         _add_reflection(self._server, self._services)
-        for name in self._services[1:]:
+        for name in ("", *self._services[1:]):
             await self.set_serving(name, serving=False)
-        await self.set_serving("", serving=True)
         await self._server.start()
 
     async def set_serving(self, service: str, *, serving: bool) -> None:

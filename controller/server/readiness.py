@@ -1,7 +1,8 @@
 """Reports which services are ready (`grpc.health.v1`), and whether the node is (`/readyz`).
 
 service                     is ready if
-""                          the process runs
+""                          as /readyz: the controller has a vote, knows a leader, and has caught
+                            up. So a rolling restart stops before it loses the majority
 klamm.v1.QuorumService      the process runs: it is needed to elect a leader
 klamm.v1.MetadataService    the metadata has caught up with a leader at least once
 klamm.v1.AdminService       the same, and this is the active controller. So clients that check
@@ -14,8 +15,13 @@ from typing import Protocol
 from controller.active.decisions import DecisionLog
 from controller.quorum.quorum import Quorum
 from controller.server.grpc_server import GrpcServer
+from klamm.common.errors import NOT_A_VOTER
 from klamm.common.ids import NO_NODE
+from klamm.common.telemetry.logs import logger
 
+_log = logger(__name__)
+
+NODE = ""
 QUORUM = "klamm.v1.QuorumService"
 METADATA = "klamm.v1.MetadataService"
 ADMIN = "klamm.v1.AdminService"
@@ -38,11 +44,12 @@ class Readiness:
         self._metadata = metadata
         self._health = health
         self._caught_up = False
+        self._logged_reason = ""
         self._reported: dict[str, bool] = {}
 
     def not_ready(self) -> list[str]:
         """Why this controller is not ready; empty if it is."""
-        reasons: list[str] = []
+        reasons = [reason] if (reason := self._quorum.no_vote_reason) else []
         if self._quorum.leader == NO_NODE:
             reasons.append(f"no active controller is known in epoch {self._quorum.epoch}")
             reasons.append(self._quorum.no_leader_reason)
@@ -69,7 +76,9 @@ class Readiness:
         leads = self._quorum.leader == self._quorum.node_id
         if self._is_caught_up():
             self._caught_up = True
+            self._log_missing_vote()
         for service, serving in (
+            (NODE, not self.not_ready()),
             (QUORUM, True),
             (METADATA, self._caught_up),
             (ADMIN, leads and self._caught_up),
@@ -78,3 +87,10 @@ class Readiness:
             if self._reported.get(service) != serving:
                 self._reported[service] = serving
                 await self._health.set_serving(service, serving=serving)
+
+    def _log_missing_vote(self) -> None:
+        """Log once that this controller is not a voter, and again if the reason changes."""
+        reason = self._quorum.no_vote_reason
+        if reason != self._logged_reason and reason.startswith(NOT_A_VOTER):
+            _log.warning("not ready", reason=reason)
+        self._logged_reason = reason

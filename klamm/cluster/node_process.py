@@ -20,7 +20,7 @@ from klamm.cluster import credentials, forked_process
 from klamm.cluster.forked_process import ForkedProcess
 from klamm.cluster.health import not_ready
 from klamm.cluster.layout import ClusterLayout, NodeLayout
-from klamm.common.errors import CommandError, StartError
+from klamm.common.errors import NOT_A_VOTER, CommandError, StartError
 
 STOP_TIMEOUT_S = 15.0
 """The time in which a node must end after SIGTERM. `close` then kills it."""
@@ -145,7 +145,8 @@ class NodeProcess:
 
     async def wait_ready(self, timeout_s: float, say: Say = lambda _: None) -> None:
         """Wait until the node is ready, and report from time to time why it is not. While a broker
-        checks its logs, the timeout begins again with each progress.
+        checks its logs, the timeout begins again with each progress. For a controller that only
+        waits to be added to the voters, report that and return.
 
         Raises:
             StartError: The node has ended, or is not ready in time. The message has the node's
@@ -170,6 +171,9 @@ class NodeProcess:
                         reasons,
                         await not_ready("127.0.0.1", self.layout.http_port, tls),
                     )
+                    if len(reasons) == 1 and reasons[0].startswith(NOT_A_VOTER):
+                        say(f"{self.name} runs, but {reasons[0]}.")
+                        return
                     if PROGRESS in str(reasons) and reasons != before:
                         limit.reschedule(loop.time() + timeout_s)
                     if reasons != reported and reasons and loop.time() >= say_at:

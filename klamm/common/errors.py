@@ -184,6 +184,9 @@ NO_DESCRIPTOR = frozenset({errno.EMFILE, errno.ENFILE})
 RAISE_LIMIT = "Raise the limit: ulimit -n, or LimitNOFILE of a systemd service"
 """What to do after an error in NO_DESCRIPTOR."""
 
+NOT_A_VOTER = "this controller is not a voter"
+"""The beginning of the reason in /readyz of a controller that waits for an administrator."""
+
 
 def lacks_descriptor(error: BaseException | None) -> bool:
     """Whether something failed only because too many files are open. It can be repeated."""

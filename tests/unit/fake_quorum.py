@@ -48,6 +48,7 @@ class FakeQuorum(Quorum):
     damaged_snapshots: frozenset[OffsetAndEpoch] = frozenset()
     peers = PEERS
     voters = VoterSet(tuple(Voter(node_id=peer.node_id) for peer in PEERS))
+    no_vote_reason = ""
     unreachable: tuple[Peer, ...] = ()
     earlier_leader: tuple[NodeId, Epoch] | None = None
 

@@ -91,7 +91,7 @@ async def test_each_service_has_its_own_health_which_is_not_serving_at_first() -
             answer = await stub.Check(health_pb2.HealthCheckRequest(service=service))
             return int(answer.status)
 
-        assert await status("") == statuses.SERVING
+        assert await status("") == statuses.NOT_SERVING
         assert await status(METADATA) == statuses.NOT_SERVING
         await server.set_serving(METADATA, serving=True)
         assert await status(METADATA) == statuses.SERVING

@@ -1,6 +1,6 @@
 """Whether a controller is ready, and which of its services can be used."""
 
-from controller.server.readiness import ADMIN, CONTROLLER, METADATA, QUORUM, Readiness
+from controller.server.readiness import ADMIN, CONTROLLER, METADATA, NODE, QUORUM, Readiness
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
 from tests.unit.fake_quorum import FakeQuorum
 from tests.unit.server.fakes import FakeMetadata, an_image
@@ -21,7 +21,13 @@ async def test_each_service_is_healthy_when_it_can_be_used() -> None:
     serving = Readiness(quorum, data, health)
 
     await serving._update()
-    assert health.said == {QUORUM: True, METADATA: False, ADMIN: False, CONTROLLER: False}
+    assert health.said == {
+        NODE: False,
+        QUORUM: True,
+        METADATA: False,
+        ADMIN: False,
+        CONTROLLER: False,
+    }
     assert len(serving.not_ready()) == 3
 
     # There is a leader, but this controller is behind.
@@ -33,18 +39,30 @@ async def test_each_service_is_healthy_when_it_can_be_used() -> None:
 
     data.set_image(an_image(10))
     await serving._update()
-    assert health.said == {QUORUM: True, METADATA: True, ADMIN: False, CONTROLLER: False}
+    assert health.said == {
+        NODE: True,
+        QUORUM: True,
+        METADATA: True,
+        ADMIN: False,
+        CONTROLLER: False,
+    }
     assert serving.not_ready() == []
 
     # Only the leader accepts changes.
     quorum.elect(quorum.node_id)
     await serving._update()
-    assert health.said == {QUORUM: True, METADATA: True, ADMIN: True, CONTROLLER: True}
+    assert health.said == {NODE: True, QUORUM: True, METADATA: True, ADMIN: True, CONTROLLER: True}
 
     # Without a leader, reads succeed, but changes do not.
     quorum.leader = NO_NODE
     await serving._update()
-    assert health.said == {QUORUM: True, METADATA: True, ADMIN: False, CONTROLLER: False}
+    assert health.said == {
+        NODE: False,
+        QUORUM: True,
+        METADATA: True,
+        ADMIN: False,
+        CONTROLLER: False,
+    }
     assert serving.not_ready()[0] == "no active controller is known in epoch 2"
 
 
