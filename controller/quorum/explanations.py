@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from controller.quorum.ports import Peer
 from controller.raft.state import RaftState
-from klamm.common.errors import NOT_A_VOTER
+from klamm.common.errors import NO_MAJORITY, NOT_A_VOTER
 from klamm.common.ids import NO_NODE, Epoch, NodeId
 
 _RECOVER = "see `klamm quorum recover --help`"
@@ -43,7 +43,7 @@ def explain_no_leader(
     if 2 * len(unreachable) >= len(voters):
         names = ", ".join(f"{peer.node_id} at {peer.address}" for peer in unreachable)
         return (
-            f"the quorum has no majority: {needed}, and controller {me} cannot reach {names}. "
+            f"{NO_MAJORITY}: {needed}, and controller {me} cannot reach {names}. "
             f"Start them or repair the network; if they are lost permanently, {_RECOVER}"
         )
     return (

@@ -3,9 +3,8 @@
 from collections.abc import Iterable
 from enum import IntEnum
 
-from klamm.admin import quorum
 from klamm.admin.kafka_client import KafkaClient, check, error_of
-from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError
 from klamm.common.ids import TopicPartition
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
@@ -41,9 +40,6 @@ async def elect(
         timeout_ms=TIMEOUT_MS,
     )
     answer = await client.any(ApiKey.ELECT_LEADERS, request)
-    if answer.error_code == ErrorCode.REQUEST_TIMED_OUT:
-        # This response has no message. If the quorum has no leader, the next error says why.
-        await quorum.describe(client)
     check(answer)
     return {
         TopicPartition(topic.topic, row.partition_id): (

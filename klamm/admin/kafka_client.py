@@ -17,26 +17,35 @@ import asyncio
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import closing, suppress
 from dataclasses import fields, is_dataclass
 from enum import IntEnum
 from typing import Any, NamedTuple, Self, TypeVar
 
 from klamm.admin import error_descriptions
-from klamm.common.config.listeners import parse_address
+from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import (
+    NO_MAJORITY,
     NOTHING_CHANGED,
     UNKNOWN_OUTCOMES,
     ApiError,
     CommitUnknownError,
     ErrorCode,
+    KlammError,
     StartError,
     UnreachableError,
 )
+from klamm.common.metadata.topic_names import METADATA_TOPIC
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from klamm.common.protocol.messages.describe_cluster import DescribeClusterRequest
+from klamm.common.protocol.messages.describe_quorum import (
+    DescribeQuorumRequest,
+    RequestPartitionData,
+    RequestTopicData,
+)
 from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
 from klamm.common.protocol.messages.metadata import (
     MetadataRequest,
@@ -54,6 +63,13 @@ RETRY_PAUSE_S = 0.05
 CONNECT_S = 0.5
 """How long a broker has to respond on a new connection, if another broker could take its place. It
 grows by half each time that it is exceeded, so that a slow broker is reached, too."""
+
+EXPLAIN_S = 1.0
+"""How long to ask after a timeout whether the quorum has lost its majority."""
+
+DESCRIBE_QUORUM = DescribeQuorumRequest(
+    topics=[RequestTopicData(topic_name=METADATA_TOPIC, partitions=[RequestPartitionData()])]
+)
 
 Address = tuple[str, int]
 
@@ -167,7 +183,8 @@ class KafkaClient:
             async with asyncio.timeout(timeout_s):
                 return await work(client)
         except TimeoutError as error:
-            raise client.outcome(client._timed_out()) from error
+            why = await client._explained(str(client._timed_out()))
+            raise client.outcome(UnreachableError(why)) from error
         except UnreachableError as error:
             raise client.outcome(error) from error.__cause__
         finally:
@@ -247,10 +264,15 @@ class KafkaClient:
             del self._links[address]
             why = f"The broker at {_text(address)} does not respond: {error}"
             if is_change:
+                if isinstance(error.__cause__, TimeoutError):
+                    why = await self._explained(why)
                 raise CommitUnknownError(why) from error
             raise UnreachableError(why + _SEE_STATUS) from error
         if is_change:
-            _check_outcome_known(response)
+            try:
+                _check_outcome_known(response)
+            except CommitUnknownError as error:
+                raise CommitUnknownError(await self._explained(str(error))) from None
         return response
 
     async def any(self, key: ApiKey, request: object) -> Any:
@@ -459,6 +481,18 @@ class KafkaClient:
         if self.obstacle:
             why += f": {self.obstacle.removesuffix(_SEE_STATUS)}"
         return UnreachableError(why + _SEE_STATUS)
+
+    async def _explained(self, why: str) -> str:
+        """The message of a timeout, with what to do if the quorum has lost its majority."""
+        # Other connections, because brokers respond in order, and the request may still be waiting.
+        servers = ",".join(format_address(*server) for server in self._servers)
+        other = KafkaClient(servers, EXPLAIN_S, self._security, client_id=self._client_id)
+        with closing(other), suppress(KlammError, TimeoutError):
+            async with asyncio.timeout(EXPLAIN_S):
+                reason = (await other.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)).error_message
+            if reason and reason.startswith(NO_MAJORITY):
+                return f"{why.removesuffix(_SEE_STATUS)}; {reason}"
+        return why
 
     async def _connect(self, address: Address, *, replaceable: bool) -> KafkaLink:
         limit_s = self._connect_s.get(address, CONNECT_S) if replaceable else None

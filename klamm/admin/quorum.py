@@ -4,18 +4,14 @@ from collections.abc import Iterable
 from typing import NamedTuple
 from uuid import UUID
 
-from klamm.admin.kafka_client import KafkaClient, check
+from klamm.admin.kafka_client import DESCRIBE_QUORUM, KafkaClient, check
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata.topic_names import METADATA_TOPIC
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, Listener
 from klamm.common.protocol.messages.describe_cluster import DescribeClusterRequest
 from klamm.common.protocol.messages.describe_quorum import (
-    DescribeQuorumRequest,
     PartitionData,
     ReplicaState,
-    RequestPartitionData,
-    RequestTopicData,
 )
 from klamm.common.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
 
@@ -41,10 +37,7 @@ async def describe(client: KafkaClient) -> Quorum:
     user may not see it."""
     cluster = await client.any(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest())
     check(cluster)
-    topic = RequestTopicData(
-        topic_name=METADATA_TOPIC, partitions=[RequestPartitionData(partition_index=0)]
-    )
-    answer = await client.any(ApiKey.DESCRIBE_QUORUM, DescribeQuorumRequest(topics=[topic]))
+    answer = await client.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)
     check(answer)
     state = answer.topics[0].partitions[0]
     check(state)

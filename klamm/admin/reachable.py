@@ -9,18 +9,14 @@ import ssl
 import time
 from collections.abc import Sequence
 
-from klamm.admin.kafka_client import KafkaClient, check
+from klamm.admin.kafka_client import DESCRIBE_QUORUM, KafkaClient, check
 from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import CommandError, ErrorCode, UnreachableError
-from klamm.common.metadata.topic_names import METADATA_TOPIC
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.describe_quorum import (
-    DescribeQuorumRequest,
     DescribeQuorumResponse,
-    RequestPartitionData,
-    RequestTopicData,
 )
 from klamm.common.protocol.messages.metadata import MetadataRequest
 
@@ -63,11 +59,9 @@ def controllers_of(
             can be reached.
         ApiError: The brokers refuse the user, or have no controllers.
     """
-    quorum = RequestTopicData(topic_name=METADATA_TOPIC, partitions=[RequestPartitionData()])
 
     async def work(client: KafkaClient) -> DescribeQuorumResponse:
-        request = DescribeQuorumRequest(topics=[quorum])
-        answer: DescribeQuorumResponse = await client.any(ApiKey.DESCRIBE_QUORUM, request)
+        answer: DescribeQuorumResponse = await client.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)
         if answer.error_code == ErrorCode.REQUEST_TIMED_OUT and answer.error_message:
             raise UnreachableError(answer.error_message)  # The quorum has no leader.
         check(answer)

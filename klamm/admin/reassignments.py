@@ -34,8 +34,7 @@ from klamm.common.protocol.messages.list_partition_reassignments import (
 Assignment = Mapping[TopicPartition, Sequence[int]]
 """The brokers of each partition, the preferred leader first."""
 
-TIMEOUT_MS = 30_000
-"""Less than the time limit of commands, so that the broker's error message still arrives."""
+TIMEOUT_MS = 60_000
 """How long a broker may take for a change."""
 
 BROKER_RATES = ("leader.replication.throttled.rate", "follower.replication.throttled.rate")

@@ -178,6 +178,9 @@ UNKNOWN_OUTCOMES = frozenset(
 NOTHING_CHANGED = "nothing was changed"
 """A broker's message for REQUEST_TIMED_OUT begins with this if the broker knows the outcome."""
 
+NO_MAJORITY = "the quorum has no majority"
+"""The beginning of the reason of a controller that reaches too few voters for an election."""
+
 NO_DESCRIPTOR = frozenset({errno.EMFILE, errno.ENFILE})
 """Too many open files, in this process or the whole system. Nothing was done."""
 

@@ -1,14 +1,15 @@
 """Without a majority of the controllers, commands and APIs say so, and what to do."""
 
 from collections.abc import Iterator
+from contextlib import closing
 
 import grpc
 import pytest
 
-from klamm.admin import elections
+from klamm.admin import elections, topics
 from klamm.admin.kafka_client import KafkaClient
 from klamm.common.config.security import PLAIN_TEXT
-from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.errors import CommitUnknownError, KlammError, UnreachableError
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from klamm.tools import command, metadata_quorum
@@ -28,7 +29,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
         for name in it.controllers:
             if name != SURVIVOR:
                 it.kill(name)
-        until(lambda: "no active controller" in it.not_ready(SURVIVOR), "the leader to be lost")
+        until(lambda: "no majority" in it.not_ready(SURVIVOR), "the leader to be lost")
         yield it
 
 
@@ -60,6 +61,13 @@ def test_a_change_through_a_broker(cluster: Running) -> None:
     check_advice(
         cluster, KafkaClient.run(cluster.bootstrap_servers, PROCESSES_S, PLAIN_TEXT, create)
     )
+
+
+def test_a_command_with_a_shorter_timeout_than_the_broker(cluster: Running) -> None:
+    where = "--bootstrap-server", cluster.bootstrap_servers
+    status, _, complaint = klamm("topics", "create", "orders", "--timeout", "1", *where)
+    assert status != 0
+    check_advice(cluster, complaint)
 
 
 def test_an_election_whose_response_has_no_message(
@@ -101,3 +109,11 @@ def test_grpc(cluster: Running) -> None:
         with pytest.raises(grpc.RpcError) as caught:
             admin_pb2_grpc.AdminServiceStub(channel).DeleteTopics(delete)
         check_advice(cluster, str(caught.value))
+
+
+async def test_a_client_without_a_limit_for_the_whole_call(cluster: Running) -> None:
+    """The REST API uses one."""
+    client = KafkaClient(cluster.bootstrap_servers, 1.0)
+    with closing(client), pytest.raises(CommitUnknownError) as caught:
+        await topics.create(client, "orders")
+    check_advice(cluster, str(caught.value))

@@ -22,6 +22,7 @@ from klamm.common.clock import Clock, SystemClock
 from klamm.common.controller_client.controllers import Controllers, Leader
 from klamm.common.controller_client.node_channel import Node
 from klamm.common.errors import (
+    NO_MAJORITY,
     CommitUnknownError,
     HandshakeError,
     IndefiniteError,
@@ -330,8 +331,13 @@ class ControllerClient:
         """The leader's description of the quorum, in which the leader is one of the voters.
 
         Raises:
-            UnreachableError: There was no such leader in time. The message says what to do.
+            UnreachableError: There was no such leader in time; at once if there is no majority that
+                could elect one. The message says what to do.
         """
+        if self.controllers.leader is None:
+            why = await self.controllers.ask_why_no_leader()
+            if why.startswith(NO_MAJORITY):
+                raise UnreachableError(why)
         request = metadata.MetadataServiceDescribeQuorumRequest()
 
         async def call(node: Node, timeout: float) -> DescribeQuorumResponse:

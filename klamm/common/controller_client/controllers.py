@@ -18,7 +18,7 @@ import grpc.aio
 from tenacity import AsyncRetrying, retry_if_result, wait_random_exponential
 
 from klamm.common.controller_client.node_channel import Node
-from klamm.common.errors import HandshakeError, NotControllerError, UnreachableError
+from klamm.common.errors import NO_MAJORITY, HandshakeError, NotControllerError, UnreachableError
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
 from klamm.common.rpc.status import HintedNotControllerError
 from klamm.common.rpc.transport import Transport
@@ -221,7 +221,7 @@ class Controllers:
         """Ask all controllers why there is no leader, for at most REASON_WAIT_MS.
 
         Returns the reason of one of them, with what to do; nothing if one of them knows a leader,
-        or none responds.
+        or none responds. It begins with NO_MAJORITY only if the reasons of all do.
         """
 
         async def ask(address: str) -> str | None:
@@ -235,7 +235,9 @@ class Controllers:
             return response.no_leader_reason
 
         reasons = await asyncio.gather(*map(ask, self.addresses))
-        return "" if "" in reasons else next(filter(None, reasons), "")
+        given = [reason for reason in reasons if reason is not None]
+        # A controller that is cut off reaches no majority, while the others may elect a leader.
+        return min(given, key=lambda why: (bool(why), why.startswith(NO_MAJORITY)), default="")
 
     async def keep_refreshing(self) -> None:
         """Refresh the addresses every LEARN_INTERVAL_S and after `refresh_soon`, until

@@ -26,6 +26,7 @@ from klamm.common.protocol.messages.describe_cluster import (
     DescribeClusterBroker,
     DescribeClusterResponse,
 )
+from klamm.common.protocol.messages.describe_quorum import DescribeQuorumResponse
 from klamm.common.protocol.messages.find_coordinator import Coordinator, FindCoordinatorResponse
 from klamm.common.protocol.messages.list_groups import ListedGroup, ListGroupsResponse
 from klamm.common.protocol.messages.list_offsets import (
@@ -208,6 +209,8 @@ class Link:
         return self
 
     async def ask(self, key: ApiKey, *_: object) -> object:
+        if key is ApiKey.DESCRIBE_QUORUM:
+            return DescribeQuorumResponse()
         if key is not ApiKey.API_VERSIONS:
             return self._response
         await asyncio.sleep(self._delay_s)
