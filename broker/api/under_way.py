@@ -9,6 +9,9 @@ A batch for the same partition, on the same connection, counts as under way if
 - its request had begun to arrive when the fault's error was sent, or
 - it follows the refused batch in the sequence of an idempotent producer that has not sent the
   refused batch again. This holds however late the request arrives.
+
+After an injected NOT_ENOUGH_REPLICAS only the second rule applies. That condition can end between
+two requests, so tests can use it to let the batches of other producers overtake each other.
 """
 
 import fcntl
@@ -22,6 +25,9 @@ from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.log.record_batch import HEADER_BYTES, BatchHeader, read_raw_header
 from klamm.common.protocol.messages.produce import ProduceRequest
 
+ERRORS = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.NOT_ENOUGH_REPLICAS)
+"""The injected errors after which batches that are under way are refused."""
+
 LATER_BATCHES_MAX = REMEMBERED_BATCHES_MAX - 1
 """How many batches an idempotent producer can have in flight after the refused one. If more arrive,
 it has given that one up."""
@@ -29,10 +35,11 @@ it has given that one up."""
 
 @dataclass(slots=True)
 class _Refusal:
-    """A fault's NOT_LEADER_OR_FOLLOWER for one partition."""
+    """A fault's error for one partition."""
 
+    code: ErrorCode
     arrived_bytes: int
-    """How many bytes had arrived on the connection by then."""
+    """How many bytes had arrived on the connection by then. 0 if only sequence numbers count."""
     batch: BatchHeader | None
     """The earliest refused batch. None if its producer is not idempotent."""
     later_batches: int = 0
@@ -56,12 +63,16 @@ class UnderWay:
         """The connection's next request is handled now. `size_bytes` includes its size field."""
         self._request_begin, self._request_end = self._request_end, self._request_end + size_bytes
 
-    def on_refused(self, topic: str, index: int, records: memoryview | bytes | None) -> None:
-        """A fault has refused these records for a partition with NOT_LEADER_OR_FOLLOWER."""
+    def on_refused(
+        self, topic: str, index: int, records: memoryview | bytes | None, code: ErrorCode
+    ) -> None:
+        """A fault has refused these records for a partition with `code`, one of ERRORS."""
         batch, earlier = _idempotent_header(records), self.refusals.get((topic, index))
         if earlier is not None and _follows(batch, earlier.batch):
             batch = earlier.batch
-        self.refusals[topic, index] = _Refusal(self.received_bytes + self._unread_bytes(), batch)
+        is_not_leader = code is ErrorCode.NOT_LEADER_OR_FOLLOWER
+        arrived_bytes = self.received_bytes + self._unread_bytes() if is_not_leader else 0
+        self.refusals[topic, index] = _Refusal(code, arrived_bytes, batch)
 
     def errors(self, request: ProduceRequest) -> dict[tuple[str, int], ApiError]:
         """The errors for the current request's batches that were under way, by topic and
@@ -69,9 +80,9 @@ class UnderWay:
         errors = {}
         for topic in request.topic_data:
             for row in topic.partition_data:
-                if self._is_refused((topic.name, row.index), row.records):
+                if self._is_refused(place := (topic.name, row.index), row.records):
                     why = "a test has injected this error for an earlier request"
-                    errors[topic.name, row.index] = ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why)
+                    errors[place] = ApiError(self.refusals[place].code, why)
         return errors
 
     def _is_refused(self, place: tuple[str, int], records: memoryview | bytes | None) -> bool:

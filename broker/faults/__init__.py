@@ -9,5 +9,5 @@
     reads       reports where clients begin to read
 
 The definition of a fault, and which requests match it, are in `klamm/common/faults`.
-`broker/api/under_way.py` refuses the batches that follow an injected NOT_LEADER_OR_FOLLOWER.
+`broker/api/under_way.py` refuses the batches that are under way after an injected error.
 """

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any
 from uuid import UUID
 
+from broker.api import under_way
 from broker.api.authorization import authorized
 from broker.api.context import Answer, BrokerServices, Encoded, Handler, RequestContext
 from broker.api.declaration import Api, Role
@@ -192,7 +193,7 @@ class _FaultyApi:
         """Apply the faults of requests, the oldest first, and handle the part of the request that
         no fault has refused."""
         refused: list[Any] = []
-        not_led: list[Any] = []
+        causes: list[tuple[Any, ErrorCode]] = []
         for number, fault in self._of_requests.items():
             affected, rest = self._divided(services, context, request, fault)
             if affected is None:
@@ -204,8 +205,7 @@ class _FaultyApi:
                 raise self._lost(fault)
             if fault.error is not None:
                 refused.append(self._refused(context, affected, fault))
-                if fault.error is ErrorCode.NOT_LEADER_OR_FOLLOWER:
-                    not_led.append(affected)
+                causes.append((affected, fault.error))
                 request = rest
                 if request is None:
                     break
@@ -217,9 +217,9 @@ class _FaultyApi:
                 request.max_wait_ms = 0  # Clients get errors at once.
             answer = await _wait_for_answer(self._carry_out(services, context, request))
         key, version = context.api_key, context.api_version
-        if key is ApiKey.PRODUCE:
-            for affected in not_led:
-                _refuse_what_is_under_way(services, context, affected)
+        for affected, code in causes:
+            if key is ApiKey.PRODUCE and code in under_way.ERRORS:
+                _refuse_what_is_under_way(services, context, affected, code)
         if refused and isinstance(answer, Encoded):
             answer = decode_response(key, version, memoryview(b"".join(map(bytes, answer.body))))
         for response in refused:
@@ -294,13 +294,13 @@ class _FaultyApi:
 
 
 def _refuse_what_is_under_way(
-    services: BrokerServices, context: RequestContext, request: ProduceRequest
+    services: BrokerServices, context: RequestContext, request: ProduceRequest, code: ErrorCode
 ) -> None:
-    """A fault has refused `request` with NOT_LEADER_OR_FOLLOWER; see `broker.api.under_way`."""
+    """A fault has refused `request` with `code`; see `broker.api.under_way`."""
     for topic in request.topic_data:
         if name := topic_name(services, topic.name, topic.topic_id):
             for row in topic.partition_data:
-                context.connection.under_way.on_refused(name, row.index, row.records)
+                context.connection.under_way.on_refused(name, row.index, row.records, code)
 
 
 def _is_of_application(context: RequestContext) -> bool:

@@ -18,7 +18,7 @@ _REBALANCE = "REBALANCE_IN_PROGRESS"
 """Not UNKNOWN_MEMBER_ID: the broker would still know the member, and others would wait for it."""
 
 TROUBLES: Mapping[str, Sequence[str]] = {
-    "Produce": (RESPONSE_LOST, "NOT_LEADER_OR_FOLLOWER", _DENIED, BROKER_KILLED),
+    "Produce": (RESPONSE_LOST, "NOT_ENOUGH_REPLICAS", _DENIED, BROKER_KILLED),
     "EndTxn": (RESPONSE_LOST, _TRY_AGAIN, "PRODUCER_FENCED", BROKER_KILLED),
     "TxnOffsetCommit": (RESPONSE_LOST, _TRY_AGAIN, _REBALANCE, BROKER_KILLED),
     "OffsetCommit": (RESPONSE_LOST, _TRY_AGAIN, _REBALANCE, BROKER_KILLED),
@@ -30,7 +30,10 @@ TROUBLES: Mapping[str, Sequence[str]] = {
 """What is tried with requests of each API, the most telling first: it was done, but the client does
 not know; an error after which clients try again; an error that is final; and last what takes
 longest: it was done, but the broker is dead. Other requests change nothing that a test could see:
-clients repeat them."""
+clients repeat them.
+
+Produce does not get NOT_LEADER_OR_FOLLOWER: that also refuses the requests that are under way, so
+it would not show what happens if later records overtake a retry."""
 
 _APIS = list(TROUBLES)
 _AFTER_IT = (RESPONSE_LOST, BROKER_KILLED)

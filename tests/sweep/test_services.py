@@ -15,8 +15,8 @@ pytestmark = [pytest.mark.process, pytest.mark.long]
 
 TELLING_FAULTS = {
     "billing": ("OffsetCommit", "GROUP_AUTHORIZATION_FAILED"),
-    "export": ("Produce", "NOT_LEADER_OR_FOLLOWER"),
-    "ledger": ("Produce", "NOT_LEADER_OR_FOLLOWER"),
+    "export": ("Produce", "NOT_ENOUGH_REPLICAS"),
+    "ledger": ("Produce", "NOT_ENOUGH_REPLICAS"),
     "payments": ("Produce", "response lost"),
     "receipts": ("Produce", "TOPIC_AUTHORIZATION_FAILED"),
     "shipping": ("OffsetCommit", "REBALANCE_IN_PROGRESS"),
@@ -32,9 +32,9 @@ REFUSED = "the Produce got TOPIC_AUTHORIZATION_FAILED."
 VERDICTS = {
     "billing": "billing could not commit offset 1 of orders-0, since the request got "
     "GROUP_AUTHORIZATION_FAILED. Its client billing then read again from offset 0.",
-    "export": 'export does not have "alice": the Produce got NOT_LEADER_OR_FOLLOWER.',
+    "export": 'export does not have "alice": the Produce got NOT_ENOUGH_REPLICAS.',
     "ledger": '"opened" at offset 2, after later records, "credited" and "closed": its first '
-    "Produce got NOT_LEADER_OR_FOLLOWER.",
+    "Produce got NOT_ENOUGH_REPLICAS.",
     "payments": '"alice: 5 €" at offset 0, and an equal record is at offset 1, created ',
     "receipts": f' does not have "alice": {REFUSED}',
     "shipping": "-0, since the request got REBALANCE_IN_PROGRESS. Its client shipping then read "

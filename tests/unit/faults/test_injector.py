@@ -273,13 +273,14 @@ async def test_requests_under_way_are_refused_after_not_leader(
     ],
     ids=["retry", "new epoch", "no retry"],
 )
+@pytest.mark.parametrize("error", ["NOT_LEADER_OR_FOLLOWER", "NOT_ENOUGH_REPLICAS"])
 async def test_later_batches_of_an_idempotent_producer_wait_for_its_retry(
-    world: FaultyBroker, sent: list[tuple[int, int]], refused: int
+    world: FaultyBroker, sent: list[tuple[int, int]], refused: int, error: str
 ) -> None:
     """However late they arrive. `sent` has the epoch and the sequence number of each batch."""
     client = await world.client()
     await client.ask(ApiKey.PRODUCE, 9, records(("t", 0)))
-    await world.inject(api="Produce", then="NOT_LEADER_OR_FOLLOWER")
+    await world.inject(api="Produce", then=error)
     found: list[str] = []
     for epoch, sequence in sent:
         request = records(("t", 0))
@@ -287,7 +288,7 @@ async def test_later_batches_of_an_idempotent_producer_wait_for_its_retry(
             b"a", producer_id=7, producer_epoch=epoch, base_sequence=sequence
         )
         found += rows(await client.ask(ApiKey.PRODUCE, 9, request)).values()
-    assert found == refused * ["NOT_LEADER_OR_FOLLOWER"] + (len(sent) - refused) * ["NONE"]
+    assert found == refused * [error] + (len(sent) - refused) * ["NONE"]
 
 
 async def test_requests_without_the_necessary_rights_do_not_count(tmp_path: Path) -> None:

@@ -79,7 +79,7 @@ def test_what_was_left_out_is_told() -> None:
     report = swept(lambda _: Run(hits=1), seconds=6.0)
     assert "none of 4 faults break it\n  There was no time to try: the 2nd Produce" in report.text()
     assert report.left == [
-        f"the 2nd Produce for orders gets {error}" for error in ("NOT_LEADER_OR_FOLLOWER", FINAL)
+        f"the 2nd Produce for orders gets {error}" for error in ("NOT_ENOUGH_REPLICAS", FINAL)
     ]
 
 

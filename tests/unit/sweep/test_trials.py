@@ -31,12 +31,12 @@ def test_the_most_telling_faults_come_first() -> None:
     assert [trial.what for trial in trials] == [
         "the response to the 1st Produce for orders is lost",
         "the response to the 1st OffsetCommit for billing and orders is lost",
-        "the 1st Produce for orders gets NOT_LEADER_OR_FOLLOWER",
+        "the 1st Produce for orders gets NOT_ENOUGH_REPLICAS",
         "the 1st OffsetCommit for billing and orders gets COORDINATOR_LOAD_IN_PROGRESS",
         "the 1st Produce for orders gets TOPIC_AUTHORIZATION_FAILED",
         "the 1st OffsetCommit for billing and orders gets REBALANCE_IN_PROGRESS",
         "the response to the 2nd Produce for orders is lost",
-        "the 2nd Produce for orders gets NOT_LEADER_OR_FOLLOWER",
+        "the 2nd Produce for orders gets NOT_ENOUGH_REPLICAS",
         "the 2nd Produce for orders gets TOPIC_AUTHORIZATION_FAILED",
     ]
     assert [trial.what for trial in trials if trial.is_final] == [
