@@ -1,13 +1,11 @@
 """DescribeQuorum (key 55), UnregisterBroker (key 64), AddRaftVoter (key 80) and RemoveRaftVoter
 (key 81): forwarded to the active controller."""
 
-from collections.abc import Iterable
-from uuid import UUID
-
 from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, DESCRIBE, Api, Rule, on_cluster
 from broker.api.error_responses import code_of
+from klamm.common.controller_client import kafka_quorum
 from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.common.metadata.topic_names import METADATA_TOPIC
 from klamm.common.protocol.api import ApiKey
@@ -15,11 +13,6 @@ from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, A
 from klamm.common.protocol.messages.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumResponse,
-    Listener,
-    Node,
-    PartitionData,
-    ReplicaState,
-    TopicData,
 )
 from klamm.common.protocol.messages.remove_raft_voter import (
     RemoveRaftVoterRequest,
@@ -29,10 +22,7 @@ from klamm.common.protocol.messages.unregister_broker import (
     UnregisterBrokerRequest,
     UnregisterBrokerResponse,
 )
-from klamm.common.protocol.schema import ZERO_UUID
 from klamm.v1 import admin_pb2 as pb
-from klamm.v1 import quorum_pb2
-from klamm.v1.records_pb2 import Endpoint, Voter
 
 TIMEOUT_MS = 30_000
 """These requests have no timeout; this is Kafka's default `request.timeout.ms`."""
@@ -54,42 +44,7 @@ async def describe_quorum(
         quorum = await services.controllers.describe_quorum_by_leader()
     except KlammError as error:
         raise ApiError(code_of(error), str(error)) from error
-    state = PartitionData(
-        leader_id=quorum.leader_id,
-        leader_epoch=quorum.leader_epoch,
-        high_watermark=quorum.high_watermark,
-        current_voters=_states(quorum.current_voters),
-        observers=_states(quorum.observers),
-    )
-    nodes = [
-        Node(
-            node_id=voter.voter_id,
-            listeners=[
-                Listener(
-                    name=voter.endpoint.name, host=voter.endpoint.host, port=voter.endpoint.port
-                )
-            ],
-        )
-        for voter in quorum.voters
-    ]
-    return DescribeQuorumResponse(
-        topics=[TopicData(topic_name=METADATA_TOPIC, partitions=[state])], nodes=nodes
-    )
-
-
-def _states(replicas: Iterable[quorum_pb2.ReplicaState]) -> list[ReplicaState]:
-    return [
-        ReplicaState(
-            replica_id=replica.node_id,
-            replica_directory_id=UUID(bytes=replica.directory_id)
-            if replica.directory_id
-            else ZERO_UUID,
-            log_end_offset=replica.log_end_offset,
-            last_fetch_timestamp=replica.last_fetch_timestamp_ms,
-            last_caught_up_timestamp=replica.last_caught_up_timestamp_ms,
-        )
-        for replica in replicas
-    ]
+    return kafka_quorum.describe_response(quorum)
 
 
 async def unregister_broker(
@@ -112,17 +67,8 @@ async def add_raft_voter(
     services: BrokerServices, context: RequestContext, request: AddRaftVoterRequest
 ) -> AddRaftVoterResponse:
     """Make a controller a voter (KIP-853)."""
-    if not request.listeners:
-        raise ApiError(ErrorCode.INVALID_REQUEST, "No endpoints for the new voter")
-    listener = request.listeners[0]
-    voter = Voter(
-        voter_id=request.voter_id,
-        directory_id=request.voter_directory_id.bytes,
-        endpoint=Endpoint(name=listener.name, host=listener.host, port=listener.port),
-    )
+    wire = kafka_quorum.add_request(request)
     timeout_ms = request.timeout_ms or TIMEOUT_MS
-    # As in Kafka, a controller that was removed can be added again.
-    wire = pb.ChangeVotersRequest(add=voter, readmit=True)
     await _change_voters(services, request.cluster_id, timeout_ms, wire)
     return AddRaftVoterResponse()
 
@@ -131,8 +77,7 @@ async def remove_raft_voter(
     services: BrokerServices, context: RequestContext, request: RemoveRaftVoterRequest
 ) -> RemoveRaftVoterResponse:
     """Let a voter continue as an observer (KIP-853)."""
-    voter = Voter(voter_id=request.voter_id, directory_id=request.voter_directory_id.bytes)
-    wire = pb.ChangeVotersRequest(remove=voter)
+    wire = kafka_quorum.remove_request(request)
     await _change_voters(services, request.cluster_id, TIMEOUT_MS, wire)
     return RemoveRaftVoterResponse()
 

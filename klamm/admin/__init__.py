@@ -12,5 +12,6 @@ this package.
     reachable     why a cluster cannot be used
     history       what has happened, and why the metadata is as it is, in words; with `changes`
                   and `reasons`
+    quorum_by_grpc    sends the requests of `quorum` to controllers instead of brokers
     controllers   the interface of the controllers' gRPC services, and the loop over their pages
 """

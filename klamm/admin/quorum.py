@@ -1,10 +1,10 @@
 """Describes the quorum of controllers, and changes its voters."""
 
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Any, NamedTuple, Protocol
 from uuid import UUID
 
-from klamm.admin.kafka_client import DESCRIBE_QUORUM, KafkaClient, check
+from klamm.admin.kafka_client import DESCRIBE_QUORUM, check
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, Listener
@@ -16,6 +16,13 @@ from klamm.common.protocol.messages.describe_quorum import (
 from klamm.common.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
 
 TIMEOUT_MS = 30_000
+
+
+class Client(Protocol):
+    """`KafkaClient`, or `quorum_by_grpc.GrpcQuorumClient`."""
+
+    # Any: see `KafkaClient.ask`.
+    async def any(self, key: ApiKey, request: object) -> Any: ...
 
 
 class Quorum(NamedTuple):
@@ -32,7 +39,7 @@ class Quorum(NamedTuple):
         )
 
 
-async def describe(client: KafkaClient) -> Quorum:
+async def describe(client: Client) -> Quorum:
     """Raises the errors of `KafkaClient.any`; ApiError also if the quorum has no leader, or the
     user may not see it."""
     cluster = await client.any(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest())
@@ -53,7 +60,7 @@ async def describe(client: KafkaClient) -> Quorum:
 
 
 async def add_voter(
-    client: KafkaClient, node_id: int, directory_id: UUID, listeners: Iterable[Listener]
+    client: Client, node_id: int, directory_id: UUID, listeners: Iterable[Listener]
 ) -> None:
     """Make a controller a voter. Raises the errors of `KafkaClient.any`, and ApiError."""
     request = AddRaftVoterRequest(
@@ -66,7 +73,7 @@ async def add_voter(
     check(await client.any(ApiKey.ADD_RAFT_VOTER, request))
 
 
-async def remove_voter(client: KafkaClient, node_id: int, directory_id: UUID) -> None:
+async def remove_voter(client: Client, node_id: int, directory_id: UUID) -> None:
     """Let a voter continue as an observer. Raises the errors of `KafkaClient.any`, and ApiError."""
     request = RemoveRaftVoterRequest(
         cluster_id=None, voter_id=node_id, voter_directory_id=directory_id

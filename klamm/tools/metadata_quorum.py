@@ -2,11 +2,12 @@
 
 import json
 from argparse import Namespace
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from klamm.common.clock import SystemClock
+from klamm.common.errors import CommitUnknownError
 from klamm.tools import command
 from klamm.tools.command import ToolError
 from klamm.tools.options import SubcommandParser
@@ -15,10 +16,11 @@ from klamm.tools.output import table
 if TYPE_CHECKING:
     from uuid import UUID
 
-    from klamm.admin.kafka_client import KafkaClient
-    from klamm.admin.quorum import Quorum
+    from klamm.admin.quorum import Client, Quorum
     from klamm.common.protocol.messages.add_raft_voter import Listener
     from klamm.common.protocol.messages.describe_quorum import ReplicaState
+
+Answer = TypeVar("Answer")
 
 COLUMNS = (
     "NodeId",
@@ -38,11 +40,6 @@ def main() -> None:
 
 def run(arguments: Sequence[str]) -> int:
     options = _parser().parse_args(arguments)
-    if options.bootstrap_controller is not None:
-        raise ToolError(
-            "--bootstrap-controller is not supported by Klamm's kafka-metadata-quorum: use "
-            "--bootstrap-server."
-        )
     if options.command_config is not None and not Path(options.command_config).exists():
         raise ToolError(f"Properties file {options.command_config} does not exist.")
     _RUN[options.command](options)
@@ -56,7 +53,9 @@ def _parser() -> SubcommandParser:
     )
     nodes = parser.add_mutually_exclusive_group(required=True)
     nodes.add_argument("--bootstrap-server", help="The brokers to connect to: host:port,…")
-    nodes.add_argument("--bootstrap-controller", help="Not supported: use --bootstrap-server.")
+    nodes.add_argument(
+        "--bootstrap-controller", help="Klamm's controllers to connect to: host:port,…"
+    )
     parser.add_argument(
         "--command-config",
         help="Kafka's client configuration; for add-controller also the controller's own.",
@@ -84,6 +83,23 @@ def _parser() -> SubcommandParser:
     return parser
 
 
+def _request(options: Namespace, work: "Callable[[Client], Awaitable[Answer]]") -> Answer:
+    """Call `work` with a client of the brokers or controllers that the options select.
+
+    Raises the errors of `command.request`.
+    """
+    if options.bootstrap_controller is None:
+        return command.request(options, work)
+
+    from klamm.admin.quorum_by_grpc import GrpcQuorumClient  # gRPC is slow to import.
+
+    timeout_s, security = command.client_config(options.command_config)
+    try:
+        return GrpcQuorumClient.run(options.bootstrap_controller, timeout_s, security, work)
+    except CommitUnknownError as error:
+        raise ToolError(f"Error: {error.with_advice()}") from error
+
+
 def _describe(options: Namespace) -> None:
     from klamm.admin.quorum import describe
 
@@ -97,7 +113,7 @@ def _describe(options: Namespace) -> None:
         )
     if options.status and options.human_readable:
         raise ToolError("The option --human-readable is only supported along with --replication")
-    quorum = command.request(options, describe)
+    quorum = _request(options, describe)
     if options.status:
         print(status(quorum))
     else:
@@ -192,10 +208,10 @@ def _add(options: Namespace) -> None:
     listeners = _listeners(config)
     if not options.dry_run:
 
-        async def add(client: "KafkaClient") -> None:
+        async def add(client: "Client") -> None:
             await add_voter(client, node_id, directory_id, listeners)
 
-        command.request(options, add)
+        _request(options, add)
     done = "DRY RUN of adding" if options.dry_run else "Added"
     print(
         f"{done} controller {node_id} with directory id {format_uuid(directory_id)} and endpoints: "
@@ -223,6 +239,9 @@ def _directory_id(config: Mapping[str, str]) -> "UUID":
     path = config.get("metadata.log.dir") or config.get("log.dirs", "").split(",")[0]
     if not path:
         raise ToolError(f"Neither metadata.log.dir nor log.dirs were found. {_IS_VALID}")
+    # In Klamm, but not in Apache Kafka, each role of a node has a directory of its own.
+    if Path(path, "controller", "meta.properties").exists():
+        path = str(Path(path, "controller"))
     try:
         text = command.read_text(str(Path(path, "meta.properties")))
     except ToolError as error:
@@ -272,10 +291,10 @@ def _remove(options: Namespace) -> None:
         raise ToolError(f"Failed to parse --controller-directory-id: {error}") from error
     if not options.dry_run:
 
-        async def remove(client: "KafkaClient") -> None:
+        async def remove(client: "Client") -> None:
             await remove_voter(client, node_id, directory_id)
 
-        command.request(options, remove)
+        _request(options, remove)
     done = "DRY RUN of removing" if options.dry_run else "Removed"
     print(f"{done} KRaft controller {node_id} with directory id {text}")
 

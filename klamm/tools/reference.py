@@ -23,7 +23,8 @@ Apache Kafka. Options, output and exit status are those of version {KAFKA_VERSIO
 - if a change was sent and its outcome is unknown, they say that it may have happened, and exit
   with 1,
 - they cannot load Java classes, such as formatters and serializers of your own,
-- they connect to brokers, not to controllers: `--bootstrap-controller` is not supported.
+- only `kafka-metadata-quorum` supports `--bootstrap-controller`, and only with Klamm's controllers,
+  because it uses gRPC.
 
 `--bootstrap-server HOST:PORT,…` selects the cluster. `--command-config FILE` has the client
 configuration, for example for a [secure](../how-to/secure-a-cluster.md) cluster.

@@ -11,4 +11,6 @@ If a controller refuses a call and names the leader, the client continues there 
 connection to the leader breaks, the client asks all controllers for a leader with a later epoch.
 They delay their responses until one is elected, so that the client needs no polling and knows the
 new leader one round trip after the election.
+
+`kafka_quorum` converts Kafka's messages about the quorum to those of this client, and back.
 """
