@@ -9,7 +9,7 @@
     raft/        consensus, pure           plan/  decisions about metadata, pure
 
     app          creates these parts, starts and stops them
-    first_start  refuses to start with an empty directory if that could begin a second cluster
+    first_start  finds the first voters, and keeps an empty disk from beginning a second cluster
     recovery/    offline: recovers a lost quorum, and restores backups
 
 `python -m klamm.server` starts controllers and brokers.

@@ -1,4 +1,4 @@
-"""Decides whether a controller may start with an empty, unformatted directory.
+"""Decides whether a controller may start with an empty directory, and who the first voters are.
 
 An empty directory may belong to a new node, or to one whose disk was wiped. With `kafka-storage
 format`, an operator says that the node is new. Otherwise it depends on the configuration:
@@ -7,15 +7,35 @@ format`, an operator says that the node is new. Otherwise it depends on the conf
     it is one of several voters    it starts, but does not vote until its log has recovered
                                    (controller/raft/log_recovery.py)
     it is not a voter              it starts as an observer
+
+`kafka-storage format` can also name the first voters of a dynamic quorum (KIP-853). These replace
+the configured ones, and are used until the log has its own:
+
+    --standalone                   the node begins a cluster, as its only voter; unless a bootstrap
+                                   server has this cluster already. Then it starts as an observer
+    --no-initial-controllers       it starts as an observer
+    --initial-controllers          it starts as one of several voters, as above
+
+Start scripts format every empty directory, so such a disk may still replace one that was wiped.
 """
 
+import asyncio
+from dataclasses import replace
 from pathlib import Path
 
-from controller.quorum.disk.startup_recovery import mark_new_disk
+from controller.quorum.disk.startup_recovery import METADATA_LOG, mark_new_disk
+from controller.quorum.wire import probe
 from klamm.common.config.controller import ControllerConfig
-from klamm.common.directory import is_formatted, is_new
+from klamm.common.directory import QUORUM_BOUNDS, DataDirectory, is_formatted, is_new
 from klamm.common.errors import StartError
 from klamm.common.log.files import Files
+from klamm.common.rpc.transport import Transport
+from klamm.common.telemetry.logs import logger
+
+_log = logger(__name__)
+
+PROBE_TIMEOUT_MS = 2_000
+"""How long a standalone controller waits for the bootstrap servers, before its first start."""
 
 
 def check_unformatted_directory(config: ControllerConfig, path: Path, files: Files) -> None:
@@ -32,10 +52,60 @@ def check_unformatted_directory(config: ControllerConfig, path: Path, files: Fil
         if config.node_id in voters and is_new(files, path):
             mark_new_disk(files, path)
     except OSError as error:
-        raise StartError(
-            f"The data directory {path} cannot be created or written: {error.strerror or error}. "
-            "Choose another, or let the user that runs the node write there."
-        ) from error
+        raise _not_writable(path, error) from error
+
+
+async def use_initial_controllers(
+    config: ControllerConfig, directory: DataDirectory, files: Files
+) -> ControllerConfig:
+    """The configuration with the voters that the directory was formatted with, if it has any.
+
+    Before the first start, this may mark the disk as new, or make it that of an observer.
+
+    Raises:
+        StartError: The directory cannot be written.
+    """
+    voters, path = directory.initial_controllers, directory.path
+    if voters is None:
+        return config
+    try:
+        is_first_start = {QUORUM_BOUNDS, METADATA_LOG}.isdisjoint(files.list(path))
+        if is_first_start and len(voters) > 1:
+            mark_new_disk(files, path)
+    except OSError as error:
+        raise _not_writable(path, error) from error
+    if is_first_start and len(voters) == 1 and await _does_cluster_exist(config):
+        _log.warning("formatted to begin a cluster, but it exists already: starting as an observer")
+        directory.clear_initial_controllers()
+        voters = ()
+    # The node may have moved since it was formatted. But if it listens on all interfaces, the
+    # address that the others were given is better than the name of its machine.
+    if len(voters) == 1 or config.listener.host == config.advertised.host:
+        host, port = config.advertised.host, config.advertised.port
+        voters = tuple(
+            replace(voter, host=host, port=port) if voter.voter_id == config.node_id else voter
+            for voter in voters
+        )
+    return replace(config, controller_quorum_voters=voters)
+
+
+async def _does_cluster_exist(config: ControllerConfig) -> bool:
+    """Whether one of the other bootstrap servers responds, and has metadata of this cluster."""
+    connect = Transport(config.tls).open_channel
+    probes = (
+        probe.has_metadata(
+            connect, cluster_id=config.cluster_id, address=address, timeout_ms=PROBE_TIMEOUT_MS
+        )
+        for address in config.controller_quorum_bootstrap_servers
+    )
+    return any(await asyncio.gather(*probes))
+
+
+def _not_writable(path: Path, error: OSError) -> StartError:
+    return StartError(
+        f"The data directory {path} cannot be created or written: {error.strerror or error}. "
+        "Choose another, or let the user that runs the node write there."
+    )
 
 
 def _refuse_second_cluster(config: ControllerConfig, path: Path) -> None:

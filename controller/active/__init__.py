@@ -13,4 +13,5 @@ voter_updater    records changed endpoints of voters
 Also on standbys:
 
 snapshots        writes and deletes snapshots of the metadata
+auto_join        asks the leader to make this controller a voter
 """

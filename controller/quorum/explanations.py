@@ -64,9 +64,10 @@ def explain_no_vote(state: RaftState) -> str:
             return ""
         return "no vote until the leader has committed this controller's directory id"
     if state.config.key in state.voters.removed:
+        change = "replace" if me in state.voters.ids else "add"
         return (
             f"{NOT_A_VOTER}: it was removed. Stop it, or add it again with "
-            f"`klamm quorum add --id {me} --readmit`"
+            f"`klamm quorum {change} --id {me} --readmit`"
         )
     if me in state.voters.ids:
         return (
@@ -75,5 +76,5 @@ def explain_no_vote(state: RaftState) -> str:
         )
     return (
         f"{NOT_A_VOTER}: it is an observer. Add it with `klamm quorum add --id {me}` or "
-        "`kafka-metadata-quorum add-controller`"
+        "`kafka-metadata-quorum add-controller`, or set controller.quorum.auto.join.enable=true"
     )

@@ -208,12 +208,6 @@ class StepLogger:
     def _on_voters(self, after: RaftState) -> None:
         voters = ", ".join(map(str, after.voters.ids))
         _log.info("voters", voters=voters, offset=after.voter_history[-1][0])
-        if not after.is_voter:
-            _log.warning(
-                "this node has no vote: the log names another disk for its id, or none; "
-                "`klamm join --replace` gives a node a new disk",
-                node=after.config.me,
-            )
 
     def _set_metrics(self, state: RaftState) -> None:
         metrics.set_raft_state(state.role_name)

@@ -12,6 +12,7 @@ klamm.v1.ControllerService  the health of their servers find the active controll
 import asyncio
 from typing import Protocol
 
+from controller.active.auto_join import AutoJoin
 from controller.active.decisions import DecisionLog
 from controller.quorum.quorum import Quorum
 from controller.server.grpc_server import GrpcServer
@@ -39,17 +40,24 @@ class Health(Protocol):
 class Readiness:
     """Updates the health service as long as `run` runs."""
 
-    def __init__(self, quorum: Quorum, metadata: DecisionLog, health: GrpcServer | Health) -> None:
+    def __init__(
+        self,
+        quorum: Quorum,
+        metadata: DecisionLog,
+        health: GrpcServer | Health,
+        auto_join: AutoJoin | None = None,
+    ) -> None:
         self._quorum = quorum
         self._metadata = metadata
         self._health = health
+        self._auto_join = auto_join
         self._caught_up = False
         self._logged_reason = ""
         self._reported: dict[str, bool] = {}
 
     def not_ready(self) -> list[str]:
         """Why this controller is not ready; empty if it is."""
-        reasons = [reason] if (reason := self._quorum.no_vote_reason) else []
+        reasons = [reason] if (reason := self._no_vote_reason()) else []
         if self._quorum.leader == NO_NODE:
             reasons.append(f"no active controller is known in epoch {self._quorum.epoch}")
             reasons.append(self._quorum.no_leader_reason)
@@ -66,6 +74,12 @@ class Readiness:
         while True:
             await self._update()
             await asyncio.sleep(CHECK_INTERVAL_MS / 1_000)
+
+    def _no_vote_reason(self) -> str:
+        if self._auto_join is not None and self._auto_join.is_pending:
+            obstacle = self._auto_join.obstacle or "it needs a leader, and a copy of the log"
+            return f"no vote until auto-join has added this controller to the voters: {obstacle}"
+        return self._quorum.no_vote_reason
 
     def _is_caught_up(self) -> bool:
         """Whether a leader is known, and the image includes everything that is committed."""
@@ -90,7 +104,7 @@ class Readiness:
 
     def _log_missing_vote(self) -> None:
         """Log once that this controller is not a voter, and again if the reason changes."""
-        reason = self._quorum.no_vote_reason
+        reason = self._no_vote_reason()
         if reason != self._logged_reason and reason.startswith(NOT_A_VOTER):
             _log.warning("not ready", reason=reason)
         self._logged_reason = reason

@@ -2,6 +2,7 @@
 
     DIR/.lock             locked with flock until the process ends
     DIR/meta.properties   version=1, cluster.id, node.id, directory.id: as in Kafka, with a checksum
+                          (`kafka-storage format` may add initial.controllers)
 
 An empty directory is formatted as soon as the cluster's id is known. A directory of another cluster
 or node is refused and not changed. `directory.id` is a random id from the formatting, by which the
@@ -16,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from uuid import UUID
 
+from klamm.common.config.listeners import QuorumVoter, parse_voters
 from klamm.common.errors import StartError
 from klamm.common.ids import DirectoryId, NodeId, format_uuid, parse_uuid, random_uuid
 from klamm.common.log.checkpoint import (
@@ -36,6 +38,7 @@ cannot read, it must raise this number. A version in the batch itself proves not
 byte may be damaged."""
 _NODE_ID_DIGITS_MAX = 10
 _KEYS = ("version", "cluster.id", "node.id", "directory.id")
+_INITIAL_CONTROLLERS = "initial.controllers"
 QUORUM_BOUNDS = "quorum-bounds"
 """A file that a controller with a new disk writes first: see controller/first_start.py."""
 _IGNORED = frozenset(
@@ -51,10 +54,15 @@ class MetaProperties:
     cluster_id: str
     node_id: NodeId
     directory_id: DirectoryId
+    initial_controllers: tuple[QuorumVoter, ...] | None = None
+    """The first voters of a dynamic quorum (KIP-853); empty for a controller that joins one. None:
+    the configuration decides."""
 
     def encode(self) -> bytes:
         values = (_VERSION, self.cluster_id, str(self.node_id), format_uuid(self.directory_id))
         text = "".join(f"{key}={value}\n" for key, value in zip(_KEYS, values, strict=True))
+        if self.initial_controllers is not None:
+            text += f"{_INITIAL_CONTROLLERS}={','.join(map(str, self.initial_controllers))}\n"
         return encode_lines(text.encode())
 
 
@@ -66,6 +74,7 @@ class DataDirectory:
         self.cluster_id = meta.cluster_id
         self.node_id = meta.node_id
         self.directory_id = meta.directory_id
+        self.initial_controllers = meta.initial_controllers
         self._lock_fd = lock_fd
         self._files = files
 
@@ -78,6 +87,7 @@ class DataDirectory:
         new_directory_id: UUID | None = None,
         *,
         files: Files | None = None,
+        initial_controllers: tuple[QuorumVoter, ...] | None = None,
     ) -> "DataDirectory":
         """Lock the directory and check its owner. Format it if it is new.
 
@@ -87,6 +97,7 @@ class DataDirectory:
             node_id: The node's own id.
             new_directory_id: For an empty directory; None stands for a random one.
             files: The file system.
+            initial_controllers: For an empty directory; see `MetaProperties`.
 
         Raises:
             StartError: The directory cannot be used.
@@ -101,7 +112,14 @@ class DataDirectory:
             ) from error
         lock_fd = _lock(path)
         try:
-            meta = identify(files, path, cluster_id, node_id, new_directory_id or random_uuid())
+            meta = identify(
+                files,
+                path,
+                cluster_id,
+                node_id,
+                new_directory_id or random_uuid(),
+                initial_controllers,
+            )
         except BaseException:
             os.close(lock_fd)
             raise
@@ -112,6 +130,21 @@ class DataDirectory:
         """Differs between copies of the directory. It is the time at which the inode of the lock
         file was changed last, which `cp` and similar tools cannot set."""
         return str(os.fstat(self._lock_fd).st_ctime_ns)
+
+    def clear_initial_controllers(self) -> None:
+        """Make this the directory of a controller that joins a quorum.
+
+        Raises:
+            StartError: It cannot be written.
+        """
+        meta = MetaProperties(
+            cluster_id=self.cluster_id,
+            node_id=self.node_id,
+            directory_id=self.directory_id,
+            initial_controllers=(),
+        )
+        _write(self._files, self.path, meta)
+        self.initial_controllers = ()
 
     def close(self) -> None:
         """Release the lock. Idempotent."""
@@ -179,12 +212,17 @@ def _take(path: Path, lock_fd: int) -> None:
 
 
 def identify(
-    files: Files, path: Path, cluster_id: str | None, node_id: NodeId, new_directory_id: UUID
+    files: Files,
+    path: Path,
+    cluster_id: str | None,
+    node_id: NodeId,
+    new_directory_id: UUID,
+    initial_controllers: tuple[QuorumVoter, ...] | None = None,
 ) -> MetaProperties:
     """The directory's meta.properties, which is written if the directory is new. See
     `DataDirectory.open`."""
     known = _load(files, path, cluster_id, node_id)
-    return known or _format(files, path, cluster_id, node_id, new_directory_id)
+    return known or _format(files, path, cluster_id, node_id, new_directory_id, initial_controllers)
 
 
 def _load(
@@ -224,6 +262,7 @@ def _format(
     cluster_id: str | None,
     node_id: NodeId,
     directory_id: UUID,
+    initial_controllers: tuple[QuorumVoter, ...] | None = None,
 ) -> MetaProperties:
     if cluster_id is None:
         raise StartError(
@@ -231,7 +270,10 @@ def _format(
             "Set cluster.id, as on the other nodes."
         )
     meta = MetaProperties(
-        cluster_id=cluster_id, node_id=node_id, directory_id=DirectoryId(directory_id)
+        cluster_id=cluster_id,
+        node_id=node_id,
+        directory_id=DirectoryId(directory_id),
+        initial_controllers=initial_controllers,
     )
     _write(files, path, meta)
     return meta
@@ -289,7 +331,17 @@ def parse_meta(meta_path: Path, data: bytes) -> MetaProperties:
         cluster_id=values["cluster.id"],
         node_id=NodeId(int(number)),
         directory_id=DirectoryId(directory_id),
+        initial_controllers=_parse_controllers(meta_path, values.get(_INITIAL_CONTROLLERS)),
     )
+
+
+def _parse_controllers(meta_path: Path, text: str | None) -> tuple[QuorumVoter, ...] | None:
+    if text is None:
+        return None
+    try:
+        return parse_voters(tuple(filter(None, text.split(","))))
+    except ValueError as error:
+        raise _damaged(meta_path, f"{_INITIAL_CONTROLLERS} {error}") from error
 
 
 def _check_owner(path: Path, meta: MetaProperties, cluster_id: str | None, node_id: NodeId) -> None:

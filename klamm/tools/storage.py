@@ -1,7 +1,7 @@
 """`kafka-storage`: formats the data directories of a node, and shows how they are formatted.
 
-Kafka's options that would write something else than `meta.properties` are refused: an initial
-quorum, users, and other levels of features than those of this version.
+Kafka's options that would write something else than `meta.properties` are refused: users, and
+other levels of features than those of this version.
 """
 
 import argparse
@@ -9,10 +9,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from klamm.common.config import node
+from klamm.common.config.controller import controller_listeners
+from klamm.common.config.listeners import QuorumVoter, parse_voters
 from klamm.common.config.load import META_PROPERTIES, read_file
 from klamm.common.config.settings import Problems, Settings, resolve
 from klamm.common.directory import DataDirectory, parse_meta
-from klamm.common.ids import random_cluster_id
+from klamm.common.ids import parse_uuid, random_cluster_id
 from klamm.common.metadata.features import KNOWN, METADATA_VERSION, METADATA_VERSION_LEVEL, RELEASES
 from klamm.tools import command
 from klamm.tools.command import ToolError
@@ -56,7 +58,12 @@ def _parser() -> SubcommandParser:
     quorum.add_argument(
         "--no-initial-controllers", "-N", action="store_true", help="It joins a running cluster."
     )
-    quorum.add_argument("--initial-controllers", "-I", help="Not supported.")
+    quorum.add_argument(
+        "--initial-controllers",
+        "-I",
+        metavar="ID@HOST:PORT:DIRECTORY_ID,…",
+        help="All first controllers of a new cluster. Directories get random ids instead of these.",
+    )
 
     versions = tools.add_parser("version-mapping", help="Show the features of a release.")
     versions.set_defaults(run=_version_mapping)
@@ -87,45 +94,96 @@ def _format(options: argparse.Namespace) -> int:
         raise ToolError(
             "--add-scram is not supported: add users with kafka-configs when the cluster runs."
         )
-    if options.initial_controllers:
-        raise ToolError(
-            "--initial-controllers is not supported: set controller.quorum.voters instead."
-        )
     _check_release(options.release_version)
     for feature in options.feature:
         name, level = _feature(feature)
         if KNOWN[name] != level:
             raise ToolError(f"A new cluster has {name}={KNOWN[name]}: `klamm features` changes it.")
     settings = _settings(options)
-    has_voters = bool(settings.members("controller.quorum.voters"))
-    if has_voters and options.standalone:
-        raise ToolError(
-            "You cannot specify controller.quorum.voters and format the node with --standalone."
+    voters = _initial_controllers(options, settings)
+    status = _format_directories(
+        settings, options.cluster_id, voters, skip=options.ignore_formatted
+    )
+    if options.initial_controllers:
+        command.say(
+            "The directory ids of --initial-controllers are not used: each directory gets a random "
+            "one, so that a wiped disk cannot be taken for the old one."
         )
-    is_controller = "controller" in settings.members("process.roles")
-    if is_controller and not (has_voters or options.standalone or options.no_initial_controllers):
+    return status
+
+
+def _initial_controllers(
+    options: argparse.Namespace, settings: Settings
+) -> tuple[QuorumVoter, ...] | None:
+    """The first voters of a dynamic quorum; None for a static quorum, and for a broker.
+
+    Raises:
+        ToolError, StartError: The options and the configuration do not fit together.
+    """
+    begins = options.standalone or options.initial_controllers is not None
+    option = "--standalone" if options.standalone else "--initial-controllers"
+    has_voters = bool(settings.members("controller.quorum.voters"))
+    if has_voters and begins:
+        raise ToolError(
+            f"You cannot specify controller.quorum.voters and format the node with {option}."
+        )
+    if has_voters or "controller" not in settings.members("process.roles"):
+        return None
+    if options.no_initial_controllers:
+        return ()
+    if not begins:
         raise ToolError(
             "Because controller.quorum.voters is not set on this controller, you must specify one "
-            "of the following: --standalone, or --no-initial-controllers."
+            "of the following: --standalone, --initial-controllers, or --no-initial-controllers."
         )
-    return _format_directories(settings, options.cluster_id, skip=options.ignore_formatted)
+    problems = Problems()
+    node_id = node.node_id(settings, problems)
+    _, advertised = controller_listeners(settings, problems)
+    problems.raise_if_any(f"The node of {options.config}")
+    assert advertised is not None, "a missing listener is one of the problems"
+    if options.standalone:
+        return (QuorumVoter(voter_id=node_id, host=advertised.host, port=advertised.port),)
+    voters = _parse_controllers(options.initial_controllers)
+    if all(voter.voter_id != node_id for voter in voters):
+        raise ToolError(
+            f"--initial-controllers does not have this node, node.id={node_id}. A controller that "
+            "joins later needs --no-initial-controllers."
+        )
+    return voters
 
 
-def _format_directories(settings: Settings, cluster_id: str, *, skip: bool) -> int:
+def _parse_controllers(text: str) -> tuple[QuorumVoter, ...]:
+    """Parse `ID@HOST:PORT:DIRECTORY_ID,…`. Raises: ToolError: It is invalid."""
+    parts = [part.strip().rpartition(":") for part in text.split(",")]
+    try:
+        for _, _, directory_id in parts:
+            parse_uuid(directory_id)
+        return parse_voters(tuple(voter for voter, _, _ in parts))
+    except ValueError as error:
+        raise ToolError(
+            "--initial-controllers must be ID@HOST:PORT:DIRECTORY_ID,… with different ids, and "
+            f"directory ids of `kafka-storage random-uuid`; is {text!r}."
+        ) from error
+
+
+def _format_directories(
+    settings: Settings, cluster_id: str, voters: tuple[QuorumVoter, ...] | None, *, skip: bool
+) -> int:
     if not node.CLUSTER_ID.fullmatch(cluster_id):
         raise ToolError(
             f"--cluster-id must be 1 to 64 characters of [A-Za-z0-9_-], is {cluster_id!r}."
         )
     node_id = node.node_id(settings, Problems())
-    directories = [Path(path) for path in node.data_directories(settings).values()]
-    formatted = [path for path in directories if (path / META_PROPERTIES).exists()]
+    directories = {role: Path(path) for role, path in node.data_directories(settings).items()}
+    formatted = [path for path in directories.values() if (path / META_PROPERTIES).exists()]
     if formatted and not skip:
         raise ToolError(
             f"Log directory {formatted[0]} is already formatted. Use --ignore-formatted to ignore "
             "this directory and format the others."
         )
-    for path in directories:
-        DataDirectory.open(path, cluster_id, node_id).close()
+    for role, path in directories.items():
+        initial = voters if role == "controller" else None
+        DataDirectory.open(path, cluster_id, node_id, initial_controllers=initial).close()
         if path not in formatted:
             print(f"Formatting metadata directory {path} with {METADATA_VERSION} {RELEASE}.")
     if len(formatted) == len(directories):

@@ -48,6 +48,15 @@ async def supported_by(
     return features_from_proto(answer.responder_features)
 
 
+async def has_metadata(connect: Connect, *, cluster_id: str, address: str, timeout_ms: int) -> bool:
+    """Whether a controller of this cluster responds at `host:port`, and its log is not empty."""
+    try:
+        answer = await _ask(connect, address, timeout_ms)
+    except ApiError:
+        return False
+    return answer.cluster_id == cluster_id and answer.responder_log_end_offset > 0
+
+
 async def _ask(connect: Connect, address: str, timeout_ms: int) -> pb.DescribeQuorumResponse:
     timeout_ms = max(1, min(PROBE_MS, timeout_ms))
     channel = connect(address)

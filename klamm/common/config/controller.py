@@ -43,6 +43,7 @@ class ControllerConfig:
     """The initial voters, ordered by id. Empty if this controller joins an existing quorum."""
     controller_quorum_bootstrap_servers: tuple[str, ...]
     """Other controllers, to find the leader; empty if the voters are set."""
+    controller_quorum_auto_join_enable: bool
     controller_quorum_election_timeout_ms: int
     controller_quorum_fetch_timeout_ms: int
     controller_quorum_election_backoff_max_ms: int
@@ -90,7 +91,7 @@ class ControllerConfig:
         node.check_role(settings, "controller", problems)
         node_id = node.node_id(settings, problems)
         voters, servers = _voters(settings, node_id, problems)
-        listener, advertised = _listeners(settings, problems)
+        listener, advertised = controller_listeners(settings, problems)
         # All nodes may have the same list. A controller must not ask itself.
         both = (listener for listener in (listener, advertised) if listener is not None)
         own = {format_address(listener.host, listener.port) for listener in both}
@@ -98,7 +99,8 @@ class ControllerConfig:
             own.add(format_address("localhost", listener.port))
         others = tuple(server for server in servers if server not in own)
         if servers and not others and advertised is not None:
-            # Kafka's own file is such. It is for a node after `kafka-storage format --standalone`.
+            # Kafka's own file for a single node is such. If the directory was formatted with or
+            # without initial controllers, that decides instead: see controller/first_start.py.
             host, port = advertised.host, advertised.port
             voters = (QuorumVoter(voter_id=node_id, host=host, port=port),)
         tls, authorizes = controller_tls(settings, problems, serves=True), authorizer(settings)
@@ -160,7 +162,7 @@ def _voters(
     return voters, ()
 
 
-def _listeners(
+def controller_listeners(
     settings: Settings, problems: Problems
 ) -> tuple[Listener, Listener] | tuple[None, None]:
     """The first listener of controller.listener.names, and its advertised address."""

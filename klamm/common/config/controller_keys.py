@@ -30,10 +30,12 @@ CONTROLLER_KEYS: KeyTable = table(
         "In Kafka, the time to wait for more records before an append. Klamm flushes records at "
         "once, and groups those that arrive during a flush.",
     ),
-    _inert.flag(
+    _controller.flag(
         "controller.quorum.auto.join.enable",
         False,
-        "Whether a controller joins the voters by itself (KIP-853).",
+        "Whether a controller asks to become a voter when it has copied the log (KIP-853). With a "
+        "new disk, it replaces the voter with its id, once that is silent. A disk that was removed "
+        "from the voters does not join again.",
     ),
     _controller.flag(
         "klamm.quorum.begin.alone",

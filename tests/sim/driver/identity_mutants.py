@@ -53,7 +53,7 @@ def _a_disk_is_its_nodes() -> list[Patch]:
     honest = directory._format
 
     def format_(
-        files: Files, path: Path, cluster_id: str | None, node_id: NodeId, _: UUID
+        files: Files, path: Path, cluster_id: str | None, node_id: NodeId, *_: object
     ) -> MetaProperties:
         return honest(files, path, cluster_id, node_id, DirectoryId(UUID(int=node_id)))
 

@@ -1,17 +1,21 @@
 """When a controller with an empty directory may begin a new cluster; see also
 tests/process/test_members.py."""
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from controller.first_start import check_unformatted_directory
+from controller.first_start import check_unformatted_directory, use_initial_controllers
 from controller.quorum.disk.bounds import read_bounds
 from controller.quorum.disk.startup_recovery import NEW_DISK
 from klamm.common.config.controller import ControllerConfig
+from klamm.common.config.load import Arguments, load_controller
 from klamm.common.directory import DataDirectory
 from klamm.common.errors import StartError
+from klamm.common.ids import format_uuid
 from klamm.common.log.files import SystemFiles
+from klamm.tools import storage
 
 ALONE = {"controller.quorum.voters": "1@127.0.0.1:9093"}
 JOINS = {
@@ -89,3 +93,33 @@ def test_a_directory_that_cannot_be_created_is_reported(tmp_path: Path) -> None:
         check_unformatted_directory(
             ControllerConfig.for_tests(), tmp_path / "file" / "in", SystemFiles()
         )
+
+
+DISK = "JEXY6aqzQY-32P5TStzaFg"
+TWO = f"--initial-controllers=1@one:9093:{DISK},2@two:9093:{DISK}"
+
+
+@pytest.mark.parametrize(
+    ("option", "servers", "listener", "voters"),
+    [
+        ("--standalone", "one:9093,127.0.0.1:1", "one:9093", "1@one:9093"),
+        ("--no-initial-controllers", "one:9093", "one:9093", ""),
+        (TWO, "one:9093", ":9093", "1@one:9093,2@two:9093"),
+        (TWO, "two:9093", "moved:1", "1@moved:1,2@two:9093"),
+    ],
+)
+async def test_the_format_decides_who_the_first_voters_are(
+    option: str, servers: str, listener: str, voters: str, tmp_path: Path
+) -> None:
+    file, data = tmp_path / "server.properties", tmp_path / "data"
+    file.write_text(
+        f"process.roles=controller\nnode.id=1\nlog.dirs={data}\nlisteners=CONTROLLER://{listener}\n"
+        f"controller.quorum.bootstrap.servers={servers}\n"
+    )
+    assert storage.run(["format", "-t", "orders", "-c", str(file), option]) == 0
+    config = load_controller(Arguments(file), {})
+    with closing(DataDirectory.open(data, config.cluster_id, config.node_id)) as directory:
+        config = await use_initial_controllers(config, directory, SystemFiles())
+        assert format_uuid(directory.directory_id) != DISK
+    assert ",".join(map(str, config.controller_quorum_voters)) == voters
+    assert counts_as_wiped(data) == (option == TWO)

@@ -310,7 +310,8 @@ async def test_the_end_of_a_stream_with_a_voters_id_and_another_disk_is_ignored(
 async def test_a_second_process_with_a_voters_id_becomes_an_observer(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It has another directory. Both processes log a warning."""
+    """It has another directory. The leader logs a warning, and the process says why it has no
+    vote."""
     caplog.set_level(logging.WARNING)
     async with members(tmp_path) as group:
         first = await group.active()
@@ -324,6 +325,7 @@ async def test_a_second_process_with_a_voters_id_becomes_an_observer(
         try:
             await second.machine.until(lambda: second.machine.values == [b"x"])
             assert not second.node._driver.state.may_be_candidate
+            assert "its disk is new" in second.node.no_vote_reason
             await group.write(active, b"y")
             await twin.machine.until(lambda: twin.machine.values == [b"x", b"y"])
             assert active.machine.epoch == epoch
@@ -331,7 +333,6 @@ async def test_a_second_process_with_a_voters_id_becomes_an_observer(
             await second.kill()
     messages = "\n".join(caplog.messages)
     assert "a node has a voter's id and another disk; it has no vote" in messages
-    assert "this node has no vote: the log names another disk for its id" in messages
 
 
 def error_of(answer: object) -> str:

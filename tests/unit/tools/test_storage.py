@@ -7,6 +7,7 @@ import pytest
 from klamm.common.config.load import Arguments, load_broker
 from klamm.tools import command, storage
 
+DISK = "JEXY6aqzQY-32P5TStzaFg"
 BROKER = "process.roles=broker\ncontroller.quorum.voters=2@h:9093"
 BOTH = "process.roles=broker,controller\ncontroller.quorum.voters=1@h:9093"
 DYNAMIC = "process.roles=controller\ncontroller.quorum.bootstrap.servers=localhost:9093"
@@ -72,7 +73,10 @@ def test_a_formatted_directory_is_kept(config: Path, capsys: pytest.CaptureFixtu
         (BOTH, ("-f", "group.version=1"), "Unsupported feature: group.version. Supported features"),
         (BOTH, ("-f", "transaction.version=1"), "A new cluster has transaction.version=2"),
         (BOTH, ("-S", "SCRAM-SHA-256=[name=a,password=b]"), "--add-scram is not supported"),
-        (BOTH, ("-I", "1@h:9093:JEXY6aqzQY-32P5TStzaFg"), "--initial-controllers is not supported"),
+        (BOTH, ("-I", f"1@h:9093:{DISK}"), "and format the node with --initial-controllers"),
+        (DYNAMIC, ("-I", f"2@h:9093:{DISK}"), "does not have this node, node.id=1"),
+        (DYNAMIC, ("-I", "1@h:9093"), "must be ID@HOST:PORT:DIRECTORY_ID"),
+        (DYNAMIC, ("-I", f"1@h:9093:{DISK},1@h:9094:{DISK}"), "with different ids"),
         ("", (), "process.roles is required"),
     ],
 )
