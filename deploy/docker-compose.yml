@@ -1,9 +1,10 @@
-# Three controllers and three brokers.
+# Three controllers and three brokers. Each service is named as its node: the node with id 4 is
+# broker-4, in the container klamm-broker-4.
 #
 #   docker-compose -f deploy/docker-compose.yml up --build      (or: docker compose -f … up --build)
 #
 # Clients on this machine use   localhost:29092,localhost:39092,localhost:49092
-# clients in the network use    kafka-1:19092,kafka-2:19092,kafka-3:19092
+# clients in the network use    broker-4:19092,broker-5:19092,broker-6:19092
 # gRPC on this machine          localhost:29093,localhost:39093,localhost:49093
 # a page to look at             localhost:29099, with --profile console
 # metrics on this machine       localhost:29094/metrics, 39094, 49094; of brokers 29095, 39095, 49095
@@ -12,9 +13,14 @@
 #
 #   KLAMM_COPY=8 docker-compose -p klamm8 -f deploy/docker-compose.yml up
 #
-# docker kill klamm-controller-1, docker kill klamm-kafka-1: the cluster goes on; docker start brings
-# them back. Listeners are those of Apache Kafka's isolated example. No `version`, so that
-# docker-compose 1.29 and compose v2 both take it.
+# To lose a node, and to get it back:
+#
+#   docker kill klamm-broker-4                        docker start klamm-broker-4
+#   docker pause klamm-broker-4                       docker unpause klamm-broker-4
+#   docker network disconnect klamm klamm-broker-4    docker network connect --alias broker-4 klamm klamm-broker-4
+#
+# Listeners are those of Apache Kafka's isolated example. The file has no `version`, so that
+# docker-compose 1.29 and compose v2 both accept it.
 
 x-node: &node
   image: klamm
@@ -83,48 +89,48 @@ services:
       KAFKA_NODE_ID: 3
 
   # Brokers wait for the controllers by themselves, and do without one of them.
-  kafka-1:
+  broker-4:
     <<: *node
-    container_name: klamm${KLAMM_COPY:-}-kafka-1
+    container_name: klamm${KLAMM_COPY:-}-broker-4
     depends_on: [controller-1, controller-2, controller-3]
     ports: ["2${KLAMM_COPY:-9}092:9092", "2${KLAMM_COPY:-9}095:9464"]
-    volumes: ["kafka-1:/var/lib/klamm"]
+    volumes: ["broker-4:/var/lib/klamm"]
     environment:
       <<: *broker
       KAFKA_NODE_ID: 4
       KAFKA_BROKER_RACK: rack-1
-      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka-1:19092,PLAINTEXT_HOST://localhost:2${KLAMM_COPY:-9}092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://broker-4:19092,PLAINTEXT_HOST://localhost:2${KLAMM_COPY:-9}092
 
-  kafka-2:
+  broker-5:
     <<: *node
-    container_name: klamm${KLAMM_COPY:-}-kafka-2
+    container_name: klamm${KLAMM_COPY:-}-broker-5
     depends_on: [controller-1, controller-2, controller-3]
     ports: ["3${KLAMM_COPY:-9}092:9092", "3${KLAMM_COPY:-9}095:9464"]
-    volumes: ["kafka-2:/var/lib/klamm"]
+    volumes: ["broker-5:/var/lib/klamm"]
     environment:
       <<: *broker
       KAFKA_NODE_ID: 5
       KAFKA_BROKER_RACK: rack-2
-      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka-2:19092,PLAINTEXT_HOST://localhost:3${KLAMM_COPY:-9}092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://broker-5:19092,PLAINTEXT_HOST://localhost:3${KLAMM_COPY:-9}092
 
-  kafka-3:
+  broker-6:
     <<: *node
-    container_name: klamm${KLAMM_COPY:-}-kafka-3
+    container_name: klamm${KLAMM_COPY:-}-broker-6
     depends_on: [controller-1, controller-2, controller-3]
     ports: ["4${KLAMM_COPY:-9}092:9092", "4${KLAMM_COPY:-9}095:9464"]
-    volumes: ["kafka-3:/var/lib/klamm"]
+    volumes: ["broker-6:/var/lib/klamm"]
     environment:
       <<: *broker
       KAFKA_NODE_ID: 6
       KAFKA_BROKER_RACK: rack-3
-      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka-3:19092,PLAINTEXT_HOST://localhost:4${KLAMM_COPY:-9}092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://broker-6:19092,PLAINTEXT_HOST://localhost:4${KLAMM_COPY:-9}092
 
   # A page that shows the cluster as it moves: docker-compose --profile console up
   console:
     image: klamm
     profiles: [console]
     container_name: klamm${KLAMM_COPY:-}-console
-    depends_on: [kafka-1]
+    depends_on: [broker-4]
     ports: ["2${KLAMM_COPY:-9}099:9099"]
     healthcheck: {disable: true}
     restart: on-failure
@@ -134,10 +140,14 @@ services:
       - --host=0.0.0.0
       - --controller=controller-1:9093,controller-2:9093,controller-3:9093
 
+networks:
+  default:
+    name: klamm${KLAMM_COPY:-}
+
 volumes:
   controller-1:
   controller-2:
   controller-3:
-  kafka-1:
-  kafka-2:
-  kafka-3:
+  broker-4:
+  broker-5:
+  broker-6:

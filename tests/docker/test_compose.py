@@ -19,9 +19,10 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 
 ROOT = Path(__file__).resolve().parents[2]
 FILE = ROOT / "deploy" / "docker-compose.yml"
-NODES = tuple(f"klamm-{kind}-{number}" for kind in ("controller", "kafka") for number in (1, 2, 3))
+CONTROLLERS = ("klamm-controller-1", "klamm-controller-2", "klamm-controller-3")
+NODES = (*CONTROLLERS, "klamm-broker-4", "klamm-broker-5", "klamm-broker-6")
 ON_THE_HOST = "localhost:29092,localhost:39092,localhost:49092"
-IN_THE_NETWORK = "kafka-1:19092,kafka-2:19092,kafka-3:19092"
+IN_THE_NETWORK = "broker-4:19092,broker-5:19092,broker-6:19092"
 
 pytestmark = pytest.mark.docker
 
@@ -142,12 +143,12 @@ def test_the_console_shows_the_cluster(cluster: None) -> None:
 
 
 def test_nodes_do_not_run_as_root(cluster: None) -> None:
-    assert docker("exec", "klamm-kafka-1", "id", "-u").strip() == "1000"
+    assert docker("exec", "klamm-broker-4", "id", "-u").strip() == "1000"
 
 
 def test_initial_topics_exist_once_the_brokers_are_healthy(cluster: None) -> None:
     tool = ("kafka-topics", "--bootstrap-server", IN_THE_NETWORK, "--describe", "--topic", "bills")
-    assert "PartitionCount: 3\tReplicationFactor: 3" in docker("exec", "klamm-kafka-1", *tool)
+    assert "PartitionCount: 3\tReplicationFactor: 3" in docker("exec", "klamm-broker-4", *tool)
 
 
 def test_clients_on_the_host_and_in_the_network(cluster: None) -> None:
@@ -158,7 +159,7 @@ def test_clients_on_the_host_and_in_the_network(cluster: None) -> None:
     produce(range(100))
     read = klamm(
         "consume", "orders", "--from-beginning", "-n", "100", "--bootstrap-server", IN_THE_NETWORK,
-        on="klamm-kafka-2",
+        on="klamm-broker-5",
     )  # fmt: skip
     assert sorted(map(int, read.split())) == list(range(100))
 
@@ -175,7 +176,7 @@ def test_commands_on_the_host_and_in_a_container(cluster: None) -> None:
                 check=False,
             )
             assert done.returncode == 0, done.stderr
-    assert json.loads(klamm("status", "-o", "json", on="klamm-kafka-1"))["leader_id"] in (1, 2, 3)
+    assert json.loads(klamm("status", "-o", "json", on="klamm-broker-4"))["leader_id"] in (1, 2, 3)
     with urllib.request.urlopen("http://localhost:29095/metrics", timeout=5) as answer:
         assert b"broker_" in answer.read()
 
@@ -185,19 +186,19 @@ def test_the_cluster_survives_a_killed_controller_and_a_killed_broker(cluster: N
     docker("kill", active)
     produce(range(100, 200))
     until(lambda: leader() > 0, "another leader")
-    docker("kill", "klamm-kafka-2")
+    docker("kill", "klamm-broker-5")
     produce(range(200, 300))
     assert consume(300) == list(range(300))
-    for node in (active, "klamm-kafka-2"):
+    for node in (active, "klamm-broker-5"):
         docker("start", node)
         until(lambda node=node: health(node) == "healthy", f"{node} to be healthy again")  # type: ignore[misc]
 
 
 def test_docker_stop_causes_a_clean_shutdown(cluster: None) -> None:
-    docker("stop", "-t", "30", "klamm-kafka-3")
-    assert docker("inspect", "-f", "{{.State.ExitCode}}", "klamm-kafka-3").strip() == "0"
-    docker("start", "klamm-kafka-3")
-    until(lambda: health("klamm-kafka-3") == "healthy", "it to be healthy again")
+    docker("stop", "-t", "30", "klamm-broker-6")
+    assert docker("inspect", "-f", "{{.State.ExitCode}}", "klamm-broker-6").strip() == "0"
+    docker("start", "klamm-broker-6")
+    until(lambda: health("klamm-broker-6") == "healthy", "it to be healthy again")
 
 
 def test_a_node_that_is_not_ready_is_unhealthy(cluster: None) -> None:
