@@ -8,6 +8,7 @@ import base64
 import http.client
 import json
 import shutil
+import signal
 import socket
 import subprocess
 import tempfile
@@ -85,6 +86,10 @@ class EtcdCluster:
         process = self._processes.pop(node)
         process.kill()
         process.wait()
+
+    def send(self, node: int, number: signal.Signals) -> None:
+        """Send a signal to a node, such as SIGSTOP."""
+        self._processes[node].send_signal(number)
 
     def memory_bytes(self) -> list[int]:
         """Resident memory of each node."""

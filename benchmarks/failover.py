@@ -7,14 +7,20 @@
 2. The same for etcd's leader, with three nodes and default settings on the same machine.
 3. The time from SIGKILL of the broker that leads most partitions until a client has an acknowledged
    record in each of them. The client is librdkafka with default settings.
+
+Then all three again with SIGSTOP, which closes no connection, like a machine that is lost. The
+producer then has socket.timeout.ms=1000, or it would wait for a minute.
 """
 
 import argparse
 import asyncio
+import signal
 import tempfile
 import threading
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 from confluent_kafka import KafkaError, Message, Producer
@@ -30,11 +36,28 @@ from klamm.v1 import metadata_pb2
 
 SETTLE_DEADLINE_S = 30.0
 
+RECONNECT_S = 2.0
+"""Nodes have their connections with pings again this long after a node was resumed."""
+
 Advance = Callable[[], None]
 
 
+@asynccontextmanager
+async def lost(cluster: LocalCluster, node: str, *, frozen: bool) -> AsyncIterator[None]:
+    """Kill or freeze a node for the block."""
+    if frozen:
+        cluster.pause(node)
+        yield
+        cluster.resume(node)
+        await asyncio.sleep(RECONNECT_S)
+    else:
+        await cluster.kill(node)
+        yield
+        await cluster.start_node(node)
+
+
 async def kill_controllers(
-    cluster: LocalCluster, client: ControllerClient, kills: int, advance: Advance
+    cluster: LocalCluster, client: ControllerClient, kills: int, advance: Advance, frozen: bool
 ) -> list[float]:
     """Seconds from SIGKILL of the active controller to the next committed write, for each kill."""
     took: list[float] = []
@@ -42,16 +65,15 @@ async def kill_controllers(
         await write(client, f"{1_000_000 + number}")
         leader = (await client.describe_quorum()).quorum.leader_id
         began = time.monotonic()
-        await cluster.kill(controller_name(leader))
-        await write(client, f"{2_000_000 + number}")
-        took.append(time.monotonic() - began)
-        await cluster.start_node(controller_name(leader))
+        async with lost(cluster, controller_name(leader), frozen=frozen):
+            await write(client, f"{2_000_000 + number}")
+            took.append(time.monotonic() - began)
         advance()
     return took
 
 
 async def kill_brokers(
-    cluster: LocalCluster, client: ControllerClient, kills: int, advance: Advance
+    cluster: LocalCluster, client: ControllerClient, kills: int, advance: Advance, frozen: bool
 ) -> list[float]:
     """Seconds from SIGKILL of a broker until all partitions that it led are writable, for each
     kill."""
@@ -59,15 +81,15 @@ async def kill_brokers(
     for _ in range(kills):
         # A new client each time: one that has seen a broker go waits up to 10 s before it tries
         # that broker again (librdkafka's reconnect.backoff.max.ms), wherever the leader is by then.
-        producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "acks": "all"})
+        settings = {"bootstrap.servers": cluster.bootstrap_servers, "acks": "all"}
+        producer = Producer({**settings, **({"socket.timeout.ms": "1000"} if frozen else {})})
         await asyncio.to_thread(produce_to, producer, list(range(PARTITIONS)))
         led = await leaders(client)
         victim = max(sorted(led), key=lambda broker: len(led[broker]))
         began = time.monotonic()
-        await cluster.kill(f"broker-{victim}")
-        await asyncio.to_thread(produce_to, producer, led[victim])
-        took.append(time.monotonic() - began)
-        await cluster.start_node(f"broker-{victim}")
+        async with lost(cluster, f"broker-{victim}", frozen=frozen):
+            await asyncio.to_thread(produce_to, producer, led[victim])
+            took.append(time.monotonic() - began)
         await in_sync(cluster, client)
         advance()
     return took
@@ -121,20 +143,22 @@ async def klamm_figures(
     cluster: LocalCluster, client: ControllerClient, kills: int, progress: Progress
 ) -> list[Figure]:
     await prepare(client)
-    rows: list[tuple[str, str, Callable[..., Awaitable[list[float]]]]] = [
-        ("Klamm: controller killed → committed", "≤ 100 ms, p99 ≤ 300 ms", kill_controllers),
-        ("Klamm: broker killed → all writable", "≤ 400 ms", kill_brokers),
+    rows: list[tuple[str, str, Callable[..., Awaitable[list[float]]], bool]] = [
+        ("Klamm: controller killed → committed", "≤ 100 ms, p99 ≤ 300 ms", kill_controllers, False),
+        ("Klamm: broker killed → all writable", "≤ 400 ms", kill_brokers, False),
+        ("Klamm: controller frozen → committed", "≤ 1 s", kill_controllers, True),
+        ("Klamm: broker frozen → all writable", "the client's 1 s + 400 ms", kill_brokers, True),
     ]
     figures: list[Figure] = []
-    for what, goal, measure in rows:
+    for what, goal, measure, frozen in rows:
         task = progress.add_task(what, total=kills)
-        took = await measure(cluster, client, kills, lambda task=task: progress.advance(task))
+        took = await measure(cluster, client, kills, partial(progress.advance, task), frozen)
         figures.append(figure(what, took, goal))
     return figures
 
 
-def etcd(kills: int, progress: Progress) -> Figure:
-    what = "etcd: leader killed → committed"
+def etcd(kills: int, progress: Progress, *, frozen: bool) -> Figure:
+    what = f"etcd: leader {'frozen' if frozen else 'killed'} → committed"
     task = progress.add_task(what, total=kills)
     took: list[float] = []
     with EtcdCluster() as cluster:
@@ -142,9 +166,10 @@ def etcd(kills: int, progress: Progress) -> Figure:
         for number in range(kills):
             leader = cluster.leader()
             began = time.monotonic()
-            cluster.kill(leader)
+            cluster.send(leader, signal.SIGSTOP if frozen else signal.SIGKILL)
             cluster.put("failover", str(number), WRITE_DEADLINE_S)
             took.append(time.monotonic() - began)
+            cluster.kill(leader)
             cluster.start(leader)
             cluster.wait_healthy(leader, SETTLE_DEADLINE_S)
             progress.advance(task)
@@ -160,9 +185,12 @@ def main() -> None:
         figures = asyncio.run(klamm(arguments.kills, progress))
         notes = ["etcd is not installed: no peer in this run (Debian: etcd-server)"]
         if available():
-            figures.insert(1, etcd(arguments.kills, progress))
+            figures.insert(1, etcd(arguments.kills, progress, frozen=False))
+            figures.insert(4, etcd(arguments.kills, progress, frozen=True))
             ratio = figures[1].median_s / figures[0].median_s
-            notes = [f"etcd's median is {ratio:.1f} times Klamm's (goal: at least 10)"]
+            notes = [
+                f"After a kill, etcd's median is {ratio:.1f} times Klamm's (goal: at least 10)"
+            ]
     show("Failover", figures, notes, as_json=arguments.output == "json")
 
 

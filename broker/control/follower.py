@@ -82,6 +82,8 @@ class MetadataFollower:
         self._node_id = node_id
         self._directory_id = directory_id
         self._epoch = Epoch(0)
+        self._waiting: dict[str, asyncio.Timeout] = {}
+        """The timeout of the pending fetch, by the address of its controller."""
         self.high_watermark = LOG_START
         """The last one that a controller has sent; beyond the loader's end while that catches
         up."""
@@ -117,6 +119,12 @@ class MetadataFollower:
             await asyncio.sleep(factor * random.uniform(low, high) / 1_000)
             node = self._choose(but=node.address, spares_leader=not failures)
 
+    def leave(self, address: str) -> None:
+        """The controller at this address is lost: do not wait for its response."""
+        timeout = self._waiting.get(address)
+        if timeout is not None and not timeout.expired():
+            timeout.reschedule(0)
+
     def _choose(self, but: str = "", *, spares_leader: bool = True) -> Node:
         """Choose another controller than `but`. At first a standby, to spare the leader the work;
         but all others that are known may have left the quorum."""
@@ -132,10 +140,13 @@ class MetadataFollower:
             while True:
                 await stream.send(self._request(node.address))
                 try:
-                    async with asyncio.timeout(SILENCE_MS_MAX / 1_000):
+                    async with asyncio.timeout(SILENCE_MS_MAX / 1_000) as timeout:
+                        self._waiting[node.address] = timeout
                         response = await stream.receive()
                 except TimeoutError:
-                    raise ConnectionLostError(f"no response for {SILENCE_MS_MAX} ms") from None
+                    raise ConnectionLostError("it does not respond") from None
+                finally:
+                    self._waiting.clear()
                 self._handle(response, node.address)
                 if response.HasField("snapshot_id"):
                     await self._take_snapshot(node, response.snapshot_id)

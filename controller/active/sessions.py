@@ -3,6 +3,7 @@
     a broker's stream                   its session expires
     is open, with heartbeats            never
     is open, without heartbeats         broker.session.timeout.ms after the last one
+    the same, and pings have stopped    as soon as the last heartbeat has allowed (`rpc.liveness`)
     has ended                           klamm.broker.session.grace.ms later, unless reopened
     was not opened since the election   broker.session.timeout.ms after the election, or sooner if
                                         the broker's process has ended (`listener_check`)
@@ -17,6 +18,7 @@ If the controller's own process was paused, it extends all sessions by that time
 not receive heartbeats meanwhile (as KAFKA-15019). Time is an argument.
 """
 
+from collections import Counter
 from dataclasses import dataclass
 
 from klamm.common.ids import NodeId, Offset
@@ -44,6 +46,10 @@ class Session:
     """The number of the open stream; 0: none."""
     disconnected_ms: int | None = None
     """When the stream ended; None: it is open, or there was none."""
+    fence_after_ms: int = 0
+    """From the last heartbeat: see `SessionRequest` in proto/klamm/v1/controller.proto."""
+    unfenced_offset: Offset = Offset(0)  # noqa: RUF009 - an int
+    """The end offset of the decision that has unfenced the broker in this session."""
     applied_offset: Offset = Offset(0)  # noqa: RUF009 - an int
     """How far the broker has applied the metadata log."""
     shutdown_offset: Offset | None = None
@@ -60,6 +66,8 @@ class Sessions:
         self._open_streams: dict[NodeId, tuple[int, Offset]] = {}
         """The latest open stream of each broker, with the broker's epoch."""
         self._last_stream = 0
+        self._pinged = Counter[NodeId]()
+        """How many connections of each broker respond to pings."""
 
     def clear(self) -> None:
         """Remove all sessions. Open streams are kept."""
@@ -91,15 +99,21 @@ class Sessions:
         session.stream = self._last_stream
         session.has_contacted = True
         session.disconnected_ms = None
-        session.last_contact_ms = now_ms
+        session.last_contact_ms, session.fence_after_ms = now_ms, 0
         return self._last_stream
 
     def on_heartbeat(
-        self, broker_id: NodeId, broker_epoch: Offset, applied_offset: Offset, now_ms: int
+        self,
+        broker_id: NodeId,
+        broker_epoch: Offset,
+        applied_offset: Offset,
+        now_ms: int,
+        fence_after_ms: int = 0,
     ) -> Session:
         """Extend the broker's session, or begin one. Returns it."""
         session = self._find_or_begin(broker_id, broker_epoch, now_ms)
         session.last_contact_ms, session.has_contacted = now_ms, True
+        session.fence_after_ms = fence_after_ms
         session.applied_offset = max(session.applied_offset, applied_offset)
         return session
 
@@ -118,6 +132,14 @@ class Sessions:
             session.stream = 0
             session.disconnected_ms = now_ms
 
+    def on_pings_began(self, broker_id: NodeId) -> None:
+        """The broker has opened a connection that is closed if it does not respond to pings."""
+        self._pinged[broker_id] += 1
+
+    def on_pings_ended(self, broker_id: NodeId) -> None:
+        """Such a connection was closed."""
+        self._pinged -= Counter([broker_id])
+
     def is_alive(self, broker_id: NodeId, now_ms: int) -> bool:
         """Whether the broker is connected and sends heartbeats. Then another process with the same
         id may not register."""
@@ -126,8 +148,15 @@ class Sessions:
             return False
         return now_ms < session.last_contact_ms + self._session_timeout_ms
 
+    def is_lost(self, session: Session) -> bool:
+        """Whether the broker has responded to pings, and no longer does."""
+        return session.fence_after_ms > 0 and session.broker_id not in self._pinged
+
     def deadline_ms(self, session: Session) -> int:
-        silent_ms = session.last_contact_ms + self._session_timeout_ms
+        timeout_ms = self._session_timeout_ms
+        if self.is_lost(session):
+            timeout_ms = min(timeout_ms, session.fence_after_ms)
+        silent_ms = session.last_contact_ms + timeout_ms
         if session.disconnected_ms is None:
             return silent_ms
         return min(silent_ms, session.disconnected_ms + self._grace_ms)

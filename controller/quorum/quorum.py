@@ -135,6 +135,7 @@ class Quorum:
             bootstrap=config.bootstrap,
             configured=config.raft.voters,
             transport=transport,
+            pings=config.raft.fast_failover,
         )
         driver = QuorumDriver(state, store=store, peers=peers, clock=clock, rng=rng)
         return cls(
@@ -279,6 +280,11 @@ class Quorum:
             for voter in membership.voters_to_contact(state).voters
             if voter.endpoint is not None
         )
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the voters that no longer respond to pings are enough to elect a leader."""
+        return self._peers.is_cut_off()
 
     @property
     def unreachable(self) -> tuple[Peer, ...]:
@@ -445,7 +451,14 @@ class Quorum:
                 return None
         if self.leader == NO_NODE:
             return None
-        answer = await self._peers.read_index(self.leader, timeout_ms / 1_000)
+        asked = asyncio.create_task(self._peers.read_index(self.leader, timeout_ms / 1_000))
+        replaced = asyncio.create_task(self.wait_leader(self.epoch, timeout_ms))
+        try:  # A leader whose machine is lost would never respond.
+            await asyncio.wait((asked, replaced), return_when=asyncio.FIRST_COMPLETED)
+            answer = asked.result() if asked.done() else None
+        finally:
+            asked.cancel()
+            replaced.cancel()
         if answer is None or answer.error != pb.QUORUM_ERROR_UNSPECIFIED:
             return None
         return Offset(answer.offset)

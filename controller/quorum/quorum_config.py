@@ -72,6 +72,7 @@ class QuorumConfig:
             retry_backoff_ms=max(1, config.controller_quorum_retry_backoff_ms),
             retry_backoff_max_ms=config.controller_quorum_retry_backoff_max_ms,
             fetch_bytes_max=FETCH_BYTES_MAX,
+            fast_failover=config.fast_failover_enable,
         )
         return QuorumConfig(
             raft=raft,

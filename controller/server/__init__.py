@@ -4,6 +4,7 @@
 
     admin_service       changes by operators and by clients of brokers
     controller_service  requests of brokers: registration, sessions, AlterPartition, producer ids
+    liveness_service    the stream on whose connection a broker is pinged
     metadata_service    queries: topics, brokers, ACLs …; with `watch`, `backup` and `listings`
 
     grpc_server         serves the services on a port, with health checks and reflection

@@ -124,6 +124,8 @@ METHODS: Mapping[str, tuple[Action, ...] | ActionsOf] = {
     "QuorumService/DescribeQuorum": (_DESCRIBE,),
     "ControllerService/RegisterBroker": (CLUSTER_ACTION,),
     "ControllerService/Session": (CLUSTER_ACTION,),
+    "LivenessService/Locate": (CLUSTER_ACTION,),
+    "LivenessService/Hold": (CLUSTER_ACTION,),
     "ControllerService/AlterPartition": (CLUSTER_ACTION,),
     "ControllerService/ReportLostReplicas": (CLUSTER_ACTION,),
     "ControllerService/AllocateProducerIds": (CLUSTER_ACTION,),

@@ -80,12 +80,15 @@ class ControllerService(ControllerServiceServicer):
             want_fence=request.want_fence,
             want_shut_down=request.want_shut_down,
             timeout_ms=COMMIT_TIMEOUT_MS,
+            fence_after_ms=request.fence_after_ms,
         )
         return pb.SessionResponse(
             is_caught_up=result.is_caught_up,
             is_fenced=result.is_fenced,
             should_shut_down=result.should_shut_down,
             controller_epoch=self._quorum.epoch,
+            unfenced_offset=result.unfenced_offset,
+            is_cut_off=self._quorum.is_cut_off,
         )
 
     async def AlterPartition(

@@ -16,7 +16,7 @@ from controller.server.interceptor import CallInterceptor
 from klamm.common.config.listeners import format_address
 from klamm.common.errors import StartError
 from klamm.common.net import descriptors
-from klamm.common.rpc.channel import CONNECTIONS_MAX, SERVER_OPTIONS
+from klamm.common.rpc.channel import CONNECTIONS_MAX, SERVER_OPTIONS, Options
 
 STOP_GRACE_MS = 500
 """Running calls are cancelled after this time."""
@@ -33,7 +33,11 @@ class GrpcServer:
     """A gRPC server. Add services, then call `start`."""
 
     def __init__(
-        self, host: str, port: int, credentials: grpc.ServerCredentials | None = None
+        self,
+        host: str,
+        port: int,
+        credentials: grpc.ServerCredentials | None = None,
+        more_options: Options = (),
     ) -> None:
         """Open the port at once, so that a port in use is known before anything else starts.
 
@@ -45,6 +49,7 @@ class GrpcServer:
             host: A local address, or a name of one.
             port: 0 stands for any free port.
             credentials: For TLS; None stands for plain text.
+            more_options: They replace those of SERVER_OPTIONS with the same names.
 
         Raises:
             StartError: The address cannot be used.
@@ -54,7 +59,7 @@ class GrpcServer:
         self._server = grpc.aio.server(
             interceptors=(self.interceptor,),
             options=(
-                *SERVER_OPTIONS,
+                *{**dict(SERVER_OPTIONS), **dict(more_options)}.items(),
                 ("grpc.max_allowed_incoming_connections", connections_max),
             ),
         )

@@ -30,7 +30,7 @@ def tour(
         bool, typer.Option("--leave", help="Exit after the tour instead of waiting for Ctrl-C.")
     ] = False,
 ) -> None:
-    """Start a cluster, kill its leaders during traffic, and check that no record is lost.
+    """Start a cluster, kill and freeze its leaders under load, and check that no record is lost.
 
     \b
     klamm tour

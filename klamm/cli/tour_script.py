@@ -1,4 +1,4 @@
-"""The steps of `klamm tour`: start a cluster, kill its leaders, and check all records."""
+"""The steps of `klamm tour`: start a cluster, kill and freeze its leaders, and check records."""
 
 import asyncio
 import shutil
@@ -102,10 +102,13 @@ class Tour:
             await self._show_leaders(controllers)
             dead_controller = await self._kill_controller(harness, controllers)
             await self._more_records(traffic)
-            dead_broker = await self._kill_broker(harness, controllers, traffic)
+            dead_broker = await self._lose_broker(harness, controllers, traffic, freeze=False)
             await self._more_records(traffic)
             self._show_group(traffic)
             await self._bring_back(harness, (dead_controller, dead_broker))
+            await self._more_records(traffic)
+            frozen_broker = await self._lose_broker(harness, controllers, traffic, freeze=True)
+            await self._bring_back(harness, (frozen_broker,))
             await self._more_records(traffic)
             await self._check_records(traffic)
         finally:
@@ -186,34 +189,37 @@ class Tour:
         if answer.results[0].error_code:
             raise CommandError(f"{TOPIC} could not be altered: {answer.results[0].error_message}.")
 
-    async def _kill_broker(
-        self, harness: Harness, controllers: ControllerClient, traffic: Traffic
+    async def _lose_broker(
+        self, harness: Harness, controllers: ControllerClient, traffic: Traffic, *, freeze: bool
     ) -> str:
-        """Kill the broker with the most leaders, and measure the time until all partitions accept
-        records."""
+        """Kill or freeze the broker with the most leaders, and measure the time until all
+        partitions accept records."""
         topic = await self._topic(controllers)
         leading = Counter(partition.leader_id for partition in topic.partitions)
         leader, count = leading.most_common(1)[0]
         victim = f"broker-{leader}"
         killed_ms = self._clock.monotonic_ms()
-        await nodes.kill(harness, victim)
+        await (nodes.pause if freeze else nodes.kill)(harness, victim)
         await self._until(
             lambda: traffic.writable_since(killed_ms), "every partition to take writes again"
         )
         took_ms = max(traffic.deliveries.acked_at_ms.values()) - killed_ms
+        how = f"kill -STOP {victim}" if freeze else f"kill -9 {victim}"
+        why = " It closed no connection, so the producer waited for its timeout of 1 s."
         self._say(
-            f"kill -9 {victim}, leader of {count} partitions: all {PARTITIONS} partitions had "
-            f"acknowledged a new record [bold]{took_ms} ms[/bold] later."
+            f"{how}, leader of {count} partitions: all {PARTITIONS} partitions had acknowledged a "
+            f"new record [bold]{took_ms:,} ms[/bold] later.{why if freeze else ''}"
         )
         return victim
 
     async def _bring_back(self, harness: Harness, victims: tuple[str, ...]) -> None:
         began_ms = self._clock.monotonic_ms()
-        await asyncio.gather(*(nodes.start_node(harness, victim) for victim in victims))
+        bring_back = {"down": nodes.start_node, "paused": nodes.resume}
+        await asyncio.gather(*(bring_back[harness.nodes[node]](harness, node) for node in victims))
         what = "every replica to be in sync"
         await status.until(harness, lambda: status.in_sync(harness, TOPIC), what, STEP_TIMEOUT_S)
         self._say(
-            f"{' and '.join(victims)} are back, and every replica is in sync, after "
+            f"{' and '.join(victims)} came back, and every replica is in sync, after "
             f"{self._clock.monotonic_ms() - began_ms:,} ms."
         )
 

@@ -124,6 +124,7 @@ class Traffic:
                 "enable.idempotence": True,
                 "linger.ms": 0,
                 "message.timeout.ms": 60_000,
+                "socket.timeout.ms": 1_000,  # A frozen broker never responds.
                 "retry.backoff.ms": 20,
                 "retry.backoff.max.ms": 100,
                 "topic.metadata.refresh.fast.interval.ms": 20,

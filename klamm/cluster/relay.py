@@ -104,9 +104,10 @@ class _Network:
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 caller, address = _parsed(await reader.readuntil(b"\r\n\r\n"), self.password)
-            pair = frozenset((caller, self._names.get(address, address)))
-            await self._wait_connected(pair)
             host, _, port = address.rpartition(":")
+            main_port, _, caller = caller.rpartition("~")  # For a connection to the liveness port.
+            pair = frozenset((caller, self._names.get(f"{host}:{main_port or port}", address)))
+            await self._wait_connected(pair)
             far_reader, far_writer = await asyncio.open_connection(host.strip("[]"), int(port))
             ends.append(far_writer)
             writer.write(b"HTTP/1.1 200 OK\r\n\r\n")

@@ -20,6 +20,84 @@ else:
 DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
+class LocateRequest(_message.Message):
+    """Asks for the liveness port."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LocateRequest: _TypeAlias = LocateRequest  # noqa: Y015
+
+@_typing.final
+class LocateResponse(_message.Message):
+    """Where the controller sends pings."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PORT_FIELD_NUMBER: _builtins.int
+    port: _builtins.int
+    """The liveness port, on the same host."""
+    def __init__(
+        self,
+        *,
+        port: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["port", b"port"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LocateResponse: _TypeAlias = LocateResponse  # noqa: Y015
+
+@_typing.final
+class HoldRequest(_message.Message):
+    """Opens the stream whose connection is pinged."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    broker_id: _builtins.int
+    """node.id of the broker."""
+    def __init__(
+        self,
+        *,
+        broker_id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HoldRequest: _TypeAlias = HoldRequest  # noqa: Y015
+
+@_typing.final
+class HoldResponse(_message.Message):
+    """The controller has seen the stream."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HoldResponse: _TypeAlias = HoldResponse  # noqa: Y015
+
+@_typing.final
 class RegisterBrokerRequest(_message.Message):
     """Registers a broker after its start."""
 
@@ -120,6 +198,7 @@ class SessionRequest(_message.Message):
     APPLIED_OFFSET_FIELD_NUMBER: _builtins.int
     WANT_FENCE_FIELD_NUMBER: _builtins.int
     WANT_SHUT_DOWN_FIELD_NUMBER: _builtins.int
+    FENCE_AFTER_MS_FIELD_NUMBER: _builtins.int
     broker_id: _builtins.int
     """node.id of the broker."""
     broker_epoch: _builtins.int
@@ -130,6 +209,10 @@ class SessionRequest(_message.Message):
     """The broker wants to be fenced, or to stay so, because it is not ready to serve."""
     want_shut_down: _builtins.bool
     """The broker wants to begin or complete a controlled shutdown."""
+    fence_after_ms: _builtins.int
+    """The controller may fence the broker this many milliseconds after this heartbeat, if no other one
+    has arrived and the broker holds no stream of LivenessService. 0: only after the session timeout.
+    """
     def __init__(
         self,
         *,
@@ -138,10 +221,11 @@ class SessionRequest(_message.Message):
         applied_offset: _builtins.int = ...,
         want_fence: _builtins.bool = ...,
         want_shut_down: _builtins.bool = ...,
+        fence_after_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_offset", b"applied_offset", "broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "want_fence", b"want_fence", "want_shut_down", b"want_shut_down"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_offset", b"applied_offset", "broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "fence_after_ms", b"fence_after_ms", "want_fence", b"want_fence", "want_shut_down", b"want_shut_down"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -149,9 +233,7 @@ Global___SessionRequest: _TypeAlias = SessionRequest  # noqa: Y015
 
 @_typing.final
 class SessionResponse(_message.Message):
-    """Response to a heartbeat. The controller also sends one without a request when the broker's state
-    changes.
-    """
+    """Response to a heartbeat. Each heartbeat gets one, in the same order."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -159,6 +241,8 @@ class SessionResponse(_message.Message):
     IS_FENCED_FIELD_NUMBER: _builtins.int
     SHOULD_SHUT_DOWN_FIELD_NUMBER: _builtins.int
     CONTROLLER_EPOCH_FIELD_NUMBER: _builtins.int
+    UNFENCED_OFFSET_FIELD_NUMBER: _builtins.int
+    IS_CUT_OFF_FIELD_NUMBER: _builtins.int
     is_caught_up: _builtins.bool
     """The broker has applied the metadata log up to its own registration."""
     is_fenced: _builtins.bool
@@ -167,6 +251,14 @@ class SessionResponse(_message.Message):
     """The broker may stop: it leads no partitions, and all other brokers know that."""
     controller_epoch: _builtins.int
     """The controller's epoch."""
+    unfenced_offset: _builtins.int
+    """The end offset of the decision with which this controller has last unfenced the broker, or 0.
+    Until the broker has applied it, the broker may not know that it has lost partitions.
+    """
+    is_cut_off: _builtins.bool
+    """The controller has lost its connections to a majority of the voters. They may have elected
+    another controller, which may fence the broker.
+    """
     def __init__(
         self,
         *,
@@ -174,10 +266,12 @@ class SessionResponse(_message.Message):
         is_fenced: _builtins.bool = ...,
         should_shut_down: _builtins.bool = ...,
         controller_epoch: _builtins.int = ...,
+        unfenced_offset: _builtins.int = ...,
+        is_cut_off: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["controller_epoch", b"controller_epoch", "is_caught_up", b"is_caught_up", "is_fenced", b"is_fenced", "should_shut_down", b"should_shut_down"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["controller_epoch", b"controller_epoch", "is_caught_up", b"is_caught_up", "is_cut_off", b"is_cut_off", "is_fenced", b"is_fenced", "should_shut_down", b"should_shut_down", "unfenced_offset", b"unfenced_offset"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

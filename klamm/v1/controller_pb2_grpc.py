@@ -280,3 +280,127 @@ class ControllerService:
             timeout,
             metadata,
             _registered_method=True)
+
+
+class LivenessServiceStub:
+    """Tells a lost node from a busy one. A controller has a second port, the liveness port, on which it
+    sends frequent HTTP/2 pings, and closes a connection as soon as a response is late.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.Locate = channel.unary_unary(
+                '/klamm.v1.LivenessService/Locate',
+                request_serializer=klamm_dot_v1_dot_controller__pb2.LocateRequest.SerializeToString,
+                response_deserializer=klamm_dot_v1_dot_controller__pb2.LocateResponse.FromString,
+                _registered_method=True)
+        self.Hold = channel.unary_stream(
+                '/klamm.v1.LivenessService/Hold',
+                request_serializer=klamm_dot_v1_dot_controller__pb2.HoldRequest.SerializeToString,
+                response_deserializer=klamm_dot_v1_dot_controller__pb2.HoldResponse.FromString,
+                _registered_method=True)
+
+
+class LivenessServiceServicer:
+    """Tells a lost node from a busy one. A controller has a second port, the liveness port, on which it
+    sends frequent HTTP/2 pings, and closes a connection as soon as a response is late.
+    """
+
+    def Locate(self, request, context):
+        """Returns the number of the liveness port. Call it on the controller's usual port.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Hold(self, request, context):
+        """A broker calls this on the liveness port. It responds once, and stays open. Meanwhile
+        `SessionRequest.fence_after_ms` has no effect.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_LivenessServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'Locate': grpc.unary_unary_rpc_method_handler(
+                    servicer.Locate,
+                    request_deserializer=klamm_dot_v1_dot_controller__pb2.LocateRequest.FromString,
+                    response_serializer=klamm_dot_v1_dot_controller__pb2.LocateResponse.SerializeToString,
+            ),
+            'Hold': grpc.unary_stream_rpc_method_handler(
+                    servicer.Hold,
+                    request_deserializer=klamm_dot_v1_dot_controller__pb2.HoldRequest.FromString,
+                    response_serializer=klamm_dot_v1_dot_controller__pb2.HoldResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'klamm.v1.LivenessService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('klamm.v1.LivenessService', rpc_method_handlers)
+
+
+ # This class is part of an EXPERIMENTAL API.
+class LivenessService:
+    """Tells a lost node from a busy one. A controller has a second port, the liveness port, on which it
+    sends frequent HTTP/2 pings, and closes a connection as soon as a response is late.
+    """
+
+    @staticmethod
+    def Locate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/klamm.v1.LivenessService/Locate',
+            klamm_dot_v1_dot_controller__pb2.LocateRequest.SerializeToString,
+            klamm_dot_v1_dot_controller__pb2.LocateResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Hold(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/klamm.v1.LivenessService/Hold',
+            klamm_dot_v1_dot_controller__pb2.HoldRequest.SerializeToString,
+            klamm_dot_v1_dot_controller__pb2.HoldResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)

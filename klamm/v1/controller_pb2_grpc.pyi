@@ -122,3 +122,58 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
         """Allocates a block of producer ids to a broker."""
 
 def add_ControllerServiceServicer_to_server(servicer: ControllerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
+
+class LivenessServiceStub:
+    """Tells a lost node from a busy one. A controller has a second port, the liveness port, on which it
+    sends frequent HTTP/2 pings, and closes a connection as soon as a response is late.
+    """
+
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> LivenessServiceAsyncStub: ...
+    Locate: _grpc.UnaryUnaryMultiCallable[_controller_pb2.LocateRequest, _controller_pb2.LocateResponse]
+    """Returns the number of the liveness port. Call it on the controller's usual port."""
+    Hold: _grpc.UnaryStreamMultiCallable[_controller_pb2.HoldRequest, _controller_pb2.HoldResponse]
+    """A broker calls this on the liveness port. It responds once, and stays open. Meanwhile
+    `SessionRequest.fence_after_ms` has no effect.
+    """
+
+@_typing.type_check_only
+class LivenessServiceAsyncStub(LivenessServiceStub):
+    """Tells a lost node from a busy one. A controller has a second port, the liveness port, on which it
+    sends frequent HTTP/2 pings, and closes a connection as soon as a response is late.
+    """
+
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Locate: _aio.UnaryUnaryMultiCallable[_controller_pb2.LocateRequest, _controller_pb2.LocateResponse]  # type: ignore[assignment]
+    """Returns the number of the liveness port. Call it on the controller's usual port."""
+    Hold: _aio.UnaryStreamMultiCallable[_controller_pb2.HoldRequest, _controller_pb2.HoldResponse]  # type: ignore[assignment]
+    """A broker calls this on the liveness port. It responds once, and stays open. Meanwhile
+    `SessionRequest.fence_after_ms` has no effect.
+    """
+
+class LivenessServiceServicer(metaclass=_abc_1.ABCMeta):
+    """Tells a lost node from a busy one. A controller has a second port, the liveness port, on which it
+    sends frequent HTTP/2 pings, and closes a connection as soon as a response is late.
+    """
+
+    @_abc_1.abstractmethod
+    def Locate(
+        self,
+        request: _controller_pb2.LocateRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_controller_pb2.LocateResponse, _abc.Awaitable[_controller_pb2.LocateResponse]]:
+        """Returns the number of the liveness port. Call it on the controller's usual port."""
+
+    @_abc_1.abstractmethod
+    def Hold(
+        self,
+        request: _controller_pb2.HoldRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_controller_pb2.HoldResponse], _abc.AsyncIterator[_controller_pb2.HoldResponse]]:
+        """A broker calls this on the liveness port. It responds once, and stays open. Meanwhile
+        `SessionRequest.fence_after_ms` has no effect.
+        """
+
+def add_LivenessServiceServicer_to_server(servicer: LivenessServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

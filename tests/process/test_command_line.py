@@ -257,4 +257,5 @@ def test_up_names_a_port_in_use(terminal: Terminal, tmp_path: Path) -> None:
 def test_the_tour_succeeds(tmp_path: Path) -> None:
     other = Terminal(tmp_path / "tour")
     said = other.type("tour", "--leave", "--base-port", "0").stdout
+    assert "kill -STOP broker-" in said
     assert "Proven: all" in said

@@ -98,6 +98,9 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         queued."""
         self._paused.add(node)
 
+    def is_paused(self, node: str) -> bool:
+        return node in self._paused
+
     def resume(self, node: str) -> None:
         self._paused.discard(node)
 

@@ -5,7 +5,10 @@
                 └▶ FetchSnapshot                            another stream, during a download
 
 When a stream ends, StreamLost is posted at once: if a process is killed, the kernel reports it
-within a millisecond. Connections are opened in advance: elections do not wait for handshakes.
+within a millisecond. If a machine is lost, pings notice it (`klamm/common/rpc/liveness.py`).
+Connections are opened in advance: elections do not wait for handshakes.
+
+Long because all three kinds of call share the connection to a peer, and its address.
 """
 
 import asyncio
@@ -85,6 +88,7 @@ class GrpcPeers:
         bootstrap: Sequence[str] = (),
         configured: VoterSet | None = None,
         transport: Transport | None = None,
+        pings: bool = True,
     ) -> None:
         """
         Args:
@@ -96,7 +100,9 @@ class GrpcPeers:
             configured: The configured voters. Their addresses are tried as well, if those in the
                 log fail: all nodes may have moved while they were down.
             transport: Opens the channels; None for plain text.
+            pings: Whether to ping peers, so that a lost machine ends the stream to it.
         """
+        self._pings = pings
         self._endpoint = endpoint
         self._bootstrap = {
             NodeId(FIRST_BOOTSTRAP - place): address for place, address in enumerate(bootstrap)
@@ -155,6 +161,8 @@ class GrpcPeers:
                 )
                 self._spawn(self._keep_connected(peer))
                 self._spawn(self._log_unreachable(peer))
+                if self._pings:
+                    peer.pinging = self._spawn(peer.keep_pinging(self._transport))
 
     def _has_other_address(self, node_id: NodeId) -> bool:
         known = self._voters.get(node_id)
@@ -167,6 +175,11 @@ class GrpcPeers:
             for voter in sorted(self._voters)
             if voter in self._peers and not self._peers[voter].is_connected
         )
+
+    def is_cut_off(self) -> bool:
+        """Whether a majority of the voters has stopped responding to pings."""
+        lost = sum(peer.is_lost for id_, peer in self._peers.items() if id_ in self._voters)
+        return lost > len(self._voters) // 2
 
     def earlier_leader(self) -> tuple[NodeId, Epoch] | None:
         """The leader and epoch that other voters follow, if that epoch is earlier than this node's.
@@ -261,10 +274,11 @@ class GrpcPeers:
         if why:
             _log.warning("cannot connect to a controller", peer=peer.node_id, reason=why)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks[task] = None
         task.add_done_callback(self._on_done)
+        return task
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.pop(task, None)
@@ -308,6 +322,9 @@ class _Peer:
         self._snapshot: SnapshotCall | None = None
         """The stream of a download, kept open between chunks."""
         self._wrong_peer = False
+        self.pinging: asyncio.Task[None] | None = None
+        self.is_lost = False
+        """Whether it has responded to pings, and no longer does."""
         self.earlier_leader: tuple[NodeId, Epoch] | None = None
         """The leader and epoch in its last response, if that epoch is earlier than this node's."""
 
@@ -408,12 +425,27 @@ class _Peer:
                 state = self._channel.get_state(try_to_connect=True)
                 await self._channel.wait_for_state_change(state)
 
+    async def keep_pinging(self, transport: Transport) -> None:
+        """End the stream whenever the peer stops responding to pings, until cancelled."""
+
+        def on_connected() -> None:
+            _log.info("pings began", peer=self.node_id)
+            self.is_lost = False
+
+        while True:
+            if await transport.wait_lost(self.address, self._channel, on_connected):
+                _log.info("pings ended", peer=self.node_id)
+                self.is_lost = True
+                self.lose_stream()
+
     def lose_stream(self) -> None:
         """End the stream, and post StreamLost."""
         if self._stream is not None:
             self._stream.end()
 
     async def close(self) -> None:
+        if self.pinging is not None:
+            self.pinging.cancel()
         if self._stream is not None:
             self._stream.abandon()
         if self._snapshot is not None:

@@ -60,6 +60,7 @@ class BrokerConfig:
     """Only the first one is used."""
 
     broker_heartbeat_interval_ms: int
+    fast_failover_enable: bool
     initial_broker_registration_timeout_ms: int
     controlled_shutdown_enable: bool
     controlled_shutdown_timeout_ms: int

@@ -60,6 +60,8 @@ class ControllerConfig:
     metadata_log_max_snapshot_interval_ms: int
     broker_session_timeout_ms: int
     broker_session_grace_ms: int
+    fast_failover_enable: bool
+    liveness_port: int
     num_partitions: int
     default_replication_factor: int
     delete_topic_enable: bool

@@ -57,6 +57,14 @@ CONTROLLER_KEYS: KeyTable = table(
         "reconnects within this time.",
     ),
     _controller.integer(
+        "klamm.liveness.port",
+        0,
+        "A second port on the controller listener's host, on which brokers are pinged; 0 stands "
+        "for any free port. A broker that cannot reach it is fenced only after "
+        "broker.session.timeout.ms if its machine is lost.",
+        high=65_535,
+    ),
+    _controller.integer(
         "metadata.max.idle.interval.ms",
         500,
         "The interval at which an idle leader writes a NoOp record; 0 disables it.",

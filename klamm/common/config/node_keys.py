@@ -99,6 +99,13 @@ NODE_KEYS: KeyTable = table(
         "Whether /metrics, /livez and /readyz use TLS, with this node's ssl.* keys. They can have "
         "separate keys: listener.name.http.ssl.client.auth=none.",
     ),
+    _node.flag(
+        "klamm.fast.failover.enable",
+        True,
+        "Replace a node that was killed, is frozen or is cut off within a second. With false on "
+        "all nodes, only Apache Kafka's timeouts apply: broker.session.timeout.ms and "
+        "controller.quorum.fetch.timeout.ms.",
+    ),
     _node.text(
         "klamm.log.format",
         "text",

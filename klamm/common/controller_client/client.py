@@ -13,6 +13,7 @@ Long because there is a method for each call, which says whether it may be repea
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
 import grpc.aio
@@ -51,6 +52,9 @@ elects one sooner, and those who ask want to know if it does not."""
 
 READ_ATTEMPT_MS_MAX = 2_000
 """The longest wait for one controller's response to a query, before another one is asked."""
+
+SLOW_QUERY_MS = 400
+"""If a query takes longer, its controller may be lost, and the next one is asked, too."""
 
 BACKUP_SILENCE_MS_MAX = 10_000
 """The longest pause between the chunks of a backup, before another controller is asked."""
@@ -489,10 +493,25 @@ class ControllerClient:
     async def _query(
         self, call: Callable[[Node, float], Awaitable[Response]], timeout_ms: int
     ) -> Response:
-        """Send a query to any controller, and to another one if that fails."""
+        """Send a query to any controller, and to another one if that fails or is slow."""
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
 
         async def attempt() -> Response:
+            asked = [asyncio.create_task(ask())]
+            try:
+                done, _ = await asyncio.wait(asked, timeout=SLOW_QUERY_MS / 1_000)
+                if not done and len(self.controllers.addresses) > 1:
+                    self.controllers.try_another()
+                    asked.append(asyncio.create_task(ask()))
+                for first in asyncio.as_completed(asked):
+                    with suppress(KlammError):
+                        return await first
+                return asked[0].result()
+            finally:
+                for task in asked:
+                    task.cancel()
+
+        async def ask() -> Response:
             timeout = min(self._left(deadline_ms), READ_ATTEMPT_MS_MAX) / 1_000
             node = self.controllers.any()
             try:

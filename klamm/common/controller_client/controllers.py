@@ -72,7 +72,7 @@ class Controllers:
             addresses: `host:port` of at least one controller. Others are learned from responses.
             transport: How to connect.
         """
-        self._transport = transport
+        self.transport = transport
         assert addresses, "a client needs the address of at least one controller"
         self._initial = frozenset(addresses[:NODES_MAX])
         self._nodes = {address: self._new_node(address) for address in addresses[:NODES_MAX]}
@@ -111,7 +111,7 @@ class Controllers:
 
     def node(self, address: str) -> Node:
         node = self._nodes[address]
-        if self._transport.is_outdated(node.channel):
+        if self.transport.is_outdated(node.channel):
             self._close(node)
             node = self._nodes[address] = self._new_node(address)
         return node
@@ -169,7 +169,7 @@ class Controllers:
             check.add_done_callback(self._checks.discard)
 
     async def _explain(self, address: str) -> None:
-        why = await self._transport.explain(address)
+        why = await self.transport.explain(address)
         if why and address in self._tls_errors:
             self._tls_errors[address] = why
         elif not why:  # The next failure may have another reason.
@@ -363,7 +363,7 @@ class Controllers:
         self._close(node)
 
     def _new_node(self, address: str) -> Node:
-        return Node(address, self._transport.open_channel(address))
+        return Node(address, self.transport.open_channel(address))
 
     def _close(self, node: Node) -> None:
         closing = asyncio.create_task(node.close(), name=f"close {node.address}")

@@ -2,6 +2,7 @@
 
     channel      host:port → calls         options of the transport, both ends
     transport    plain text or TLS         certificates, renewed while the node runs
+    liveness     frequent pings            tells a lost machine from a busy one
     status       KlammError ⇄ google.rpc.Status, definite or indefinite
     stream       a bidirectional stream that raises KlammError
 

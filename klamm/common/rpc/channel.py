@@ -2,7 +2,8 @@
 
 gRPC's defaults are made for the internet: they retry an unreachable address after up to two
 minutes. With these options a node that is back is found within RECONNECT_MS. If a node fails
-without closing its connections, keepalive pings notice it.
+without closing its connections, keepalive pings notice it within about a minute; the
+connections of `liveness` do so within a second.
 
 Source: https://grpc.github.io/grpc/core/group__grpc__arg__keys.html
 """
@@ -113,15 +114,25 @@ SERVER_OPTIONS: Options = (
 
 
 def open_channel(
-    address: str, credentials: grpc.ChannelCredentials | None = None
+    address: str,
+    credentials: grpc.ChannelCredentials | None = None,
+    more_options: Options = (),
+    *,
+    main_port: int | None = None,
 ) -> grpc.aio.Channel:
     """Open a channel to `host:port`, in plain text if there are no credentials.
 
     It connects at its first call. The caller has to close it.
+
+    Args:
+        more_options: They replace those of CHANNEL_OPTIONS with the same names.
+        main_port: The port by which the proxy knows the node, if `address` has another one.
     """
     proxy = os.environ.get(PROXY_VARIABLE)
+    if proxy and main_port is not None:
+        proxy = proxy.replace("://", f"://{main_port}~", 1)
     through = {"grpc.enable_http_proxy": 1, "grpc.http_proxy": proxy} if proxy else {}
-    options = [*{**dict(CHANNEL_OPTIONS), **through}.items()]
+    options = [*{**dict(CHANNEL_OPTIONS), **dict(more_options), **through}.items()]
     if credentials is None:
         return grpc.aio.insecure_channel(address, options=options)
     return grpc.aio.secure_channel(address, credentials, options=options)

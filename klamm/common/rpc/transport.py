@@ -2,6 +2,7 @@
 
     TlsConfig ─▶ Transport ─┬─ server_credentials   new connections use the newest certificate
                             ├─ open_channel         host:port → calls
+                            ├─ pinged, wait_lost    a connection that notices a lost node
                             └─ explain              why there is no connection, as a message
 
 grpcio implements TLS. It always checks that a server's certificate has the host's name, and it
@@ -10,18 +11,23 @@ would need either (`klamm/common/config/security.py`).
 """
 
 import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
 from weakref import WeakSet
 
 import grpc
 import grpc.aio
 
+from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.config.security import TlsConfig
-from klamm.common.rpc import channel
+from klamm.common.rpc import channel, liveness
 from klamm.common.security import handshake, tls
+from klamm.v1.controller_pb2 import LocateRequest
+from klamm.v1.controller_pb2_grpc import LivenessServiceStub
 
 
 class Transport:
-    """Use it in one event loop. Only `_take_next` is called by grpcio's threads."""
+    """Use it in one event loop. grpcio's threads only read the newest certificates."""
 
     def __init__(self, config: TlsConfig | None = None) -> None:
         """
@@ -35,7 +41,6 @@ class Transport:
         self._material = None if config is None else tls.load(config)
         self._newest: WeakSet[grpc.aio.Channel] = WeakSet()
         """Channels that were opened with the current certificates."""
-        self._next: grpc.ServerCertificateConfiguration | None = None
 
     def open_channel(self, address: str) -> grpc.aio.Channel:
         """Open a channel to `host:port`. It connects at its first call, and the caller has to close
@@ -43,6 +48,52 @@ class Transport:
         opened = channel.open_channel(address, _channel_credentials(self._material))
         self._newest.add(opened)
         return opened
+
+    @asynccontextmanager
+    async def pinged(
+        self, address: str, usual: grpc.aio.Channel
+    ) -> AsyncIterator[grpc.aio.Channel | None]:
+        """A connected channel to the liveness port of a controller; see `liveness`.
+
+        Args:
+            address: The controller's usual `host:port`.
+            usual: A channel to that address. This waits until it is connected.
+
+        Yields:
+            None, after a pause for the next attempt, if connecting fails or takes too long.
+        """
+        host, main_port = parse_address(address)
+        async with AsyncExitStack() as stack:
+            try:
+                located = await LivenessServiceStub(usual).Locate(
+                    LocateRequest(), wait_for_ready=True
+                )
+                opened = channel.open_channel(
+                    format_address(host, located.port),
+                    _channel_credentials(self._material),
+                    liveness.CHANNEL_OPTIONS,
+                    main_port=main_port,
+                )
+                stack.push_async_callback(opened.close)
+                async with asyncio.timeout(liveness.PING_TIMEOUT_MS / 1_000):
+                    await opened.channel_ready()
+            except (grpc.aio.AioRpcError, TimeoutError):
+                await asyncio.sleep(liveness.RETRY_MS / 1_000)
+                yield None
+            else:
+                yield opened
+
+    async def wait_lost(
+        self, address: str, usual: grpc.aio.Channel, on_connected: Callable[[], None]
+    ) -> bool:
+        """Wait until a controller no longer responds to pings. The arguments are those of `pinged`.
+        Returns False if there was no connection; then `on_connected` was not called."""
+        async with self.pinged(address, usual) as opened:
+            if opened is None:
+                return False
+            on_connected()
+            await opened.wait_for_state_change(grpc.ChannelConnectivity.READY)
+            return True
 
     def is_outdated(self, opened: grpc.aio.Channel) -> bool:
         """Whether a channel is disconnected, and would reconnect with old certificates.
@@ -57,9 +108,20 @@ class Transport:
         """The credentials for a server's port; None stands for plain text."""
         if self._config is None or self._material is None:
             return None
+        in_use = self._material
+
+        def renewed() -> grpc.ServerCertificateConfiguration | None:
+            """Called by a thread of grpcio before each handshake. None keeps the certificates."""
+            nonlocal in_use
+            newest = self._material
+            if newest is None or newest is in_use:
+                return None
+            in_use = newest
+            return _server_certificates(newest)
+
         return grpc.dynamic_ssl_server_credentials(
             _server_certificates(self._material),
-            self._take_next,  # type: ignore[arg-type]  # it may give None, says grpcio
+            renewed,  # type: ignore[arg-type]  # it may give None, says grpcio
             require_client_authentication=self._config.client_auth == "required",
         )
 
@@ -75,13 +137,6 @@ class Transport:
 
     def _renew(self, material: tls.Material) -> None:
         self._material, self._newest = material, WeakSet()
-        self._next = _server_certificates(material)
-
-    def _take_next(self) -> grpc.ServerCertificateConfiguration | None:
-        """Called by a thread of grpcio before each handshake. None keeps the current
-        certificates."""
-        taken, self._next = self._next, None
-        return taken
 
 
 def _server_certificates(material: tls.Material) -> grpc.ServerCertificateConfiguration:

@@ -12,6 +12,7 @@ from uuid import UUID
 from broker.advanced_clock import AdvancedClock
 from broker.api.context import BrokerServices
 from broker.api.served import APIS
+from broker.control.session import REOPENED_MS
 from broker.groups.coordinator import GroupCoordinator
 from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
 from broker.replica.fetch_sessions import FetchSessions
@@ -27,6 +28,7 @@ from klamm.common.errors import StartError
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import EMPTY, MetadataImage
+from klamm.common.rpc import liveness
 from tests.sim.brokers.network import SIZE_BYTES, Link, Reply
 from tests.sim.disk import SimFiles
 from tests.sim.loop import SimulatedLoop
@@ -35,9 +37,10 @@ if TYPE_CHECKING:
     from tests.sim.brokers.world import BrokersWorld
 
 DATA = Path("/data")
-SESSION_S = 1.0
-"""Session timeout in seconds: the controllers fence a broker of which they hear nothing for
-longer."""
+FENCE_AFTER_S = liveness.FENCE_AFTER_MS / 1_000
+"""The controllers fence a broker of which they hear nothing for longer."""
+IN_SESSION_S = (liveness.SILENCE_MS + liveness.PING_TIMEOUT_MS + REOPENED_MS) / 1_000
+"""A broker notices this late that it has lost the controllers. Only its lease ends in time."""
 HEARS_S = 0.001, 0.03
 """The shortest and the longest time between two looks at the metadata log."""
 
@@ -98,6 +101,8 @@ class SimBroker:
         self._is_whole = False
         self._answered_s = 0.0
         """When a controller last answered it."""
+        self._leased_s = 0.0
+        """When a controller last answered it, while it was unfenced and knew that."""
 
     @property
     def incarnation(self) -> str | None:
@@ -181,6 +186,7 @@ class SimBroker:
             boot_id=str(self.machine),
             on_losses_reported=self._on_losses_reported,
             in_session=self._is_in_session,
+            has_lease=self._has_lease,
         )
         replicas.fetch_sessions = FetchSessions(1_000, world.rng.randrange)
         await replicas.load()
@@ -270,15 +276,16 @@ class SimBroker:
                 controllers.report(self.id, self.uptime, lost)
                 if self.replicas is not None:
                     self.replicas.checkpoints.on_losses_received()
+            known, own = self.image.brokers.get(self.id), controllers.image.brokers[self.id]
+            if not own.fenced and known == own:
+                self._leased_s = world.loop.time()
             if seen < len(controllers.history):
                 upto = world.rng.randint(seen + 1, len(controllers.history))
                 self._apply(seen, upto, publishers)
                 seen = upto
-            elif self._is_whole:
-                own = controllers.image.brokers[self.id]
-                if own.fenced and own.broker_epoch == self.uptime:
-                    self.has_lost = False
-                    controllers.unfence(self.id)
+            elif self._is_whole and own.fenced and own.broker_epoch == self.uptime:
+                self.has_lost = False
+                controllers.unfence(self.id)
 
     def _apply(
         self, start: int, end: int, publishers: tuple[Callable[[Any, MetadataImage], None], ...]
@@ -293,7 +300,10 @@ class SimBroker:
             publish(delta, self.image)
 
     def _is_in_session(self) -> bool:
-        return self._world.loop.time() - self._answered_s < SESSION_S / 2
+        return self._world.loop.time() - self._answered_s < IN_SESSION_S
+
+    def _has_lease(self) -> bool:
+        return self._world.loop.time() - self._leased_s < liveness.LEASE_MS / 1_000
 
     def _on_losses_reported(self) -> None:
         self._is_whole = True

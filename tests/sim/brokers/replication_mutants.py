@@ -19,6 +19,7 @@ from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.metadata.image import PartitionImage
 from klamm.common.metadata.records import PartitionChange
+from tests.sim.brokers.broker import SimBroker
 from tests.sim.planting import Mutant, Patch
 
 _advanced = leader._advanced
@@ -279,9 +280,9 @@ MUTANTS = (
         LONELY,
     ),
     Mutant(
-        "acks=1 without a session",
-        "a leader without a session acknowledges records that no follower has",
-        _patch(ReplicaManager, "in_session", lambda self: True),
+        "acks=1 without a lease",
+        "a leader acknowledges alone until it notices that it has lost the controllers",
+        _patch(SimBroker, "_has_lease", lambda self: True),
         LONELY,
     ),
 )

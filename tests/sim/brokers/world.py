@@ -13,7 +13,7 @@ from broker.replica import compaction
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.broker_keys import RACK_AWARE
 from klamm.common.ids import NodeId
-from tests.sim.brokers.broker import SESSION_S, SimBroker, SimClock
+from tests.sim.brokers.broker import FENCE_AFTER_S, SimBroker, SimClock
 from tests.sim.brokers.controllers import Controllers
 from tests.sim.brokers.network import CONTROLLERS, Network
 from tests.sim.loop import SimulatedLoop
@@ -141,7 +141,11 @@ class BrokersWorld:
                 self.heard_s = dict.fromkeys(self.heard_s, self.loop.time())
             for broker_id, heard_s in self.heard_s.items():
                 known = self.controllers.image.brokers.get(broker_id)
-                if known is not None and known.active and self.loop.time() - heard_s > SESSION_S:
+                if (
+                    known is not None
+                    and known.active
+                    and self.loop.time() - heard_s > FENCE_AFTER_S
+                ):
                     self.controllers.fence(broker_id)
 
     # What must hold.

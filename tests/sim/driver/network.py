@@ -1,5 +1,6 @@
 """The simulated network between the nodes: delays, losses, and links that are cut."""
 
+import asyncio
 import contextvars
 import random
 from collections import deque
@@ -7,11 +8,10 @@ from collections.abc import Callable, Coroutine
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
+from klamm.common.rpc import liveness
 from tests.sim.loop import SimulatedLoop
 
 if TYPE_CHECKING:
-    import asyncio
-
     from tests.sim.driver.transport import Server
 
 Work = Callable[..., Coroutine[Any, Any, None]]
@@ -110,6 +110,28 @@ class Network:
                 self.after(
                     KEEPALIVE_S if silently else self.delay(), conversation.break_off, "it died"
                 )
+
+    async def wait_lost(self, sender: int, receiver: int, on_connected: Callable[[], None]) -> bool:
+        """As `Transport.wait_lost`: a ping has no response if the link is cut in either direction,
+        or the process that accepted the connection is dead or paused."""
+        server = self.servers.get(receiver)
+
+        def responds() -> bool:
+            is_cut = self.is_cut(sender, receiver) or self.is_cut(receiver, sender)
+            if is_cut or server is None or self.servers.get(receiver) is not server:
+                return False
+            return not self.loop.is_paused(server.incarnation)
+
+        if not responds():
+            await asyncio.sleep((liveness.PING_TIMEOUT_MS + liveness.RETRY_MS) / 1_000)
+            return False
+        on_connected()
+        while True:
+            await asyncio.sleep(liveness.PING_INTERVAL_MS / 1_000)
+            if not responds():
+                await asyncio.sleep(liveness.PING_TIMEOUT_MS / 1_000)
+                if not responds():
+                    return True
 
     def break_some(self, chance: float) -> None:
         """Reset each connection with this probability."""

@@ -172,6 +172,15 @@ class Node:
                 to = int(address.partition(":")[0].removeprefix("node"))
                 return cast("grpc.aio.Channel", Channel(world.network, self.id, incarnation, to))
 
+            async def wait_lost(
+                _,  # noqa: N805
+                address: str,
+                usual: grpc.aio.Channel,
+                on_connected: Callable[[], None],
+            ) -> bool:
+                to = cast("Channel", usual).to
+                return await world.network.wait_lost(self.id, to, on_connected)
+
         return Quorum.open(
             self._config(self.disk.open()),
             files=self.files,

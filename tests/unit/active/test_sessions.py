@@ -32,6 +32,20 @@ def test_a_heartbeat_extends_the_session() -> None:
     assert held.next_deadline_ms() == 4_000 + TIMEOUT_MS
 
 
+def test_a_broker_is_fenced_early_only_if_both_heartbeats_and_pings_have_stopped() -> None:
+    held = sessions()
+    held.on_pings_began(ONE)
+    held.on_heartbeat(ONE, EPOCH[ONE], Offset(5), 100, fence_after_ms=700)
+    assert held.next_deadline_ms() == 100 + TIMEOUT_MS, "it is only busy"
+    held.on_pings_began(ONE)
+    held.on_pings_ended(ONE)
+    assert held.next_deadline_ms() == 100 + TIMEOUT_MS, "an earlier connection has ended"
+    held.on_pings_ended(ONE)
+    assert held.next_deadline_ms() == 800
+    held.on_heartbeat(ONE, EPOCH[ONE], Offset(5), 600)
+    assert held.next_deadline_ms() == 600 + TIMEOUT_MS, "its link is too slow for pings"
+
+
 def test_a_session_ends_after_the_grace_period_if_its_stream_breaks() -> None:
     held = sessions()
     stream = held.on_stream_opened(ONE, Offset(3), 100)

@@ -192,6 +192,28 @@ async def test_a_broker_knows_when_its_session_has_ended() -> None:
                 await asyncio.sleep(0.001)
 
 
+async def test_there_is_no_lease_from_a_cut_off_controller_or_with_outdated_metadata() -> None:
+    """In both cases the broker is unfenced as far as it knows, and another one may lead."""
+
+    async def wait_for_lease(expected: bool) -> None:
+        async with asyncio.timeout(DEADLINE_S):
+            while world.session.has_lease != expected or not world.session.in_session:
+                await asyncio.sleep(0.001)
+
+    async with started() as world:
+        await world.serve()
+        await wait_for_lease(True)
+        active = world.controllers[1]
+        active.is_cut_off = True
+        await wait_for_lease(False)
+        active.is_cut_off = False
+        await wait_for_lease(True)
+        active.unfenced_offset = 1_000
+        await wait_for_lease(False)
+        world.session.on_applied(Offset(1_000))
+        await wait_for_lease(True)
+
+
 async def test_stopping_waits_for_the_controllers_permission() -> None:
     async with started() as world:
         await world.serve()

@@ -258,7 +258,7 @@ async def test_alter_partition_and_allocate_producer_ids(world: ServedController
 
 async def test_a_session_ends_with_its_stream(world: ServedController) -> None:
     world.active.answer = HeartbeatResult(
-        is_caught_up=True, is_fenced=False, should_shut_down=False
+        unfenced_offset=Offset(0), is_caught_up=True, is_fenced=False, should_shut_down=False
     )
     call = world.control.Session()
     for _ in range(2):

@@ -1,0 +1,39 @@
+"""LivenessService: nodes connect to a port where the controller sends frequent pings.
+
+gRPC's options apply to all callers of a server, so this port has a server of its own. See
+`klamm/common/rpc/liveness.py`.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Any
+
+from controller.active.controller import ActiveController
+from klamm.common.ids import NodeId
+from klamm.v1 import controller_pb2 as pb
+from klamm.v1.controller_pb2_grpc import LivenessServiceServicer
+
+if TYPE_CHECKING:
+    import grpc.aio
+
+    Context = grpc.aio.ServicerContext[Any, Any]
+
+NAME = "klamm.v1.LivenessService"
+
+
+class LivenessService(LivenessServiceServicer):
+    def __init__(self, controller: ActiveController, port: int) -> None:
+        """`port` is the liveness port."""
+        self._controller = controller
+        self._port = port
+
+    async def Locate(self, request: pb.LocateRequest, context: "Context") -> pb.LocateResponse:
+        return pb.LocateResponse(port=self._port)
+
+    async def Hold(
+        self, request: pb.HoldRequest, context: "Context"
+    ) -> AsyncIterator[pb.HoldResponse]:
+        """Respond once, and keep the stream open until its connection is closed."""
+        with self._controller.responding_to_pings(NodeId(request.broker_id)):
+            yield pb.HoldResponse()
+            await asyncio.get_running_loop().create_future()

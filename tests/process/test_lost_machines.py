@@ -1,0 +1,105 @@
+"""A node that is frozen or cut off closes no connection. It is replaced all the same, long before
+Kafka's timeouts, and a node that is only busy is not."""
+
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from functools import partial
+
+import pytest
+
+from klamm.testing import Cluster
+from tests.process.busy_broker import BROKER_ID
+from tests.process.workload import Workload, check, read_back
+
+pytestmark = pytest.mark.process
+
+NEVER_MS = "3600000"
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[Cluster]:
+    """Its timeouts never pass, so only pings can notice a lost node."""
+    timeouts = ("broker.session.timeout.ms", "controller.quorum.fetch.timeout.ms")
+    with Cluster(controllers=3, brokers=3, config=dict.fromkeys(timeouts, NEVER_MS)) as started:
+        started.create_topic("orders", partitions=3)
+        yield started
+        assert not [node for node in started.nodes if "Traceback" in started.log(node)]
+
+
+def wait_for_pings(shared: Cluster) -> None:
+    """Wait until each node has a connection with pings to each controller that it needs."""
+
+    def is_pinged(node: str, count: int) -> bool:
+        log = shared.log(node)
+        return log.count("pings began") - log.count("pings ended") == count
+
+    counts = {node: 1 if node in shared.brokers else 2 for node in shared.nodes}
+    shared.until(lambda: shared.in_sync() and all(map(is_pinged, counts, counts.values())))
+
+
+@pytest.mark.parametrize("lose", [Cluster.paused, Cluster.cut], ids=["frozen", "cut off"])
+@pytest.mark.parametrize(
+    "leader",
+    [Cluster.active_controller, lambda shared: shared.leader("orders")],
+    ids=["controller", "broker"],
+)
+def test_a_lost_leader_is_replaced(
+    shared: Cluster,
+    lose: Callable[..., AbstractContextManager[object]],
+    leader: Callable[[Cluster], str],
+) -> None:
+    wait_for_pings(shared)
+    lost = leader(shared)
+    with lose(shared, lost):
+        shared.until(lambda: leader(shared) != lost)
+
+
+def test_a_leader_without_controllers_loses_no_record_that_it_has_acknowledged_alone(
+    shared: Cluster,
+) -> None:
+    shared.create_topic("alone")
+    wait_for_pings(shared)
+    lost, config = shared.leader("alone"), {"acks": "1", "enable.idempotence": "false"}
+    with Workload(shared.client_settings, "alone", 1, config) as load:
+        load.wait_acknowledged(50)
+        with shared.cut(lost, *shared.controllers):
+            shared.until(lambda: shared.leader("alone") != lost)
+            load.wait_acknowledged(200)
+    shared.until(shared.in_sync)
+    report = check(load.acknowledged, read_back(shared.client_settings, "alone", 1))
+    assert (report.lost, report.moved) == ([], [])
+
+
+def test_a_broker_whose_event_loop_is_blocked_is_not_fenced(shared: Cluster) -> None:
+    """Another broker, which is frozen later, shows that there was enough time to fence it."""
+    wait_for_pings(shared)
+    local = shared.harness.local
+    arguments = local.layout.cluster_id, *local.controller_addresses
+    command = [sys.executable, "-m", "tests.process.busy_broker", *arguments]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as busy:
+        assert busy.stdout is not None
+        assert busy.stdout.readline() == b"busy\n"
+        frozen = shared.leader("orders")
+        with shared.paused(frozen):
+            shared.until(lambda: shared.leader("orders") != frozen)
+        assert f"broker {BROKER_ID}: state active -> fenced" not in shared.timeline()
+    shared.until(lambda: f"broker {BROKER_ID}: state active -> fenced" in shared.timeline())
+
+
+def test_with_kafkas_timing_a_killed_node_is_replaced_only_after_its_timeout() -> None:
+    config = {
+        "klamm.fast.failover.enable": "false",
+        "broker.session.timeout.ms": "2000",
+        "broker.heartbeat.interval.ms": "300",
+    }
+    with Cluster(controllers=3, brokers=2, config=config) as kafka:
+        kafka.create_topic("orders")
+        for leader in (partial(kafka.leader, "orders"), partial(kafka.active_controller)):
+            killed, began_s = leader(), time.monotonic()
+            kafka.kill(killed)
+            kafka.until(lambda: leader() != killed)  # noqa: B023 - it is called at once
+            # Two seconds after the last heartbeat, or the last fetch.
+            assert time.monotonic() - began_s > 1.0
