@@ -46,8 +46,8 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "klamm.controlled.shutdown.timeout.ms",
         10_000,
-        "How long a stopping broker waits until the controller has moved its leaders. Kafka waits "
-        "five minutes.",
+        "How long a stopping broker waits for the controller to move the leadership of its "
+        "partitions. Kafka waits five minutes.",
     ),
     _broker.flag(
         "auto.create.topics.enable",
@@ -103,8 +103,8 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "max.connection.creation.rate",
         INT_MAX,
-        "The maximum rate of new connections per second, from all clients together. Further ones "
-        "are delayed.",
+        "The maximum rate of new connections per second, from all clients together. Connections "
+        "above this rate are delayed.",
         low=1,
     ),
     _broker.integer(
@@ -113,7 +113,9 @@ BROKER_KEYS: KeyTable = table(
         "The number of windows over which the use of quotas is measured.",
         low=1,
     ),
-    _broker.integer("quota.window.size.seconds", 1, "The length of such a window.", low=1),
+    _broker.integer(
+        "quota.window.size.seconds", 1, "The length of each window of quota.window.num.", low=1
+    ),
     _broker.long(
         "connections.max.idle.ms",
         600_000,
@@ -123,15 +125,16 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "queued.max.requests",
         500,
-        "The maximum number of received requests that wait to be processed. Beyond it, no "
-        "requests are read.",
+        "The maximum number of received requests that wait to be processed. At this limit, the "
+        "broker stops reading requests.",
         low=1,
     ),
     _broker.long(
         "queued.max.request.bytes",
         268_435_456,
-        "The memory for large requests, including those that are being received. Beyond it, "
-        "requests are read later. -1 stands for no limit, which is Kafka's default.",
+        "The memory limit for large requests, including requests that are still being received. "
+        "At this limit, the broker waits before it reads more. -1 stands for no limit, which is "
+        "Kafka's default.",
         low=-1,
     ),
     _broker.integer(
@@ -216,14 +219,15 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "group.consumer.heartbeat.interval.ms",
         5_000,
-        "The heartbeat interval of members in the consumer protocol (KIP-848). They get new "
-        "assignments with the responses. `klamm up` sets 500.",
+        "The heartbeat interval of members in the consumer protocol (KIP-848). Members get new "
+        "assignments in the heartbeat responses. `klamm up` sets 500.",
         low=1,
     ),
     _broker.integer(
         "group.consumer.session.timeout.ms",
         45_000,
-        "A member without a heartbeat for this time is removed from its group (consumer protocol).",
+        "A member that sends no heartbeat for this long is removed from its group (consumer "
+        "protocol).",
         low=1,
     ),
     _broker.integer(
@@ -317,7 +321,7 @@ BROKER_KEYS: KeyTable = table(
         "replica.selector.class",
         None,
         "With Kafka's RackAwareReplicaSelector, consumers with client.rack read from a follower in "
-        "that rack. Unset: from leaders. `klamm up` sets it.",
+        "that rack. Unset: consumers read from the leader. `klamm up` sets it.",
         allowed=(RACK_AWARE,),
     ),
     _broker.long(
@@ -331,7 +335,12 @@ BROKER_KEYS: KeyTable = table(
         500,
         "The maximum time that the leader delays a follower's fetch to wait for records.",
     ),
-    _broker.integer("replica.fetch.min.bytes", 1, "The size of new records that ends this delay."),
+    _broker.integer(
+        "replica.fetch.min.bytes",
+        1,
+        "The leader responds to a follower's fetch as soon as it has this many bytes of new "
+        "records.",
+    ),
     _broker.integer(
         "replica.fetch.max.bytes",
         1_048_576,
@@ -342,9 +351,13 @@ BROKER_KEYS: KeyTable = table(
         10_485_760,
         "The maximum size of a response to a follower's fetch.",
     ),
-    _broker.integer("replica.fetch.backoff.ms", 1_000, "The maximum pause after a failed fetch."),
     _broker.integer(
-        "replica.socket.timeout.ms", 30_000, "The time-out of a follower's fetch.", low=1
+        "replica.fetch.backoff.ms",
+        1_000,
+        "The maximum backoff before a follower retries a failed fetch.",
+    ),
+    _broker.integer(
+        "replica.socket.timeout.ms", 30_000, "The timeout of a follower's fetch.", low=1
     ),
     _broker.long(
         "replica.high.watermark.checkpoint.interval.ms",
@@ -356,8 +369,8 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "log.flush.offset.checkpoint.interval.ms",
         60_000,
-        "The interval at which appended records are flushed to disk. After a crash, only later "
-        "records are checked.",
+        "The interval at which appended records are flushed to disk. After a crash, only the "
+        "records after the last flush are checked.",
         low=1,
     ),
     _broker.flag(
@@ -372,14 +385,14 @@ BROKER_KEYS: KeyTable = table(
     _broker.long(
         "log.cleaner.dedupe.buffer.size",
         134_217_728,
-        "The memory for the keys of a log that is being compacted, with 160 bytes for each. More "
-        "keys need several passes.",
+        "The memory for the keys of a log that is being compacted, at 160 bytes per key. A log "
+        "with more keys is compacted in several passes.",
         low=1,
     ),
     _broker.integer(
         "producer.id.expiration.ms",
         86_400_000,
-        "The state of an idempotent producer is removed if it is idle for this time.",
+        "The state of an idempotent producer expires if the producer is idle for this long.",
         low=1,
     ),
     *topic_default_keys(),

@@ -32,7 +32,11 @@ CLIENT_METRICS_KEYS: KeyTable = table(
 
 
 def check(values: Mapping[str, str]) -> None:
-    """Raises: ApiError: A request cannot set these values. The message has Kafka's words."""
+    """Validate the keys of a subscription.
+
+    Raises:
+        ApiError: A request cannot set these values. The message is the same as Kafka's.
+    """
     for name, text in values.items():
         key = CLIENT_METRICS_KEYS.get(name)
         if key is None:

@@ -22,7 +22,7 @@ CONTROLLER_KEYS: KeyTable = table(
     _controller.integer(
         "controller.quorum.election.backoff.max.ms",
         1_000,
-        "The maximum pause after a lost election.",
+        "The maximum backoff after a lost election.",
     ),
     _inert.integer(
         "controller.quorum.append.linger.ms",
@@ -47,7 +47,7 @@ CONTROLLER_KEYS: KeyTable = table(
     _controller.integer(
         "broker.session.timeout.ms",
         9_000,
-        "A broker without a heartbeat for this time is fenced.",
+        "A broker that sends no heartbeat for this long is fenced.",
         low=10,
     ),
     _controller.integer(
@@ -85,9 +85,9 @@ CONTROLLER_KEYS: KeyTable = table(
     _controller.long(
         "metadata.max.retention.bytes",
         104_857_600,
-        "The maximum size of the metadata log and its snapshots. Beyond it, the oldest snapshots "
-        "are deleted, and the log before the next one. The newest snapshot is kept. -1 stands for "
-        "no limit.",
+        "The maximum size of the metadata log and its snapshots. Above this size, the oldest "
+        "snapshots are deleted, together with the log before the oldest remaining snapshot. The "
+        "newest snapshot is kept. -1 stands for no limit.",
         low=-1,
     ),
     _controller.long(
@@ -100,15 +100,16 @@ CONTROLLER_KEYS: KeyTable = table(
     _controller.long(
         "metadata.log.max.record.bytes.between.snapshots",
         20_971_520,
-        "A snapshot is written when this many bytes have been committed since the last one; for a "
-        "small snapshot, when as many bytes have been committed as it has, but at least 256 KiB.",
+        "A snapshot is written when this many bytes have been committed since the last snapshot. "
+        "If that snapshot is smaller than this value, its size is the threshold instead, but at "
+        "least 256 KiB.",
         low=1,
     ),
     _controller.long(
         "metadata.log.max.snapshot.interval.ms",
         3_600_000,
-        "A snapshot is written after this time if records have been committed since the last one; "
-        "0 disables it.",
+        "A snapshot is written after this time if records have been committed since the last "
+        "snapshot; 0 disables these periodic snapshots.",
     ),
     _controller.flag("delete.topic.enable", True, "Whether topics can be deleted."),
     _controller.integer(
@@ -118,7 +119,10 @@ CONTROLLER_KEYS: KeyTable = table(
         low=1,
     ),
     _controller.integer(
-        "controller.quota.window.size.seconds", 1, "The length of such a window.", low=1
+        "controller.quota.window.size.seconds",
+        1,
+        "The length of each window of controller.quota.window.num.",
+        low=1,
     ),
     _controller.flag(
         "auto.leader.rebalance.enable",
@@ -128,14 +132,15 @@ CONTROLLER_KEYS: KeyTable = table(
     _controller.long(
         "leader.imbalance.check.interval.seconds",
         300,
-        "The interval at which this is checked.",
+        "The interval at which the controller checks whether to move leadership back to preferred "
+        "replicas.",
         low=1,
     ),
     _controller.integer(
         "leader.imbalance.per.broker.percentage",
         10,
-        "Leaders are moved back to a broker if others lead more than this percentage of the "
-        "partitions for which it is preferred.",
+        "Leadership is moved back to a broker if other brokers lead more than this percentage of "
+        "the partitions whose preferred replica it is.",
     ),
 )
 

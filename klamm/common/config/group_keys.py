@@ -36,8 +36,8 @@ GROUP_KEYS: KeyTable = table(
     _group.integer(
         SESSION_TIMEOUT,
         45_000,
-        "A member without a heartbeat for this time is removed from its group (consumer protocol, "
-        "KIP-848).",
+        "A member that sends no heartbeat for this long is removed from its group (consumer "
+        "protocol, KIP-848).",
         low=1,
     ),
     _group.integer(
@@ -54,7 +54,7 @@ GROUP_KEYS: KeyTable = table(
     _group.integer(
         SHARE_SESSION_TIMEOUT,
         45_000,
-        "A member without a heartbeat for this time is removed from its share group (KIP-932).",
+        "A member that sends no heartbeat for this long is removed from its share group (KIP-932).",
         low=1,
     ),
     _group.integer(
@@ -66,27 +66,29 @@ GROUP_KEYS: KeyTable = table(
     _group.integer(
         SHARE_LOCK_DURATION,
         30_000,
-        "How long a member of the share group can hold a record before others get it.",
+        "How long a member of the share group can hold a record before its lock expires and the "
+        "record is delivered again.",
         low=1_000,
     ),
     _group.integer(
         SHARE_DELIVERY_LIMIT,
         5,
-        "How often a record is delivered to the share group before it is given up.",
+        "The maximum number of attempts to deliver a record to the share group.",
         low=2,
     ),
     _group.integer(
         SHARE_LOCKS_MAX,
         2_000,
-        "The maximum number of records of a partition that are with the members of the share "
-        "group.",
+        "The maximum number of records of a partition that members of the share group can hold at "
+        "the same time.",
         low=100,
     ),
     _group.text(
         SHARE_OFFSET_RESET,
         "latest",
         "Where the share group starts in a partition: earliest, latest, or "
-        "by_duration:DURATION, that long before now, such as by_duration:PT1H.",
+        "by_duration:DURATION. For example, by_duration:PT1H starts with the records of the last "
+        "hour.",
     ),
     _group.text(
         SHARE_ISOLATION,
@@ -107,12 +109,14 @@ GROUP_KEYS: KeyTable = table(
     _group.text(
         DEAD_LETTER_TOPIC,
         "",
-        "The topic for records that the share group could not process (KIP-1191); empty: none.",
+        "The dead-letter topic, for records that the share group could not process (KIP-1191). "
+        "Empty: the group has no dead-letter topic.",
     ),
     _group.flag(
         DEAD_LETTER_COPY,
         False,
-        "Whether such a record is copied. Otherwise, there are only headers that tell where it is.",
+        "Whether the key and value of a failed record are copied to the dead-letter topic. "
+        "Otherwise, the dead-letter record only has headers that tell where the original is.",
     ),
 )
 

@@ -19,8 +19,8 @@ NODE_KEYS: KeyTable = table(
     _node.text(
         "cluster.id",
         None,
-        "The cluster's id, with 1 to 64 characters of [A-Za-z0-9_-]. All nodes have the same. "
-        "Required. The environment variable CLUSTER_ID sets it, too.",
+        "The cluster's id, with 1 to 64 characters of [A-Za-z0-9_-]. All nodes must have the same "
+        "id. Required. The environment variable CLUSTER_ID sets it, too.",
     ),
     _node.members(
         "listeners",
@@ -32,8 +32,8 @@ NODE_KEYS: KeyTable = table(
     _node.members(
         "advertised.listeners",
         None,
-        "The addresses that clients and other nodes get, for each listener. Unset: those of "
-        "listeners, with this machine's name for an empty host.",
+        "The address of each listener that is advertised to clients and other nodes. Unset: the "
+        "addresses in listeners, with this machine's name for an empty host.",
     ),
     _node.members(
         "listener.security.protocol.map",
@@ -53,26 +53,26 @@ NODE_KEYS: KeyTable = table(
     _node.members(
         "controller.quorum.bootstrap.servers",
         None,
-        "Addresses of some controllers, as HOST:PORT,… Brokers can have them in place of the "
-        "voters.",
+        "Addresses of some controllers, as HOST:PORT,… Brokers can use this key instead of "
+        "controller.quorum.voters.",
     ),
     _node.integer(
         "controller.quorum.request.timeout.ms",
         2_000,
-        "The time-out of a call to a controller.",
+        "The timeout of a request to a controller.",
         low=1,
     ),
     _node.integer(
         "controller.quorum.retry.backoff.ms",
         20,
-        "The pause before the first retry of a failed call to a controller. It grows with each "
-        "retry, and is randomised.",
+        "The backoff before the first retry of a failed request to a controller. It grows with "
+        "each retry, and is randomised.",
     ),
     _node.integer(
         "controller.quorum.retry.backoff.max.ms",
         100,
-        "The maximum of this pause. Kafka's default is 1,000. With a shorter pause, Klamm finds a "
-        "restarted node sooner.",
+        "The maximum backoff between retries of a request to a controller. Kafka's default is "
+        "1,000. With a shorter backoff, Klamm finds a restarted node sooner.",
     ),
     _node.members(
         "log.dirs", None, "Data directories. Klamm uses only the first one. Unset: log.dir."
@@ -96,8 +96,9 @@ NODE_KEYS: KeyTable = table(
     _node.flag(
         "klamm.http.tls",
         False,
-        "Whether /metrics, /livez and /readyz use TLS, with this node's ssl.* keys. They can have "
-        "separate keys: listener.name.http.ssl.client.auth=none.",
+        "Whether /metrics, /livez and /readyz use TLS, with this node's ssl.* keys. Override the "
+        "keys for this port with the listener name http, as in "
+        "listener.name.http.ssl.client.auth=none.",
     ),
     _node.flag(
         "klamm.fast.failover.enable",
@@ -121,8 +122,8 @@ NODE_KEYS: KeyTable = table(
     _node.text(
         "klamm.profile",
         "kafka",
-        "The defaults of time-outs and intervals: those of Kafka, or short ones for tests on one "
-        "machine.",
+        "Selects the defaults of timeouts and intervals: kafka for Kafka's values, fast for short "
+        "values that suit tests on one machine.",
         allowed=("kafka", "fast"),
     ),
 )

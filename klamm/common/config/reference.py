@@ -31,10 +31,10 @@ This page is generated from the tables in `klamm/common/config` by `make docs`.
 _DYNAMIC = """\
 ## Change running brokers
 
-`kafka-configs --alter --entity-type brokers` changes keys while brokers run: for one with
-`--entity-name ID`, for all with `--entity-default`. A new value has an effect at once, and also
-after restarts, until it is deleted. The value for one broker counts more than that for all, and
-this more than the broker's file.
+`kafka-configs --alter --entity-type brokers` changes keys while brokers run: for one broker with
+`--entity-name ID`, for all brokers with `--entity-default`. A new value takes effect at once, and
+survives restarts until it is deleted. A value for one broker overrides the value for all brokers,
+which overrides the broker's file.
 
 """
 
@@ -80,13 +80,13 @@ def _dynamic_keys() -> str:
     with_effect = ", ".join(f"`{key.name}`" for key in keys if key.effect)
     others = ", ".join(f"`{key.name}`" for key in (*keys, *THROTTLES.values()) if not key.effect)
     return (
-        f"These can be changed: {with_effect}.\n\n"
+        f"These keys can be changed: {with_effect}.\n\n"
         "`min.insync.replicas` can be set only for all brokers, and "
-        "`unclean.leader.election.enable` has an effect only there.\n\n"
-        f"These are accepted and shown, but have no effect: {others}. So are keys "
-        "that Klamm does not know. It refuses keys that it reads only when a node starts, among "
-        "them `listeners` and all of TLS and SASL that Kafka can change. New certificates in the "
-        "same files are loaded at once.\n"
+        "`unclean.leader.election.enable` has an effect only if it is set for all brokers.\n\n"
+        f"These keys are accepted and shown, but have no effect: {others}. The same goes for keys "
+        "that Klamm does not know. Klamm refuses changes to keys that it reads only when a node "
+        "starts, among them `listeners` and all the TLS and SASL keys that Kafka can change. New "
+        "certificates in the same files are loaded at once.\n"
     )
 
 

@@ -27,7 +27,7 @@ _MATERIAL = (
     _node.text(
         "ssl.keystore.location",
         None,
-        "The file with this node's private key and certificates, as PEM or PKCS#12. When it "
+        "The file with this node's private key and certificates, as PEM or PKCS#12. When the file "
         "changes, new connections use the new certificate.",
     ),
     _node.password("ssl.keystore.password", "The password of a PKCS#12 keystore."),
@@ -39,8 +39,8 @@ _MATERIAL = (
     _node.text(
         "ssl.truststore.location",
         None,
-        "The file with the trusted certificate authorities, as PEM or PKCS#12. Unset: those of "
-        "the operating system.",
+        "The file with the trusted certificate authorities, as PEM or PKCS#12. Unset: the "
+        "authorities that the operating system trusts.",
     ),
     _node.password("ssl.truststore.password", "The password of a PKCS#12 truststore."),
     _node.text(
@@ -98,7 +98,7 @@ SECURITY_KEYS: KeyTable = table(
     _broker.password(
         "sasl.jaas.config",
         'Users and passwords, as in Kafka. For PLAIN, user_NAME="PASSWORD" defines a user. '
-        "username and password are what this broker uses to authenticate to others.",
+        "The options username and password are this broker's credentials for other brokers.",
     ),
     _broker.integer(
         "sasl.server.max.receive.size",
@@ -128,7 +128,9 @@ SECURITY_KEYS: KeyTable = table(
     ),
     _node.text("sasl.oauthbearer.expected.issuer", None, "The allowed issuer of tokens."),
     _node.integer(
-        "sasl.oauthbearer.clock.skew.seconds", 30, "The allowed difference to the issuer's clock."
+        "sasl.oauthbearer.clock.skew.seconds",
+        30,
+        "The allowed clock skew between this node and the token's issuer.",
     ),
     _node.text(
         "sasl.oauthbearer.sub.claim.name", "sub", "The claim of a token that has the user name."
@@ -142,7 +144,8 @@ SECURITY_KEYS: KeyTable = table(
     _node.text(
         "authorizer.class.name",
         None,
-        "Enables ACLs: what no ACL allows is forbidden. Unset: everybody may do everything.",
+        "Enables ACLs: an operation is denied unless an ACL allows it. Unset: everybody may do "
+        "everything.",
         allowed=AUTHORIZERS,
     ),
     _node.text(

@@ -1,4 +1,4 @@
-"""Broker keys about share groups: defaults of their own keys, and the limits for these.
+"""Broker keys about share groups: the defaults and limits of the keys that each group can set.
 
 Source: Kafka's ShareGroupConfig and GroupCoordinatorConfig; KIP-932, and KIP-1191 for records that
 a group could not process.
@@ -12,8 +12,8 @@ SHARE_KEYS: KeyTable = table(
     _broker.integer(
         "group.share.heartbeat.interval.ms",
         5_000,
-        "The heartbeat interval of members of share groups (KIP-932). They get new assignments "
-        "with the responses. `klamm up` sets 500.",
+        "The heartbeat interval of members of share groups (KIP-932). Members get new assignments "
+        "in the heartbeat responses. `klamm up` sets 500.",
         low=1,
     ),
     _broker.integer(
@@ -31,7 +31,7 @@ SHARE_KEYS: KeyTable = table(
     _broker.integer(
         "group.share.session.timeout.ms",
         45_000,
-        "A member without a heartbeat for this time is removed from its share group.",
+        "A member that sends no heartbeat for this long is removed from its share group.",
         low=1,
     ),
     _broker.integer(
@@ -49,7 +49,8 @@ SHARE_KEYS: KeyTable = table(
     _broker.integer(
         "group.share.record.lock.duration.ms",
         30_000,
-        "How long a member of a share group can hold a record before others get it.",
+        "How long a member of a share group can hold a record before its lock expires and the "
+        "record is delivered again.",
         low=1_000,
         high=3_600_000,
     ),
@@ -70,7 +71,7 @@ SHARE_KEYS: KeyTable = table(
     _broker.integer(
         "group.share.delivery.count.limit",
         5,
-        "How often a record is delivered to a share group before it is given up.",
+        "The maximum number of attempts to deliver a record to a share group.",
         low=2,
         high=10,
     ),
@@ -91,7 +92,8 @@ SHARE_KEYS: KeyTable = table(
     _broker.integer(
         "group.share.partition.max.record.locks",
         2_000,
-        "The maximum number of records of a partition that are with the members of a share group.",
+        "The maximum number of records of a partition that members of a share group can hold at "
+        "the same time.",
         low=100,
         high=10_000,
     ),
@@ -125,11 +127,12 @@ SHARE_KEYS: KeyTable = table(
     _broker.flag(
         "errors.deadletterqueue.auto.create.topics.enable",
         False,
-        "Whether the topic for records that a share group could not process is created (KIP-1191).",
+        "Whether the dead-letter topic of a share group is created if it does not exist "
+        "(KIP-1191).",
     ),
     _broker.text(
         "errors.deadletterqueue.topic.name.prefix",
         "dlq.",
-        "The names of such topics must begin with this.",
+        "The required prefix of the names of dead-letter topics.",
     ),
 )

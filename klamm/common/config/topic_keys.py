@@ -25,14 +25,21 @@ TOPIC_KEYS: KeyTable = table(
     _topic.text(
         "compression.type",
         "producer",
-        "The compression of stored batches; producer keeps that of the producer.",
+        "The compression of stored batches; the value producer keeps the compression that the "
+        "producer chose.",
         allowed=_CODECS,
     ),
     _topic.integer(
-        "compression.gzip.level", -1, "The level of gzip from 1; -1 is its default.", low=-1, high=9
+        "compression.gzip.level",
+        -1,
+        "The compression level of gzip, from 1 to 9; -1 selects gzip's default.",
+        low=-1,
+        high=9,
     ),
-    _topic.integer("compression.lz4.level", 9, "The level of lz4.", low=1, high=17),
-    _topic.integer("compression.zstd.level", 3, "The level of zstd.", low=-131_072, high=22),
+    _topic.integer("compression.lz4.level", 9, "The compression level of lz4.", low=1, high=17),
+    _topic.integer(
+        "compression.zstd.level", 3, "The compression level of zstd.", low=-131_072, high=22
+    ),
     _topic.long(
         "delete.retention.ms",
         86_400_000,
@@ -61,7 +68,8 @@ TOPIC_KEYS: KeyTable = table(
     _topic.text(
         "message.timestamp.type",
         "CreateTime",
-        "Whether records have the time of the producer or of their append to the log.",
+        "Whether a record's timestamp is set by the producer (CreateTime) or by the broker "
+        "(LogAppendTime).",
         allowed=("CreateTime", "LogAppendTime"),
     ),
     _topic.long(
@@ -77,7 +85,7 @@ TOPIC_KEYS: KeyTable = table(
     _topic.number(
         "min.cleanable.dirty.ratio",
         0.5,
-        "A log is compacted if a larger part of it has not been compacted yet.",
+        "A log is compacted when more than this fraction of it has not been compacted yet.",
         low=0,
         high=1,
     ),
@@ -103,7 +111,8 @@ TOPIC_KEYS: KeyTable = table(
     _topic.integer(
         "internal.segment.bytes",
         None,
-        "Overrides segment.bytes in tests that need many segments: it may be smaller.",
+        "Overrides segment.bytes in tests that need many segments. Unlike segment.bytes, it may "
+        "be less than 1 MiB.",
         low=14,
     ),
     _topic.integer(
@@ -116,8 +125,8 @@ TOPIC_KEYS: KeyTable = table(
     _topic.flag(
         "unclean.leader.election.enable",
         False,
-        "Whether a replica that is out of sync can become the leader if there is no other. "
-        "Records may be lost.",
+        "Whether a replica that is out of sync can become the leader if no in-sync replica is "
+        "available. Records may be lost.",
     ),
     _inert.members(
         "leader.replication.throttled.replicas",
@@ -139,7 +148,7 @@ TOPIC_KEYS: KeyTable = table(
     _topic.flag(
         "errors.deadletterqueue.group.enable",
         False,
-        "Whether share groups may use the topic for records that they could not process.",
+        "Whether share groups may use this topic as their dead-letter topic.",
     ),
     _inert.flag(
         "remote.storage.enable",
@@ -158,20 +167,20 @@ TOPIC_KEYS: KeyTable = table(
     _inert.long(
         "remote.copy.lag.bytes",
         -1,
-        "The size of newer segments from which one is copied to tiered storage.",
+        "A segment is copied to tiered storage when the segments after it have this size.",
         low=-1,
     ),
     _inert.long(
         "local.retention.ms",
         -2,
-        "The retention.ms of local segments with tiered storage; -2 stands for that of the topic.",
+        "The retention.ms of local segments with tiered storage; -2 stands for the topic's value.",
         low=-2,
     ),
     _inert.long(
         "local.retention.bytes",
         -2,
-        "The retention.bytes of local segments with tiered storage; -2 stands for that of the "
-        "topic.",
+        "The retention.bytes of local segments with tiered storage; -2 stands for the topic's "
+        "value.",
         low=-2,
     ),
 )
@@ -224,7 +233,7 @@ ALTERNATIVES: dict[str, tuple[str, ...]] = {
     "log.flush.interval.ms": ("log.flush.scheduler.interval.ms",),
     **{BROKER_SYNONYMS[key]: tuple(dict(names)) for key, names in COARSER_UNITS.items()},
 }
-"""Broker keys that are unset by default, as in Kafka, and those that count then."""
+"""Broker keys that are unset by default, as in Kafka, each with the keys that apply instead."""
 
 
 def _in_hours(key: str, unit_ms: int) -> int | None:
@@ -239,7 +248,7 @@ def topic_default_keys() -> tuple[ConfigKey, ...]:
             name=BROKER_SYNONYMS[key.name],
             kind=key.kind,
             default=None if BROKER_SYNONYMS[key.name] in ALTERNATIVES else key.default,
-            doc=f"The default of topics' {key.name}. {key.doc}",
+            doc=f"The default for the topic key {key.name}. {key.doc}",
             scope=Scope.NODE,
             minimum=key.minimum,
             maximum=key.maximum,
@@ -253,7 +262,7 @@ def topic_default_keys() -> tuple[ConfigKey, ...]:
         Definer(Scope.NODE, effect=TOPIC_KEYS[key].effect).integer(
             name,
             _in_hours(key, unit_ms),
-            f"The default of topics' {key}, in units of {unit_ms:,} ms.",
+            f"The default for the topic key {key}, in units of {unit_ms:,} ms.",
             low=-1,
         )
         for key, names in COARSER_UNITS.items()

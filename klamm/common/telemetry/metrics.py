@@ -103,7 +103,9 @@ RAFT_CURRENT_STATE = _gauge(
 RAFT_CURRENT_LEADER = _gauge(
     _C, "raft_current_leader", _RAFT + "current-leader", "Id of the leader, or -1."
 )
-RAFT_CURRENT_EPOCH = _gauge(_C, "raft_current_epoch", _RAFT + "current-epoch", "The epoch.")
+RAFT_CURRENT_EPOCH = _gauge(
+    _C, "raft_current_epoch", _RAFT + "current-epoch", "The current epoch of the quorum."
+)
 RAFT_CURRENT_VOTE = _gauge(
     _C,
     "raft_current_vote",
@@ -152,13 +154,22 @@ RAFT_REQUESTS = _counter(
     _C, "raft_requests_total", _CHANNEL + "request-total", "Requests sent to other controllers."
 )
 RAFT_RESPONSES = _counter(
-    _C, "raft_responses_total", _CHANNEL + "response-total", "Responses to these requests."
+    _C,
+    "raft_responses_total",
+    _CHANNEL + "response-total",
+    "Responses received from other controllers.",
 )
 RAFT_SENT_BYTES = _counter(
-    _C, "raft_sent_bytes_total", _CHANNEL + "outgoing-byte-total", "Bytes of these requests."
+    _C,
+    "raft_sent_bytes_total",
+    _CHANNEL + "outgoing-byte-total",
+    "Bytes of the requests sent to other controllers.",
 )
 RAFT_RECEIVED_BYTES = _counter(
-    _C, "raft_received_bytes_total", _CHANNEL + "incoming-byte-total", "Bytes of these responses."
+    _C,
+    "raft_received_bytes_total",
+    _CHANNEL + "incoming-byte-total",
+    "Bytes of the responses received from other controllers.",
 )
 
 # Snapshots of the metadata log, written by this node
@@ -189,13 +200,22 @@ CONTROLLER_ACTIVE = _gauge(
     _C, "controller_active", "ActiveControllerCount", "1 on the active controller."
 )
 CONTROLLER_NEW_ACTIVE = _counter(
-    _C, "controller_new_active_total", "NewActiveControllersCount", "Leader changes."
+    _C,
+    "controller_new_active_total",
+    "NewActiveControllersCount",
+    "Times that this node has seen a controller become active.",
 )
 CONTROLLER_LAST_APPLIED_OFFSET = _gauge(
-    _C, "controller_last_applied_offset", "LastAppliedRecordOffset", "Last applied offset."
+    _C,
+    "controller_last_applied_offset",
+    "LastAppliedRecordOffset",
+    "Offset of the last metadata record that was applied.",
 )
 CONTROLLER_LAST_COMMITTED_OFFSET = _gauge(
-    _C, "controller_last_committed_offset", "LastCommittedRecordOffset", "Last committed offset."
+    _C,
+    "controller_last_committed_offset",
+    "LastCommittedRecordOffset",
+    "Offset of the last metadata record that was committed.",
 )
 CONTROLLER_LAST_APPLIED_LAG = _gauge(
     _C,
@@ -234,7 +254,9 @@ CONTROLLER_SESSIONS_LOST = _counter(
     "",
     "Brokers fenced because their session stream broke.",
 )
-CONTROLLER_TOPICS = _gauge(_C, "controller_topics", "GlobalTopicCount", "Topics.")
+CONTROLLER_TOPICS = _gauge(
+    _C, "controller_topics", "GlobalTopicCount", "Number of topics in the cluster."
+)
 CONTROLLER_PARTITIONS = _gauge(
     _C, "controller_partitions", "GlobalPartitionCount", "Partitions of all topics."
 )
@@ -335,7 +357,8 @@ GROUP_LAG = _gauge(
     _B,
     "kafka_consumergroup_lag",
     "",
-    "Records that a consumer group has not consumed yet. Updated every 5 s by its coordinator.",
+    "A consumer group's lag: the records that it has not consumed yet. The group's coordinator "
+    "updates it every 5 s.",
     "consumergroup",
     "topic",
     "partition",
@@ -355,7 +378,10 @@ KAFKA_REQUEST_TIME = _histogram(
 
 # All nodes
 EVENT_LOOP_LAG = _gauge(
-    _BOTH, "klamm_event_loop_lag_seconds", "", "Delay of the event loop's last timer."
+    _BOTH,
+    "klamm_event_loop_lag_seconds",
+    "",
+    "Event loop lag: how late the loop's last timer fired.",
 )
 
 for _registry in _BOTH:
