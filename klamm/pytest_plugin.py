@@ -34,7 +34,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     for kind in SIZES:
         parser.addini(f"klamm_{kind}", f"How many {kind} the fixture `kafka` has.", default="3")
     parser.addini(
-        "klamm_config", "KEY=VALUE for every node of the cluster.", type="linelist", default=[]
+        "klamm_config",
+        "Configuration keys for every node of the cluster, as KEY=VALUE.",
+        type="linelist",
+        default=[],
     )
     parser.addini(
         "klamm_topics",

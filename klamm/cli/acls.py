@@ -55,20 +55,31 @@ def check(
     connection: Connection,
     user: Annotated[str, typer.Option("--user", metavar="NAME", help="The user.")],
     operation: Annotated[
-        str, typer.Option("--operation", metavar="OPERATION", help="read, write, …")
+        str, typer.Option("--operation", metavar="OPERATION", help="The operation: read, write, …")
     ],
-    topic: Annotated[str | None, typer.Option("--topic", metavar="NAME")] = None,
-    group: Annotated[str | None, typer.Option("--group", metavar="NAME")] = None,
-    transactional_id: Annotated[
-        str | None, typer.Option("--transactional-id", metavar="NAME")
+    topic: Annotated[
+        str | None, typer.Option("--topic", metavar="NAME", help="Check access to this topic.")
     ] = None,
-    cluster: Annotated[bool, typer.Option("--cluster", help="The cluster itself.")] = False,
+    group: Annotated[
+        str | None, typer.Option("--group", metavar="NAME", help="Check access to this group.")
+    ] = None,
+    transactional_id: Annotated[
+        str | None,
+        typer.Option(
+            "--transactional-id", metavar="NAME", help="Check access to this transactional id."
+        ),
+    ] = None,
+    cluster: Annotated[
+        bool, typer.Option("--cluster", help="Check access to the cluster itself.")
+    ] = False,
     host: Annotated[
-        str | None, typer.Option("--host", metavar="IP", help="The client. [default: any]")
+        str | None,
+        typer.Option("--host", metavar="IP", help="The client's IP address. [default: any]"),
     ] = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Show whether a user may do something, and which ACL decides. Exit status 1 means no.
+    """Show whether a user may do something, and which ACL decides. The exit status is 1 if the
+    operation is denied.
 
     \b
     klamm acls check --user alice --topic orders --operation read

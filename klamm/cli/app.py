@@ -25,7 +25,7 @@ _HISTORY = "klamm.cli.history"
 SECTIONS = {
     "A cluster on this machine": {
         "up": (_CLUSTER, "Start a cluster, and keep it running until Ctrl-C."),
-        "down": (_CLUSTER, "Stop the cluster in order."),
+        "down": (_CLUSTER, "Stop the cluster gracefully."),
         "status": (_CLUSTER, "Show leaders, nodes and problems."),
         "events": (_HISTORY, "Show what has happened, and who or what caused it."),
         "why": (_HISTORY, "Show why a topic has its leaders, replicas and configs."),
@@ -38,7 +38,7 @@ SECTIONS = {
     },
     "Its nodes": {
         "kill": (_CLUSTER, "Kill a node, as `kill -9` does."),
-        "stop": (_CLUSTER, "Stop a node in order."),
+        "stop": (_CLUSTER, "Stop a node gracefully (SIGTERM)."),
         "pause": (_CLUSTER, "Pause a node's process (SIGSTOP)."),
         "resume": (_CLUSTER, "Let a paused node continue (SIGCONT)."),
         "start": (_CLUSTER, "Start a node that is down."),
@@ -47,7 +47,7 @@ SECTIONS = {
     "Topics and records": {
         "topics": ("klamm.cli.topics", "Create, list, describe and delete topics."),
         "produce": (_RECORDS, "Produce the lines of standard input as records."),
-        "consume": (_RECORDS, "Consume records, and print one in each line."),
+        "consume": (_RECORDS, "Consume records, and print one per line."),
         "groups": ("klamm.cli.groups", "List, describe and reset consumer groups."),
         "reassign": ("klamm.cli.reassign", "Move partitions to other brokers."),
         "acls": ("klamm.cli.acls", "Show what a user may do, and which ACL decides."),

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 NODE_COMMANDS = {
     "kill": "Kill a node, as `kill -9` does.",
-    "stop": "Stop a node in order. A broker first hands over its partitions.",
+    "stop": "Stop a node gracefully (SIGTERM). A broker first hands over its partitions.",
     "pause": "Pause a node's process (SIGSTOP). Its connections stay open.",
     "resume": "Let a paused node continue (SIGCONT).",
     "start": "Start a node that is down, and wait until it is ready.",
@@ -55,7 +55,9 @@ BasePortOption = Annotated[
 OverrideOption = Annotated[
     list[str] | None,
     typer.Option(
-        "--override", metavar="KEY=VALUE", help="Configure all nodes. `KEY=` removes the key."
+        "--override",
+        metavar="KEY=VALUE",
+        help="Set a configuration key on all nodes. `KEY=` removes the key.",
     ),
 ]
 SecureOption = Annotated[
@@ -86,7 +88,7 @@ HttpListenOption = Annotated[
     typer.Option(
         "--http-listen",
         metavar="HOST:PORT",
-        help="The same at this address. [default: 127.0.0.1:9099 if it is free]",
+        help="Like --http, but listen on this address. [default: 127.0.0.1:9099 if it is free]",
     ),
 ]
 
@@ -104,14 +106,26 @@ def add_to(app: typer.Typer) -> None:
 def up(
     controllers: Annotated[
         int | None,
-        typer.Option("--controllers", min=1, max=CONTROLLERS_MAX, help="The number. [default: 3]"),
+        typer.Option(
+            "--controllers",
+            min=1,
+            max=CONTROLLERS_MAX,
+            help="The number of controllers. [default: 3]",
+        ),
     ] = None,
     brokers: Annotated[
         int | None,
-        typer.Option("--brokers", min=1, max=BROKERS_MAX, help="The number. [default: 3]"),
+        typer.Option(
+            "--brokers", min=1, max=BROKERS_MAX, help="The number of brokers. [default: 3]"
+        ),
     ] = None,
     directory: Annotated[
-        Path | None, typer.Option("--dir", help="The cluster's directory, which is kept.")
+        Path | None,
+        typer.Option(
+            "--dir",
+            help="The directory for the cluster's data and logs. It is kept after the cluster "
+            "stops.",
+        ),
     ] = None,
     base_port: BasePortOption = None,
     override: OverrideOption = None,
@@ -168,7 +182,7 @@ def _http(address: str | None) -> "ServeHttp":
 
 
 def down(directory: DirOption = None) -> None:
-    """Stop the cluster in order: first brokers, then controllers. Its data is kept.
+    """Stop the cluster gracefully: first brokers, then controllers. Its data is kept.
 
     \b
     klamm down

@@ -44,8 +44,8 @@ def console(
 ) -> None:
     """Serve a web page that shows the state of the cluster, until Ctrl-C.
 
-    Nodes of a local cluster can be killed, paused and started there. `klamm up --http` serves the
-    same page, and an API for faults.
+    On the page, you can kill, pause and start the nodes of a local cluster. `klamm up --http`
+    serves the same page, and an API for faults.
 
     \b
     klamm console

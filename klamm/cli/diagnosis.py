@@ -117,7 +117,7 @@ def _advice(directory: Path | None) -> str:
     if directory is None:
         return (
             "Check that these are addresses of running controllers. For the address of a "
-            "broker, use --bootstrap-server. --timeout sets a longer time-out."
+            "broker, use --bootstrap-server. --timeout sets a longer timeout."
         )
     if all(node.pid is None for node in _nodes(directory)):
         return f"The cluster in {directory} is down. Start it with `klamm up --dir {directory}`."

@@ -135,7 +135,9 @@ def reset(
     ],
     topic: Annotated[
         str | None,
-        typer.Option("--topic", help="Only this topic. [default: all with committed offsets]"),
+        typer.Option(
+            "--topic", help="Only this topic. [default: all topics with committed offsets]"
+        ),
     ] = None,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only show what would change.")

@@ -33,20 +33,22 @@ def events(
     since: Annotated[
         str | None,
         typer.Option(
-            "--since", metavar="TIME", help="Omit earlier events: 10m, 18:03 or 2026-12-31T18:03."
+            "--since",
+            metavar="TIME",
+            help="Show only the events since this time: 10m, 18:03 or 2026-12-31T18:03.",
         ),
     ] = None,
     follow: Annotated[
         bool, typer.Option("--follow", "-f", help="Continue with new events until Ctrl-C.")
     ] = False,
     all_: Annotated[
-        bool, typer.Option("--all", help="Include internal topics, and ids for producers.")
+        bool, typer.Option("--all", help="Include internal topics and allocations of producer ids.")
     ] = False,
     format_: OutputOption = Output.TABLE,
 ) -> None:
     """Show what has happened to the cluster: who or what caused each change, and its results.
 
-    The second column is the time since the event before.
+    The second column is the time since the previous event.
 
     \b
     klamm events --since 10m
@@ -83,12 +85,13 @@ def why(
     connection: Connection,
     topic: Annotated[str, typer.Argument(metavar="TOPIC")],
     partition: Annotated[
-        int | None, typer.Argument(metavar="[PARTITION]", min=0, help="[default: all]")
+        int | None,
+        typer.Argument(metavar="[PARTITION]", min=0, help="The partition. [default: all]"),
     ] = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Show why a topic is as it is: since when it has its leaders, replicas and configs, and who or
-    what caused that.
+    """Show when a topic got its current leaders, replicas and configs, and who or what caused each
+    change.
 
     \b
     klamm why orders

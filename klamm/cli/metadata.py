@@ -35,7 +35,9 @@ app.command("restore")(recover.restore)
 @pass_connection
 def dump(
     connection: Connection,
-    from_offset: Annotated[int, typer.Option("--from-offset", min=0, help="The first record.")] = 0,
+    from_offset: Annotated[
+        int, typer.Option("--from-offset", min=0, help="The offset of the first record to print.")
+    ] = 0,
     follow: Annotated[
         bool, typer.Option("--follow", "-f", help="Continue with new records until Ctrl-C.")
     ] = False,
@@ -44,7 +46,12 @@ def dump(
     ] = False,
     at: Annotated[
         int | None,
-        typer.Option("--at", min=0, metavar="OFFSET", help="With --image: as it was before this."),
+        typer.Option(
+            "--at",
+            min=0,
+            metavar="OFFSET",
+            help="With --image: print the metadata as it was before this offset.",
+        ),
     ] = None,
     log_dir: Annotated[
         Path | None,

@@ -41,9 +41,7 @@ CommandConfigOption = Annotated[
     ),
 ]
 
-TimeoutOption = Annotated[
-    float, typer.Option("--timeout", min=0.1, help="The time-out in seconds.")
-]
+TimeoutOption = Annotated[float, typer.Option("--timeout", min=0.1, help="The timeout in seconds.")]
 
 TIMEOUT_S = 10.0
 

@@ -49,10 +49,10 @@ Names = Annotated[
 ]
 To = Annotated[
     str,
-    typer.Option("--to", metavar="ID,…", help="The brokers that get the replicas, and no others."),
+    typer.Option("--to", metavar="ID,…", help="Place the replicas on these brokers only."),
 ]
 AwayFrom = Annotated[
-    str, typer.Option("--away-from", metavar="ID,…", help="Brokers that lose all replicas.")
+    str, typer.Option("--away-from", metavar="ID,…", help="Move all replicas off these brokers.")
 ]
 Factor = Annotated[
     int | None,
@@ -95,8 +95,9 @@ def reassign(
 ) -> None:
     """Move partitions to other brokers, or change their replication factor.
 
-    They remain available, and distributed over the racks. With --to, the brokers share a topic
-    evenly. A single partition gets exactly these replicas, and the first one becomes the leader.
+    The partitions remain available, and stay distributed over the racks. With --to, a topic's
+    replicas are spread evenly over the listed brokers. A single partition gets exactly the listed
+    brokers as its replicas, and the first broker becomes the leader.
 
     \b
     klamm reassign orders --to 2,3,4

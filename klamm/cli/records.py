@@ -33,14 +33,20 @@ def produce(
     topic: str,
     key_separator: Annotated[
         str | None,
-        typer.Option("--key-separator", "-K", help="Separates keys and values, such as `:`."),
+        typer.Option(
+            "--key-separator",
+            "-K",
+            help="The text between the key and the value in each line, such as `:`.",
+        ),
     ] = None,
-    acks: Annotated[str, typer.Option("--acks", help="all, 1 or 0.")] = "all",
+    acks: Annotated[
+        str, typer.Option("--acks", help="The acknowledgements to wait for: all, 1 or 0.")
+    ] = "all",
     partition: Annotated[
         int | None, typer.Option("--partition", min=0, help="The partition. [default: by key]")
     ] = None,
     compression: Annotated[
-        str, typer.Option("--compression", help="none, gzip, snappy, lz4 or zstd.")
+        str, typer.Option("--compression", help="The compression: none, gzip, snappy, lz4 or zstd.")
     ] = "none",
     format_: OutputOption = Output.TABLE,
 ) -> None:
@@ -85,7 +91,8 @@ def consume(
         bool, typer.Option("--from-beginning", help="Start with the oldest records.")
     ] = False,
     max_messages: Annotated[
-        int | None, typer.Option("--max-messages", "-n", min=1, help="Exit after this number.")
+        int | None,
+        typer.Option("--max-messages", "-n", min=1, help="Exit after this many records."),
     ] = None,
     group: Annotated[
         str | None,
@@ -104,7 +111,7 @@ def consume(
     ] = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Consume records, and print one in each line, until Ctrl-C.
+    """Consume records, and print one per line, until Ctrl-C.
 
     \b
     klamm consume orders --from-beginning --max-messages 10

@@ -55,13 +55,13 @@ If several local clusters are running, commands that stop or start nodes require
 
 `--command-config FILE` has the client configuration for a [secure](../how-to/secure-a-cluster.md)
 cluster, as for Kafka's tools. It is not needed for local clusters of `klamm up --secure`.
-`--timeout SECONDS` sets the time-out. `--output json` (`-o json`) prints JSON instead of a table.
+`--timeout SECONDS` sets the timeout. `--output json` (`-o json`) prints JSON instead of a table.
 
 ## Exit status
 
 | status | `klamm` | a node (`python -m klamm.server`) |
 |---|---|---|
-| 0 | success | stopped in order |
+| 0 | success | stopped gracefully |
 | 1 | failure; the reason is on standard error | did not start, or stopped because of an error |
 | 2 | wrong usage | wrong usage |
 | 3 | no controller or broker can be reached, or there is no leader | |
@@ -109,7 +109,7 @@ def _section(command: Any, path: str) -> str:
         rows = "".join(map(_row, own))
         parts.append(f"| option | default | description |\n|---|---|---|\n{rows}".rstrip())
     if shared:
-        parts.append(f"Also {', '.join(shared)}.")
+        parts.append(f"Common options: {', '.join(shared)}.")
     return "\n\n".join(parts) + "\n"
 
 

@@ -28,7 +28,9 @@ def add_to(app: typer.Typer) -> None:
 
 
 def sweep(
-    command: Annotated[list[str], typer.Argument(metavar="-- COMMAND…", help="Runs a test.")],
+    command: Annotated[
+        list[str], typer.Argument(metavar="-- COMMAND…", help="The command that runs the test.")
+    ],
     seconds: Annotated[
         float, typer.Option("--seconds", min=1, help="How long to try faults.")
     ] = SECONDS,
@@ -46,12 +48,14 @@ def sweep(
     klamm sweep --seconds 300 --topics orders:6:3 -- mvn -q test
     klamm sweep --fault '{"api": "Produce", "then": "response lost"}' -- npm test
 
-    Starts a cluster, and runs the command twice without faults. Then it runs it again for each
-    request that the command has sent, and lets that request fail. A test that passes has the exit
-    status 0. It finds a broker in KAFKA_BOOTSTRAP_SERVERS, BOOTSTRAP_SERVERS, KAFKA_BROKERS and
-    SPRING_KAFKA_BOOTSTRAP_SERVERS, and the HTTP API in KLAMM.
+    Starts a cluster, and runs the command twice without faults. Then it runs the command again for
+    each request that the command sent, and makes that request fail. The command must exit with
+    status 0 if the test passes. It gets a broker's address in the environment variables
+    KAFKA_BOOTSTRAP_SERVERS, BOOTSTRAP_SERVERS, KAFKA_BROKERS and SPRING_KAFKA_BOOTSTRAP_SERVERS,
+    and the URL of the HTTP API in KLAMM.
 
-    Exit status: 0 no fault breaks the test, 1 some do, 2 it fails without faults.
+    Exit status: 0 if no fault breaks the test, 1 if a fault breaks it, 2 if it fails without
+    faults.
     """
     if shutil.which(command[0]) is None:
         raise typer.BadParameter(f"there is no command {command[0]}")

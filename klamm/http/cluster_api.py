@@ -257,7 +257,7 @@ def _fault_routes(harness: Harness, injected: Numbered[AsyncRequestFault]) -> AP
 
     @routes.post("", status_code=201)
     async def create_fault(fault: Fault) -> FaultState:
-        """Let the next requests of clients fail that match all of `api` (Kafka's name, as
+        """Inject a fault: fail the next client requests that match all of `api` (Kafka's name, as
         "Produce"), `topic`, `partition`, `group`, `transactional_id`, `client_id` and `node`.
 
         `then` says what happens: "request lost" (the broker closes the connection without handling

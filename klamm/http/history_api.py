@@ -14,7 +14,7 @@ TIMEOUT_MS = 10_000
 """How long to wait for a controller."""
 
 EVENTS_MAX = 1_000
-"""The most events in a response: the latest."""
+"""The maximum number of events in a response. Older events are left out."""
 
 
 class Earlier(Model):
@@ -27,21 +27,21 @@ class Event(Model):
     """A decision of the controllers, or something that happened to a node's process."""
 
     offset: int | None
-    """Of its first record in the metadata log; null for processes."""
+    """The offset of the event's first record in the metadata log; null for events of processes."""
     at_ms: int
-    """In ms since the Unix epoch."""
+    """The time of the event, in milliseconds since the Unix epoch."""
     what: str
     """The cause, in words."""
     changes: list[str]
-    """What it has changed: a line for each node, topic and partition."""
+    """What the event changed: one line for each node, topic and partition."""
     who: str
-    """The node or user that asked for it."""
+    """The node or user that requested the change."""
     request: str
     """The name of the request."""
     after: Earlier | None
-    """The event that led to it; null if none is known."""
+    """The earlier event that led to this event; null if none is known."""
     link: str
-    """The page of the documentation that explains it."""
+    """The page of the documentation that explains the event."""
 
 
 class Fact(Model):
@@ -49,22 +49,23 @@ class Fact(Model):
 
     topic: str
     partition: int | None
-    """null for values of the topic."""
+    """The partition's number; null if the value belongs to the whole topic."""
     field: str
     """leader, ISR, replicas, partitions, or the name of a config."""
     value: str
     decision: Event | None
-    """null if the log begins later."""
+    """The event that set the value; null if the metadata log no longer has it."""
 
 
 def history_routes(controllers: Controllers, directory: Path | None) -> APIRouter:
-    """Routes for any cluster. `directory`: that of a local one."""
+    """Routes for any cluster. `directory` is the cluster's directory if it is a local cluster."""
     routes = APIRouter(prefix="/api", tags=["cluster"])
 
     @routes.get("/events")
     async def list_events(since: float = 0.0, internal: bool = False) -> list[Event]:
-        """What has happened to the cluster, the oldest first: at most the latest 1,000 events.
-        `since`: in seconds since the Unix epoch. `internal`: include internal topics."""
+        """The cluster's latest events, at most 1,000, oldest first. Events before `since`, in
+        seconds since the Unix epoch, are left out. With `internal`, events of internal topics are
+        included."""
         found = deque[Event](maxlen=EVENTS_MAX)
         past = history.of_cluster(directory)
         async for event in history.read(controllers, past, TIMEOUT_MS, directory=directory):
@@ -74,7 +75,7 @@ def history_routes(controllers: Controllers, directory: Path | None) -> APIRoute
 
     @routes.get("/why/{topic}/{partition}")
     async def explain(topic: str, partition: int) -> list[Fact]:
-        """Why a partition has its leader, ISR and replicas, and the topic its configs."""
+        """Why a partition has its leader, ISR and replicas, and why the topic has its configs."""
         past = history.of_cluster(directory)
         async for _ in history.read(controllers, past, TIMEOUT_MS):
             pass

@@ -17,16 +17,16 @@ from klamm.http.history_api import history_routes
 _HEAD = """\
 # The HTTP API
 
-`klamm up --http` serves it, with a page that shows the cluster. [Test from any
-language](../how-to/test-from-any-language.md) has examples. The running cluster describes it at
-`/openapi.json`, from which clients can be generated.
+`klamm up --http` serves this API, with a page that shows the cluster. [Test from any
+language](../how-to/test-from-any-language.md) has examples. A running cluster serves the OpenAPI
+specification at `/openapi.json`, from which clients can be generated.
 
-Bodies are JSON. Errors have a `detail`. Status 504 means that a change may have happened; with all
-others it has not.
+Bodies are JSON. Errors have a `detail`. Status 504 means that a change may have happened; any other
+error status means that it has not happened.
 
-Only this machine can use it, unless `--http-listen` has another address. Then `KLAMM_HTTP_TOKEN`
-must be set, and requests need the header `Authorization: Bearer TOKEN`. A browser opens
-`/?token=TOKEN`.
+The API accepts requests only from this machine, unless `--http-listen` has another address. Then
+`KLAMM_HTTP_TOKEN` must be set, and requests need the header `Authorization: Bearer TOKEN`. A
+browser opens `/?token=TOKEN`.
 
 This page is generated from `klamm/http` by `make docs`.
 """

@@ -29,8 +29,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--klamm-sweep",
         action="store_true",
-        help="Repeat each test with the fixture `kafka`, with a fault of another request each "
-        "time, and print which faults break it.",
+        help="Repeat each test that uses the fixture `kafka`, make a different request fail each "
+        "time, and print which faults break the test.",
     )
     group.addoption(
         "--klamm-sweep-seconds",

@@ -87,9 +87,13 @@ def _parser() -> ToolParser:
     parser.add_connection()
     add = parser.add_argument
     add("--bootstrap-controller", metavar="HOST:PORT,…", help="Not supported.")
-    add("--list", action="store_true", help="Show the ACLs of the resources, or all.")
+    add("--list", action="store_true", help="Show the ACLs of the given resources, or all ACLs.")
     add("--add", action="store_true", help="Add ACLs.")
-    add("--remove", action="store_true", help="Remove ACLs: all of a resource, or those of users.")
+    add(
+        "--remove",
+        action="store_true",
+        help="Remove all ACLs of a resource, or only the ACLs of the given users.",
+    )
     for option in RESOURCES:
         what = f"A {option.replace('-', ' ')}; '*' stands for all."
         add(f"--{option}", action="append", metavar="NAME", help=what)
@@ -98,20 +102,37 @@ def _parser() -> ToolParser:
         "--resource-pattern-type",
         default=PatternType.LITERAL.name,
         metavar="TYPE",
-        help="literal: names (default). prefixed: how names begin. To list and remove also any: "
-        "both, and match: all ACLs that apply to these names.",
+        help="How resource names are matched: literal (default) for whole names, prefixed for "
+        "prefixes. --list and --remove also accept any, for both types, and match, for all ACLs "
+        "that apply to the given names.",
     )
-    add("--allow-principal", action="append", metavar="User:NAME", help="Who may do it.")
-    add("--deny-principal", action="append", metavar="User:NAME", help="Who may not do it.")
+    add(
+        "--allow-principal",
+        action="append",
+        metavar="User:NAME",
+        help="The user who is allowed to perform the operations.",
+    )
+    add(
+        "--deny-principal",
+        action="append",
+        metavar="User:NAME",
+        help="The user who is denied the operations.",
+    )
     for option in ("allow-host", "deny-host"):
-        what = "Only from this address, or from a network such as 10.0.0.0/8."
+        what = (
+            "The ACL applies only to clients at this address, or in a network such as 10.0.0.0/8."
+        )
         add(f"--{option}", action="append", metavar="IP", help=what)
     add("--operation", action="append", help="Read, Write, Describe, …, All (default).")
-    add("--producer", action="store_true", help="The operations that producers need.")
-    add("--consumer", action="store_true", help="The operations that consumers need.")
-    add("--idempotent", action="store_true", help="With --producer, for Kafka before 3.0.")
+    add("--producer", action="store_true", help="Select the operations that producers need.")
+    add("--consumer", action="store_true", help="Select the operations that consumers need.")
+    add(
+        "--idempotent",
+        action="store_true",
+        help="With --producer: also allow IdempotentWrite, which Kafka before 3.0 requires.",
+    )
     add("--principal", action="append", metavar="User:NAME", help="List only the ACLs of a user.")
-    add("--force", action="store_true", help="Remove without a question.")
+    add("--force", action="store_true", help="Remove ACLs without asking for confirmation.")
     return parser
 
 

@@ -69,13 +69,19 @@ def _parser() -> ToolParser:
     add("--alter", action="store_true", help="Change configs.")
     add("--all", action="store_true", help="Show defaults and static configs, too.")
     add("--entity-type", action="append", metavar="TYPE", help=f"One of {', '.join(TYPES)}.")
-    add("--entity-name", action="append", dest="names", metavar="NAME", help="The name.")
+    add(
+        "--entity-name",
+        action="append",
+        dest="names",
+        metavar="NAME",
+        help="The name of the entity, such as a topic or a user.",
+    )
     add(
         "--entity-default",
         action="append_const",
         dest="names",
         const=DEFAULT,
-        help="All without configs of their own, instead of a name.",
+        help="Instead of --entity-name: the default for all entities of the type.",
     )
     for option, kind in OF_ONE.items():
         add(f"--{option}", metavar="NAME", help=f"Short for --entity-type {kind} --entity-name.")
@@ -88,7 +94,11 @@ def _parser() -> ToolParser:
         help="Set configs. [A,B] is a value with a comma. A user's password is "
         "SCRAM-SHA-256=[password=…] or SCRAM-SHA-512=[iterations=8192,password=…]",
     )
-    add("--add-config-file", metavar="FILE", help="Set configs: a file with a KEY=VALUE per line.")
+    add(
+        "--add-config-file",
+        metavar="FILE",
+        help="Set the configs in this file, which has one KEY=VALUE per line.",
+    )
     add("--delete-config", metavar="KEY,…", help="Set configs back to their defaults.")
     return parser
 

@@ -65,7 +65,7 @@ def _parser() -> ToolParser:
     parser.add_connection()
     add = parser.add_argument
     add("--topic", help="The topic.")
-    add("--include", metavar="REGEX", help="Instead of --topic: all topics with such a name.")
+    add("--include", metavar="REGEX", help="Instead of --topic: all topics whose names match.")
     add("--from-beginning", action="store_true", help="Start with the oldest records.")
     add("--partition", type=int, metavar="N", help="Only this partition.")
     add("--offset", help="Where to start in the partition: earliest, latest, or an offset.")

@@ -32,17 +32,26 @@ _RENAMED = (
     Renamed("property", "reader-property"),
 )
 _CLIENT_OPTIONS = {
-    "timeout": ("linger.ms", "How long a record waits for others."),
-    "request-required-acks": ("acks", "all, 1 or 0."),
-    "request-timeout-ms": ("request.timeout.ms", "How long brokers may wait for followers."),
-    "message-send-max-retries": ("retries", "How often to repeat a request."),
-    "retry-backoff-ms": ("retry.backoff.ms", "The pause before a retry."),
-    "socket-buffer-size": ("send.buffer.bytes", "The size of the socket's buffer."),
-    "max-memory-bytes": ("buffer.memory", "The size of all waiting records."),
+    "timeout": (
+        "linger.ms",
+        "The linger time: how long a record waits for more records to fill its batch, in ms.",
+    ),
+    "request-required-acks": ("acks", "The acknowledgements to wait for: all, 1 or 0."),
+    "request-timeout-ms": (
+        "request.timeout.ms",
+        "The request timeout: how long a broker may wait for followers, in ms.",
+    ),
+    "message-send-max-retries": ("retries", "The maximum number of retries of a request."),
+    "retry-backoff-ms": ("retry.backoff.ms", "The backoff before a retry, in ms."),
+    "socket-buffer-size": ("send.buffer.bytes", "The size of the socket's send buffer, in bytes."),
+    "max-memory-bytes": ("buffer.memory", "The memory for records that wait to be sent, in bytes."),
     "batch-size": ("batch.size", "The size of a batch in bytes."),
     "max-partition-memory-bytes": ("batch.size", "The old name of --batch-size."),
-    "metadata-expiry-ms": ("metadata.max.age.ms", "After how long to ask for metadata again."),
-    "max-block-ms": ("max.block.ms", "How long to wait for a topic."),
+    "metadata-expiry-ms": (
+        "metadata.max.age.ms",
+        "The interval at which metadata is refreshed, in ms.",
+    ),
+    "max-block-ms": ("max.block.ms", "How long to wait for a topic's metadata, in ms."),
 }
 """Options for one client property each."""
 

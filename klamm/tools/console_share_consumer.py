@@ -52,8 +52,16 @@ def _parser() -> ToolParser:
     add("--group", help=f"The share group. [default: {NAME}]")
     add("--max-messages", type=int, metavar="N", help="Exit after this number of records.")
     add("--timeout-ms", type=int, metavar="MS", help="Exit after this time without records.")
-    add("--reject", action="store_true", help="Reject the records: nobody gets them again.")
-    add("--release", action="store_true", help="Release the records: others get them again.")
+    add(
+        "--reject",
+        action="store_true",
+        help="Reject the records, so that they are not delivered again.",
+    )
+    add(
+        "--release",
+        action="store_true",
+        help="Release the records, so that they are delivered again.",
+    )
     add("--reject-message-on-error", action="store_true", help="Reject unreadable records.")
     consuming.add_options(parser, _CONFIG)
     return parser

@@ -17,14 +17,20 @@ if TYPE_CHECKING:
 ACTIONS = ("list", "describe", "delete", "reset-offsets", "delete-offsets", "validate-regex")
 
 SCENARIOS: group_options.Scenarios = {
-    "by-duration": ("DURATION", "To that long before now, such as P1DT2H30M."),
-    "to-datetime": ("TIME", "To the first record since a time: 2026-12-31T18:00:00.000, in UTC."),
-    "from-file": ("FILE", "To the offsets of a file that --export has written."),
-    "shift-by": ("N", "By this number of records, or back if it is negative."),
-    "to-offset": ("OFFSET", "To this offset."),
-    "to-earliest": (None, "To the first record."),
-    "to-current": (None, "To the committed offset."),
-    "to-latest": (None, "To the end."),
+    "by-duration": (
+        "DURATION",
+        "Reset to the first record within this duration before now, such as P1DT2H30M.",
+    ),
+    "to-datetime": (
+        "TIME",
+        "Reset to the first record at or after this time: 2026-12-31T18:00:00.000, in UTC.",
+    ),
+    "from-file": ("FILE", "Reset to the offsets in a file that --export has written."),
+    "shift-by": ("N", "Move the offsets forward by this many records, or back if N is negative."),
+    "to-offset": ("OFFSET", "Reset to this offset."),
+    "to-earliest": (None, "Reset to the earliest offset."),
+    "to-current": (None, "Reset to the committed offset."),
+    "to-latest": (None, "Reset to the latest offset."),
 }
 """The ways of --reset-offsets: see `group_options.add`."""
 
@@ -110,7 +116,8 @@ def _parser() -> ToolParser:
         nargs="?",
         const="",
         metavar="TYPE,…",
-        help="List groups with their types, classic or consumer, or only those of a type.",
+        help="With --list: show each group's type, classic or consumer. With a value, list only "
+        "groups of these types.",
     )
     group_options.add(parser, SCENARIOS)
     return parser

@@ -42,16 +42,32 @@ def add_options(parser: ToolParser, config: str) -> None:
         "print.value, key.separator, line.separator, headers.separator, null.literal, "
         "key.deserializer, value.deserializer, headers.deserializer.",
     )
-    add("--formatter-config", metavar="FILE", help="Properties for --formatter-property.")
-    add("--key-deserializer", metavar="CLASS", help="One of Kafka's for simple types.")
-    add("--value-deserializer", metavar="CLASS", help="The same for values.")
+    add(
+        "--formatter-config",
+        metavar="FILE",
+        help="A file with properties for --formatter-property.",
+    )
+    add(
+        "--key-deserializer",
+        metavar="CLASS",
+        help="The deserializer of keys: one of Kafka's classes for simple types.",
+    )
+    add(
+        "--value-deserializer",
+        metavar="CLASS",
+        help="The deserializer of values: one of Kafka's classes for simple types.",
+    )
     add(
         "--formatter",
         metavar="CLASS",
         default="DefaultMessageFormatter",
         help="DefaultMessageFormatter or NoOpMessageFormatter.",
     )
-    add("--enable-systest-events", action="store_true", help="Print when the consumer has ended.")
+    add(
+        "--enable-systest-events",
+        action="store_true",
+        help="Print a line when the consumer has shut down.",
+    )
     parser.add_properties("consumer-property", "The old name of --command-property.")
     parser.add_properties("property", "The old name of --formatter-property.")
     add(

@@ -54,7 +54,8 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     add(
         "--topic-partitions",
         metavar="A:1,B:0-3,C:5-,…",
-        help="Regular expressions for topics, each with a partition or a range without its end.",
+        help="Regular expressions for topics, each with a partition or a range of partitions. The "
+        "end of a range is exclusive.",
     )
     add(
         "--time",

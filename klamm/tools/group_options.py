@@ -24,9 +24,9 @@ def add(parser: ToolParser, scenarios: Scenarios) -> None:
         nargs="?",
         const="",
         metavar="STATE,…",
-        help="Describe the state; or list groups with their states, or only those in a state.",
+        help="Show each group's state. With --list and a value, list only groups in these states.",
     )
-    option("--verbose", action="store_true", help="Describe more.")
+    option("--verbose", action="store_true", help="With --describe: show more columns.")
     for name, (value, text) in scenarios.items():
         if value is None:
             option(f"--{name}", action="store_true", help=text)
@@ -36,7 +36,13 @@ def add(parser: ToolParser, scenarios: Scenarios) -> None:
     option("--dry-run", action="store_true", help="Only show the new offsets.")
     option("--execute", action="store_true", help="Reset the offsets.")
     option("--export", action="store_true", help="Print the new offsets as CSV for --from-file.")
-    option("--timeout", type=int, default=TIMEOUT_MS, metavar="MS", help="[default: 30000]")
+    option(
+        "--timeout",
+        type=int,
+        default=TIMEOUT_MS,
+        metavar="MS",
+        help="The timeout. [default: 30000]",
+    )
 
 
 def check_available(parser: ToolParser, options: Namespace) -> None:

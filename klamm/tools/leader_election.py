@@ -50,10 +50,14 @@ def _parse(arguments: Sequence[str]) -> Namespace:
         "--election-type",
         type=_type,
         metavar="TYPE",
-        help="REQUIRED: preferred, to the first replica; or unclean, only for partitions without a "
-        "leader: they can lose records.",
+        help="REQUIRED: preferred makes the first replica the leader. unclean elects an "
+        "out-of-sync replica for a partition without a leader, which can lose records.",
     )
-    add("--all-topic-partitions", action="store_true", help="All partitions that need it.")
+    add(
+        "--all-topic-partitions",
+        action="store_true",
+        help="All partitions that need an election of this type.",
+    )
     add("--topic", help="A topic, with --partition.")
     add("--partition", type=int, metavar="N", help="The partition.")
     add(

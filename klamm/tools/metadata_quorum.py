@@ -62,10 +62,14 @@ def _parser() -> SubcommandParser:
     )
     commands = parser.add_subparsers(dest="command", required=True)
     describe = commands.add_parser("describe", help="Describe the metadata quorum info")
-    describe.add_argument("--status", action="store_true", help="A summary.")
-    describe.add_argument("--replication", action="store_true", help="The state of each node.")
+    describe.add_argument("--status", action="store_true", help="Show a summary of the quorum.")
     describe.add_argument(
-        "--human-readable", action="store_true", help="With --replication: how long ago."
+        "--replication", action="store_true", help="Show the log end offset and lag of each node."
+    )
+    describe.add_argument(
+        "--human-readable",
+        action="store_true",
+        help="With --replication: print times as durations before now.",
     )
     add = commands.add_parser(
         "add-controller", help="Add a controller to the KRaft controller cluster"
@@ -73,13 +77,18 @@ def _parser() -> SubcommandParser:
     remove = commands.add_parser(
         "remove-controller", help="Remove a controller from the KRaft controller cluster"
     )
-    remove.add_argument("--controller-id", "-i", type=int, required=True, help="Its node.id.")
     remove.add_argument(
-        "--controller-directory-id", "-d", required=True, help="As `describe --status` shows it."
+        "--controller-id", "-i", type=int, required=True, help="The controller's node.id."
+    )
+    remove.add_argument(
+        "--controller-directory-id",
+        "-d",
+        required=True,
+        help="The controller's directory id, as `describe --status` shows it.",
     )
     remove.add_argument("--unregister", action="store_true", help="Not supported.")
     for change in (add, remove):
-        change.add_argument("--dry-run", action="store_true", help="Change nothing.")
+        change.add_argument("--dry-run", action="store_true", help="Only show what would change.")
     return parser
 
 

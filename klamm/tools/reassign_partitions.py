@@ -68,35 +68,53 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     add = parser.add_argument
     add("--generate", action="store_true", help="Propose a plan for topics and brokers.")
     add("--execute", action="store_true", help="Start the moves of a plan.")
-    add("--verify", action="store_true", help="Show their progress; remove limits at the end.")
-    add("--cancel", action="store_true", help="Cancel those of a plan.")
-    add("--list", action="store_true", help="Show all moves.")
+    add(
+        "--verify",
+        action="store_true",
+        help="Show the progress of a plan's moves, and remove the throttles when they are "
+        "complete.",
+    )
+    add("--cancel", action="store_true", help="Cancel the moves of a plan.")
+    add("--list", action="store_true", help="Show all moves that are in progress.")
     add(
         "--reassignment-json-file",
         metavar="FILE",
         help='The plan: {"partitions": [{"topic": "orders", "partition": 1, "replicas": [1, 2]}]}, '
-        'and perhaps "log_dirs": ["any", "/data"].',
+        'and optionally "log_dirs": ["any", "/data"].',
     )
     add(
         "--topics-to-move-json-file",
         metavar="FILE",
         help='For --generate: {"topics": [{"topic": "orders"}], "version": 1}',
     )
-    add("--broker-list", metavar="1,2,…", help="For --generate: the brokers.")
+    add(
+        "--broker-list",
+        metavar="1,2,…",
+        help="For --generate: the ids of the brokers to move the partitions to.",
+    )
     add("--disable-rack-aware", action="store_true", help="Ignore the racks of brokers.")
-    add("--additional", action="store_true", help="Allow other moves at the same time.")
-    add("--throttle", type=int, metavar="BYTES", help="The most to copy in a second.")
+    add(
+        "--additional",
+        action="store_true",
+        help="Start the moves even if other moves are in progress.",
+    )
+    add(
+        "--throttle",
+        type=int,
+        metavar="BYTES",
+        help="Throttle replication between brokers to this many bytes per second.",
+    )
     add(
         "--replica-alter-log-dirs-throttle",
         type=int,
         metavar="BYTES",
-        help="The same between directories of a broker.",
+        help="Throttle moves between a broker's log directories to this many bytes per second.",
     )
-    add("--preserve-throttles", action="store_true", help="Do not remove these limits.")
+    add("--preserve-throttles", action="store_true", help="Do not remove the throttles.")
     add(
         "--disallow-replication-factor-change",
         action="store_true",
-        help="Refuse plans with another number of replicas.",
+        help="Refuse a plan that changes the number of replicas.",
     )
     add("--timeout", type=int, metavar="MS", help="How long to wait for moves of log directories.")
     add("--bootstrap-controller", metavar="HOST:PORT,…", help="Not supported.")

@@ -14,12 +14,13 @@ from klamm.tools.options import KAFKA_VERSION
 _HEAD = f"""\
 # Kafka's commands
 
-`pip install` installs these commands of Apache Kafka, which here need no JVM. In the image they are
-`/opt/kafka/bin/kafka-topics.sh` and so on, too, as in `apache/kafka`. They work with Klamm and with
-Apache Kafka. Options, output and exit status are those of version {KAFKA_VERSION}, except that
+`pip install` installs these commands of Apache Kafka, rewritten in Python, so that they need no
+JVM. In the image they are `/opt/kafka/bin/kafka-topics.sh` and so on, too, as in `apache/kafka`.
+They work with Klamm and with Apache Kafka. Options, output and exit status are those of version
+{KAFKA_VERSION}, except that
 
-- there are no stack traces and no lines of a log,
-- after a mistake, they name `--help` instead of printing it,
+- there are no stack traces and no log lines,
+- after a usage error, they refer to `--help` instead of printing all options,
 - if a change was sent and its outcome is unknown, they say that it may have happened, and exit
   with 1,
 - they cannot load Java classes, such as formatters and serializers of your own,
@@ -29,7 +30,7 @@ Apache Kafka. Options, output and exit status are those of version {KAFKA_VERSIO
 `--bootstrap-server HOST:PORT,…` selects the cluster. `--command-config FILE` has the client
 configuration, for example for a [secure](../how-to/secure-a-cluster.md) cluster.
 
-What Kafka has no command for, [`klamm`](command-line.md) does.
+[`klamm`](command-line.md) has the commands that Kafka lacks.
 
 This page is generated from `klamm/tools` by `make docs`.
 """

@@ -17,12 +17,15 @@ if TYPE_CHECKING:
 ACTIONS = ("list", "describe", "delete", "reset-offsets", "delete-offsets")
 
 SCENARIOS: group_options.Scenarios = {
-    "to-offset": ("OFFSET", "To this offset."),
-    "to-datetime": ("TIME", "To the first record since a time: 2026-12-31T18:00:00.000, in UTC."),
-    "to-earliest": (None, "To the first record."),
-    "to-latest": (None, "To the end."),
-    "to-current": (None, "To the present start offset."),
-    "from-file": ("FILE", "To the offsets of a file that --export has written."),
+    "to-offset": ("OFFSET", "Reset to this offset."),
+    "to-datetime": (
+        "TIME",
+        "Reset to the first record at or after this time: 2026-12-31T18:00:00.000, in UTC.",
+    ),
+    "to-earliest": (None, "Reset to the earliest offset."),
+    "to-latest": (None, "Reset to the latest offset."),
+    "to-current": (None, "Reset to the current start offset."),
+    "from-file": ("FILE", "Reset to the offsets in a file that --export has written."),
 }
 """The ways of --reset-offsets: see `group_options.add`."""
 
@@ -85,10 +88,14 @@ def _parser() -> ToolParser:
     parser.add_connection()
     add = parser.add_argument
     add("--list", action="store_true", help="List all share groups.")
-    add("--describe", action="store_true", help="Show where groups start, and their lag.")
+    add("--describe", action="store_true", help="Show the start offsets and the lag of groups.")
     add("--delete", action="store_true", help="Delete groups without members.")
-    add("--reset-offsets", action="store_true", help="Change where a group starts.")
-    add("--delete-offsets", action="store_true", help="Let a group forget topics.")
+    add("--reset-offsets", action="store_true", help="Change the start offsets of a group.")
+    add(
+        "--delete-offsets",
+        action="store_true",
+        help="Delete a group's offsets for the given topics.",
+    )
     add("--group", action="append", metavar="ID", help="A share group. Can be repeated.")
     group_options.add(parser, SCENARIOS)
     # Those of `kafka-consumer-groups` only, which `reset_offsets` reads, too.

@@ -48,30 +48,47 @@ def _parser() -> SubcommandParser:
     format_.add_argument(
         "--ignore-formatted", "-g", action="store_true", help="Skip formatted directories."
     )
-    format_.add_argument("--release-version", "-r", help=f"Only {RELEASE}.")
-    format_.add_argument("--feature", "-f", action="append", default=[], help="NAME=LEVEL.")
+    format_.add_argument(
+        "--release-version", "-r", help=f"The release. Only {RELEASE} is supported."
+    )
+    format_.add_argument(
+        "--feature", "-f", action="append", default=[], help="The level of a feature: NAME=LEVEL."
+    )
     format_.add_argument("--add-scram", "-S", action="append", help="Not supported.")
     quorum = format_.add_mutually_exclusive_group()
     quorum.add_argument(
-        "--standalone", "-s", action="store_true", help="The only controller of a new cluster."
+        "--standalone",
+        "-s",
+        action="store_true",
+        help="Format the only controller of a new cluster.",
     )
     quorum.add_argument(
-        "--no-initial-controllers", "-N", action="store_true", help="It joins a running cluster."
+        "--no-initial-controllers",
+        "-N",
+        action="store_true",
+        help="Format a controller that joins a running cluster.",
     )
     quorum.add_argument(
         "--initial-controllers",
         "-I",
         metavar="ID@HOST:PORT:DIRECTORY_ID,…",
-        help="All first controllers of a new cluster. Directories get random ids instead of these.",
+        help="All initial controllers of a new cluster. The directory ids in this list are "
+        "ignored: each directory gets a random id.",
     )
 
     versions = tools.add_parser("version-mapping", help="Show the features of a release.")
     versions.set_defaults(run=_version_mapping)
-    versions.add_argument("--release-version", "-r", help=f"Only {RELEASE}.")
+    versions.add_argument(
+        "--release-version", "-r", help=f"The release. Only {RELEASE} is supported."
+    )
     dependencies = tools.add_parser("feature-dependencies", help="Show what features depend on.")
     dependencies.set_defaults(run=_feature_dependencies)
     dependencies.add_argument(
-        "--feature", "-f", action="append", required=True, help="NAME=LEVEL. Can be repeated."
+        "--feature",
+        "-f",
+        action="append",
+        required=True,
+        help="The level of a feature: NAME=LEVEL. Can be repeated.",
     )
     random = tools.add_parser("random-uuid", help="Print a new cluster id.")
     random.set_defaults(run=_random_uuid)

@@ -64,25 +64,34 @@ def _parser() -> ToolParser:
     add("--topic", help="The topic; a regular expression except for --create.")
     add("--topic-id", metavar="ID", help="The topic to describe.")
     add("--partitions", type=int, metavar="N", help="The number of partitions.")
-    add("--replication-factor", type=int, metavar="N", help="The replicas of each new partition.")
+    add(
+        "--replication-factor",
+        type=int,
+        metavar="N",
+        help="The number of replicas of each new partition.",
+    )
     add(
         "--replica-assignment",
         metavar="1:2,2:3,…",
-        help="The brokers of each partition, instead of both numbers.",
+        help="The brokers of each partition, instead of --partitions and --replication-factor.",
     )
     add("--config", action="append", metavar="KEY=VALUE", help="A config of the new topic.")
-    add("--delete-config", action="append", metavar="KEY", help="Without an effect since 4.0.")
+    add("--delete-config", action="append", metavar="KEY", help="Has no effect since Kafka 4.0.")
     add("--if-exists", action="store_true", help="No error if there is no such topic.")
     add("--if-not-exists", action="store_true", help="No error if the topic exists.")
     add("--exclude-internal", action="store_true", help="Do not show Kafka's own topics.")
-    add("--topics-with-overrides", action="store_true", help="Only topics with own configs.")
+    add(
+        "--topics-with-overrides",
+        action="store_true",
+        help="Describe only topics that override a config.",
+    )
     for state in STATES:
         add(f"--{state}", action="store_true", help=f"Describe only {state.replace('-', ' ')}.")
     add(
         "--partition-size-limit-per-response",
         type=int,
         metavar="N",
-        help="Describe at most so many partitions with one request.",
+        help="Describe at most this many partitions with one request.",
     )
     return parser
 

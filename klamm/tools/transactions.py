@@ -80,36 +80,52 @@ def _parser() -> SubcommandParser:
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
 
     add = commands.add_parser("list", help="list transactions").add_argument
-    add("--duration-filter", type=int, default=-1, metavar="MS", help="open for longer than this")
-    add("--transactional-id-pattern", metavar="REGEX")
+    add(
+        "--duration-filter",
+        type=int,
+        default=-1,
+        metavar="MS",
+        help="only transactions that are open for longer than this",
+    )
+    add("--transactional-id-pattern", metavar="REGEX", help="only transactional ids that match")
 
     add = commands.add_parser("describe", help="describe a transactional id").add_argument
-    add("--transactional-id", required=True)
+    add("--transactional-id", required=True, help="the transactional id")
 
     add = commands.add_parser(
         "describe-producers", help="describe the producers of a partition"
     ).add_argument
-    add("--broker-id", type=int, help="a replica; by default, the leader")
-    add("--topic", required=True)
-    add("--partition", type=int, required=True)
+    add(
+        "--broker-id",
+        type=int,
+        help="the broker whose replica is described; by default, the leader",
+    )
+    add("--topic", required=True, help="the topic's name")
+    add("--partition", type=int, required=True, help="the partition's number")
 
     add = commands.add_parser("abort", help="abort a hanging transaction").add_argument
-    add("--topic", required=True)
-    add("--partition", type=int, required=True)
-    add("--start-offset", type=int, help="its first offset in the partition")
+    add("--topic", required=True, help="the topic's name")
+    add("--partition", type=int, required=True, help="the partition's number")
+    add("--start-offset", type=int, help="the transaction's first offset in the partition")
     for name in ("--producer-id", "--producer-epoch", "--coordinator-epoch"):
-        add(name, type=int, help="instead of --start-offset")
+        add(name, type=int, help="identifies the transaction, instead of --start-offset")
 
     add = commands.add_parser("find-hanging", help="find hanging transactions").add_argument
     add("--broker-id", type=int, help="search replicas of this broker")
-    add("--max-transaction-timeout", type=int, default=MAX_TIMEOUT_MINUTES, metavar="MINUTES")
-    add("--topic")
-    add("--partition", type=int)
+    add(
+        "--max-transaction-timeout",
+        type=int,
+        default=MAX_TIMEOUT_MINUTES,
+        metavar="MINUTES",
+        help="only transactions without a write for longer than this",
+    )
+    add("--topic", help="search only this topic")
+    add("--partition", type=int, help="with --topic: search only this partition")
 
     add = commands.add_parser(
         "forceTerminateTransaction", help="abort the transaction of a transactional id"
     ).add_argument
-    add("--transactionalId", required=True, dest="transactional_id")
+    add("--transactionalId", required=True, dest="transactional_id", help="the transactional id")
     return parser
 
 

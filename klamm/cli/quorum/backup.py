@@ -33,15 +33,15 @@ Progress = Callable[[int, int], None]
 @pass_connection
 def backup(
     connection: Connection,
-    path: Annotated[Path, typer.Argument(metavar="FILE", help="The new file.")],
+    path: Annotated[Path, typer.Argument(metavar="FILE", help="The backup file to write.")],
     force: Annotated[bool, typer.Option("--force", help="Replace an existing file.")] = False,
     format_: OutputOption = Output.TABLE,
 ) -> None:
     """Write all committed metadata to a file: topics, configs, brokers, ACLs, and so on.
 
     The cluster remains available. The file is verified before it gets its name.
-    `klamm metadata restore` creates a new cluster from it. A backup has no records of topics; those
-    remain on the brokers.
+    `klamm metadata restore` creates a new cluster from it. A backup does not contain the topics'
+    records, which remain on the brokers.
 
     \b
     klamm metadata backup monday.backup

@@ -47,9 +47,11 @@ def _quorum() -> None:
 def describe(
     connection: Connection,
     status: Annotated[
-        bool, typer.Option("--status", help="Only leader, epoch and voters.")
+        bool, typer.Option("--status", help="Show only the leader, the epoch and the voters.")
     ] = False,
-    replication: Annotated[bool, typer.Option("--replication", help="Only the replicas.")] = False,
+    replication: Annotated[
+        bool, typer.Option("--replication", help="Show only the replicas and their lag.")
+    ] = False,
     human_readable: Annotated[
         bool, typer.Option("--human-readable", help="Print readable times.")
     ] = False,
@@ -97,9 +99,9 @@ def transfer(
     ],
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Transfer the quorum's leadership to another controller, without waiting for a time-out.
+    """Transfer the quorum's leadership to another controller, without waiting for a timeout.
 
-    It is refused if the controller is not a voter, does not respond, or lags behind.
+    The transfer is refused if the controller is not a voter, does not respond, or lags behind.
 
     \b
     klamm quorum transfer --to controller-2

@@ -43,7 +43,7 @@ ListenOption = Annotated[
 ]
 OverrideOption = Annotated[
     list[str] | None,
-    typer.Option("--override", metavar="KEY=VALUE", help="Configure this node."),
+    typer.Option("--override", metavar="KEY=VALUE", help="Set a configuration key on this node."),
 ]
 
 
@@ -62,7 +62,7 @@ def format_(
         typer.Option(
             "--voters",
             metavar="ID@HOST:PORT,…",
-            help="All initial voters. [default: only this one]",
+            help="All initial voters. [default: only this controller]",
         ),
     ] = None,
     cluster_id: Annotated[
@@ -128,7 +128,11 @@ def join(
         bool, typer.Option("--replace", help="Replace the voter with this id, whose disk is lost.")
     ] = False,
     readmit: Annotated[
-        bool, typer.Option("--readmit", help="Add it even if this disk was removed before.")
+        bool,
+        typer.Option(
+            "--readmit",
+            help="Add the controller even if its disk was removed from the voters before.",
+        ),
     ] = False,
     detach: Annotated[
         bool, typer.Option("--detach", "-d", help="Run the controller in the background.")
@@ -136,13 +140,15 @@ def join(
     override: OverrideOption = None,
     timeout: Annotated[
         float,
-        typer.Option("--timeout", min=1, help="How long to wait until it is a voter, in seconds."),
+        typer.Option(
+            "--timeout", min=1, help="How long to wait until the controller is a voter, in seconds."
+        ),
     ] = JOIN_S,
 ) -> None:
     """Start a controller that joins a quorum, and keep it running.
 
-    It is formatted, catches up, and becomes a voter. With the same directory, the command starts
-    the controller again.
+    The controller's directory is formatted; the controller then catches up and becomes a voter.
+    With the same directory, the command starts the controller again.
 
     \b
     klamm join --dir four --id 4 --controller localhost:9093

@@ -24,7 +24,9 @@ def recover(
     voter: Annotated[
         int | None,
         typer.Option(
-            "--voter", min=0, help="The id of the new voter. [default: that of the best log]"
+            "--voter",
+            min=0,
+            help="The id of the new voter. [default: the controller with the best log]",
         ),
     ] = None,
     dry_run: Annotated[
@@ -35,9 +37,10 @@ def recover(
 ) -> None:
     """Recover the quorum if a majority of the voters is permanently lost.
 
-    Stop all controllers first. The command compares the logs of the remaining ones, and shows what
-    may be lost. Then the controller with the best log becomes the only voter, in a new epoch that
-    fences all others. They can rejoin with `klamm join` and empty directories.
+    Stop all controllers first. The command compares the logs of the remaining controllers, and
+    shows what may be lost. Then the controller with the best log becomes the only voter, in a new
+    epoch that fences all other controllers. The fenced controllers can rejoin with `klamm join` and
+    empty directories.
 
     \b
     klamm quorum recover --dir DIR/controller-3/data --dry-run

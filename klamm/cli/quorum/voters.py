@@ -54,11 +54,16 @@ def add(
         typer.Option(
             "--id",
             metavar="ID|NAME",
-            help="The controller's node.id, or its name. [default: a new one, started here]",
+            help="The controller's node.id, or its name. [default: start a new controller in the "
+            "local cluster]",
         ),
     ] = None,
     readmit: Annotated[
-        bool, typer.Option("--readmit", help="Even if this disk was removed before.")
+        bool,
+        typer.Option(
+            "--readmit",
+            help="Add the controller even if its disk was removed from the voters before.",
+        ),
     ] = False,
     dry_run: DryRunOption = False,
     format_: OutputOption = Output.TABLE,
@@ -126,7 +131,7 @@ def replace(
     dry_run: DryRunOption = False,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Replace the disk of a voter after it was lost. The new one must have caught up.
+    """Replace a voter's lost disk. The controller with the new disk must have caught up.
 
     The old disk is removed from the voters before the new one is added. If the command is
     interrupted in between, run it again.
@@ -146,7 +151,7 @@ def update(
     dry_run: DryRunOption = False,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Change the address of a voter, if it cannot do so itself.
+    """Change the address of a voter that cannot report its new address itself.
 
     Normally, a controller reports its address to the leader: from `advertised.listeners`, its entry
     in `controller.quorum.voters`, or `listeners`. The leader checks the new address first. The

@@ -166,16 +166,19 @@ routes = APIRouter(prefix=PREFIX, route_class=RestRoute)
 
 @routes.get("")
 async def list_clusters(cluster: Here) -> Json:
+    """List the clusters. The list has only this cluster."""
     return cluster.collection("KafkaCluster", (), [_cluster(cluster)])
 
 
 @routes.get("/{cluster_id}")
 async def describe_cluster(cluster: Here) -> Json:
+    """Describe the cluster."""
     return _cluster(cluster)
 
 
 @routes.get("/{cluster_id}/brokers")
 async def list_brokers(cluster: Here) -> Json:
+    """List the brokers with their addresses."""
     rows = (
         cluster.resource(
             "KafkaBroker",

@@ -61,10 +61,12 @@ def _routes_for(path: str, owner_of: Callable[..., Owner]) -> APIRouter:
 
     @api.get("")
     async def list_configs(cluster: Here, owner: Owner = Depends(owner_of)) -> Json:
+        """List all configs, with their values and sources."""
         return cluster.collection(owner.kind, owner.path, await describe(cluster, owner))
 
     @api.get("/{config}")
     async def describe_config(cluster: Here, config: str, owner: Owner = Depends(owner_of)) -> Json:
+        """Describe one config, with its value and source."""
         for row in await describe(cluster, owner):
             if row["name"] == config:
                 return row
@@ -74,17 +76,20 @@ def _routes_for(path: str, owner_of: Callable[..., Owner]) -> APIRouter:
     async def set_config(
         cluster: Here, config: str, new: NewValue, owner: Owner = Depends(owner_of)
     ) -> None:
+        """Set one config."""
         change = Change(config, Operation.SET, new.value)
         await configs.alter(cluster.client, owner.resource, [change])
 
     @api.delete("/{config}", status_code=204)
     async def reset_config(cluster: Here, config: str, owner: Owner = Depends(owner_of)) -> None:
+        """Reset one config to its default."""
         await configs.alter(cluster.client, owner.resource, [Change(config, Operation.DELETE)])
 
     @api.post(":alter", status_code=204)
     async def alter_configs(
         cluster: Here, alterations: Alterations, owner: Owner = Depends(owner_of)
     ) -> None:
+        """Set or reset several configs in one request."""
         changes = [
             Change(change.name, Operation[change.operation], change.value)
             for change in alterations.data

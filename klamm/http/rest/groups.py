@@ -22,6 +22,7 @@ class NewPosition(Body):
 
 @routes.get("")
 async def list_groups(cluster: Here) -> Json:
+    """List the consumer groups with their states."""
     rows = [
         _row(cluster, group.group_id, group.group_state, group.group_type)
         for group in await groups.list_groups(cluster.client)
@@ -31,6 +32,7 @@ async def list_groups(cluster: Here) -> Json:
 
 @routes.get("/{group}")
 async def describe_group(cluster: Here, group: GroupId) -> Json:
+    """Describe a consumer group."""
     found = await groups.describe(cluster.client, group)
     kind = "Classic" if found.epoch is None else "Consumer"
     return {
@@ -48,6 +50,7 @@ async def delete_group(cluster: Here, group: GroupId) -> None:
 
 @routes.get("/{group}/consumers")
 async def list_consumers(cluster: Here, group: GroupId) -> Json:
+    """List the members of a consumer group."""
     found = await groups.describe(cluster.client, group)
     rows = (
         cluster.resource(
@@ -69,6 +72,7 @@ async def list_consumers(cluster: Here, group: GroupId) -> Json:
 
 @routes.get("/{group}/lag-summary")
 async def summarize_lag(cluster: Here, group: GroupId) -> Json:
+    """The group's total lag, and the partition with the highest lag."""
     _, positions = await groups.progress(cluster.client, group, waits=False)
     most = max(positions, key=lambda position: position.unread, default=None)
     member = None if most is None else most.member
@@ -88,6 +92,7 @@ async def summarize_lag(cluster: Here, group: GroupId) -> Json:
 
 @routes.get("/{group}/lags")
 async def list_lags(cluster: Here, group: GroupId) -> Json:
+    """The group's committed offset and lag in each partition."""
     _, positions = await groups.progress(cluster.client, group, waits=False)
     rows = (_lag(cluster, group, position) for position in positions)
     return cluster.collection("KafkaConsumerLag", (GROUPS, group, "lags"), rows)
@@ -97,7 +102,8 @@ async def list_lags(cluster: Here, group: GroupId) -> Json:
 async def set_position(
     cluster: Here, group: GroupId, topic: str, partition: int, position: NewPosition
 ) -> None:
-    """Commit another offset. The group must have no members; it need not exist."""
+    """Set a group's committed offset in a partition. The group must have no members; it need not
+    exist."""
     await groups.commit(cluster.client, group, {(topic, partition): position.current_offset})
 
 

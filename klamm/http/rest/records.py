@@ -87,12 +87,11 @@ async def read_records(
     limit: Annotated[int, Query(ge=1, le=RECORDS_MAX)] = 100,
     cut: Annotated[int | None, Query(ge=0)] = None,
 ) -> Json:
-    """Read the records that are stored, the oldest first; of all partitions, or of one. Keys and
-    values have at most `cut` bytes, and the field `cut` if they were longer.
-
-    `from`: `earliest`, `latest`, an offset, `-10` for the last ten of each partition, a time such
-    as `2026-12-31T18:00Z`, or `PARTITION:OFFSET,…`. The address in `metadata.next` continues after
-    the last record, also if there are none yet."""
+    """Read the stored records of all partitions or of one partition, oldest first. Keys and values
+    are truncated to `cut` bytes; a truncated key or value has the field `cut`. `from` is where to
+    start: `earliest`, `latest`, an offset, `-10` for the last ten of each partition, a time such as
+    `2026-12-31T18:00Z`, or `PARTITION:OFFSET,…`. The address in `metadata.next` continues after the
+    last record, even if there are no later records yet."""
     positions = await _positions(cluster, topic, start)
     if partition is not None:
         if partition not in positions:
@@ -132,8 +131,8 @@ async def _positions(cluster: Cluster, topic: str, start: str) -> Positions:
 
 @routes.post("")
 async def produce_records(cluster: Here, topic: str, request: Request) -> Response:
-    """Produce a record, or several: one JSON object after the other. So are the answers, each with
-    an `error_code`, which is 200 for a record that is stored."""
+    """Produce one record, or several as a sequence of JSON objects. The response has one JSON
+    object for each record, with an `error_code` that is 200 if the record is stored."""
     await topics.describe(cluster.client, [topic])  # librdkafka would look for it for a while.
     producer = _producer(request.app.state.brokers)
     body = await _body(request)

@@ -23,6 +23,7 @@ class NewStart(Body):
 
 @routes.get("")
 async def list_share_groups(cluster: Here) -> Json:
+    """List the share groups with their states."""
     rows = []
     for listed in await share_groups.list_groups(cluster.client):
         try:
@@ -35,6 +36,7 @@ async def list_share_groups(cluster: Here) -> Json:
 
 @routes.get("/{group}")
 async def describe_share_group(cluster: Here, group: GroupId) -> Json:
+    """Describe a share group."""
     return _row(cluster, await share_groups.describe(cluster.client, group))
 
 
@@ -47,6 +49,7 @@ async def delete_share_group(cluster: Here, group: GroupId) -> None:
 
 @routes.get("/{group}/consumers")
 async def list_share_group_consumers(cluster: Here, group: GroupId) -> Json:
+    """List the members of a share group."""
     found = await share_groups.describe(cluster.client, group)
     rows = (
         cluster.resource(
@@ -67,8 +70,8 @@ async def list_share_group_consumers(cluster: Here, group: GroupId) -> Json:
 
 @routes.get("/{group}/lags")
 async def list_share_group_lags(cluster: Here, group: GroupId) -> Json:
-    """Where the group is in each partition: all records before `start_offset` are done, and of the
-    later ones all but `lag`."""
+    """The share group's progress in each partition. All records before `start_offset` are finished,
+    and `lag` is the number of later records that are not finished yet."""
     starts = await share_groups.offsets(cluster.client, group)
     ends = await offsets.find(cluster.client, starts, Timestamp.LATEST, waits=False)
     rows = (
@@ -91,7 +94,8 @@ async def list_share_group_lags(cluster: Here, group: GroupId) -> Json:
 async def set_start(
     cluster: Here, group: GroupId, topic: str, partition: int, start: NewStart
 ) -> None:
-    """Let a group start at another offset. It must have no members; it need not exist."""
+    """Set a share group's start offset in a partition. The group must have no members; it need not
+    exist."""
     await share_groups.reset(cluster.client, group, {(topic, partition): start.start_offset})
 
 

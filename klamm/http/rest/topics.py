@@ -30,6 +30,7 @@ routes = APIRouter(prefix=f"{OF_CLUSTER}/topics", route_class=RestRoute)
 
 @routes.get("")
 async def list_topics(cluster: Here) -> Json:
+    """List the topics."""
     described = await topics.describe(cluster.client, await topics.names(cluster.client))
     rows = (_topic(cluster, topic) for topic in described)
     return cluster.collection("KafkaTopic", ("topics",), rows)
@@ -37,6 +38,7 @@ async def list_topics(cluster: Here) -> Json:
 
 @routes.post("", status_code=201)
 async def create_topic(cluster: Here, topic: NewTopic) -> Json:
+    """Create a topic."""
     assignment = [brokers for _, brokers in sorted((topic.replicas_assignments or {}).items())]
     created = await topics.create(
         cluster.client,
@@ -52,22 +54,26 @@ async def create_topic(cluster: Here, topic: NewTopic) -> Json:
 
 @routes.get("/{topic}")
 async def describe_topic(cluster: Here, topic: str) -> Json:
+    """Describe a topic."""
     return _topic(cluster, await _find(cluster, topic))
 
 
 @routes.patch("/{topic}")
 async def add_partitions(cluster: Here, topic: str, more: MorePartitions) -> Json:
+    """Increase the topic's number of partitions to `partitions_count`."""
     await topics.add_partitions(cluster.client, {topic: more.partitions_count})
     return _topic(cluster, await _find(cluster, topic))
 
 
 @routes.delete("/{topic}", status_code=204)
 async def delete_topic(cluster: Here, topic: str) -> None:
+    """Delete a topic with all its records."""
     await topics.delete(cluster.client, [topic])
 
 
 @routes.get("/{topic}/partitions")
 async def list_partitions(cluster: Here, topic: str) -> Json:
+    """List the partitions of a topic."""
     found = await _find(cluster, topic)
     rows = (_partition(cluster, topic, partition) for partition in found.partitions)
     return cluster.collection("KafkaPartition", ("topics", topic, "partitions"), rows)
