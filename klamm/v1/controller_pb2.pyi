@@ -121,8 +121,8 @@ class RegisterBrokerRequest(_message.Message):
     """broker.rack, if set."""
     previous_broker_epoch: _builtins.int
     """The last broker epoch in which the log directory was used, or -1 if unknown. If it is older
-    than the one that the controllers know, the directory is an old copy of the disk, and lacks
-    records that were committed since.
+    than the broker epoch that the controllers know, the directory is an old copy of the disk, and
+    lacks records that were committed since.
     """
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.Endpoint]:
@@ -502,7 +502,7 @@ class LostReplica(_message.Message):
     partition: _builtins.int
     """Partition number."""
     leader_epoch: _builtins.int
-    """Present: the replica is that of the leader in this epoch, whose log ends before the caller's
+    """Present: the replica belongs to the leader of this epoch, whose log ends before the caller's
     high watermark. Absent: the replica is the caller's own.
     """
     perhaps: _builtins.bool

@@ -34,7 +34,7 @@ class _ConsistencyLevelEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Cons
     for the offset (read index).
     """
     CONSISTENCY_LEVEL_BOUNDED: _ConsistencyLevel.ValueType  # 2
-    """Includes everything before min_offset. The controller waits until it has that."""
+    """Includes everything before min_offset. The controller waits until it has reached that offset."""
     CONSISTENCY_LEVEL_LOCAL: _ConsistencyLevel.ValueType  # 3
     """The present state of this controller."""
     CONSISTENCY_LEVEL_EXACT: _ConsistencyLevel.ValueType  # 4
@@ -52,7 +52,7 @@ CONSISTENCY_LEVEL_LINEARIZABLE: ConsistencyLevel.ValueType  # 1
 for the offset (read index).
 """
 CONSISTENCY_LEVEL_BOUNDED: ConsistencyLevel.ValueType  # 2
-"""Includes everything before min_offset. The controller waits until it has that."""
+"""Includes everything before min_offset. The controller waits until it has reached that offset."""
 CONSISTENCY_LEVEL_LOCAL: ConsistencyLevel.ValueType  # 3
 """The present state of this controller."""
 CONSISTENCY_LEVEL_EXACT: ConsistencyLevel.ValueType  # 4
@@ -132,10 +132,10 @@ class Consistency(_message.Message):
     min_offset: _builtins.int
     """For BOUNDED: the end offset (exclusive) up to which metadata must be included."""
     timeout_ms: _builtins.int
-    """The longest time to wait: at most 60,000; 0 means 5,000."""
+    """The timeout in milliseconds: at most 60,000; 0 means 5,000."""
     offset: _builtins.int
-    """For EXACT: the end offset (exclusive) of the metadata. Changes are atomic: if it is between the
-    records of one, the response has the state before that change.
+    """For EXACT: the end offset (exclusive) of the metadata. Changes are atomic: if the offset is
+    between the records of one change, the response has the state before that change.
     """
     def __init__(
         self,
@@ -202,7 +202,7 @@ class FindControllerRequest(_message.Message):
     after_epoch: _builtins.int
     """Respond when a leader with a later epoch than this is known; -1 for any leader."""
     max_wait_ms: _builtins.int
-    """The longest time to wait; at most 60,000."""
+    """The maximum time to wait, in milliseconds; at most 60,000."""
     def __init__(
         self,
         *,
@@ -566,7 +566,7 @@ class ListAclsRequest(_message.Message):
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     page_size: _builtins.int
-    """The most items to return; 0 means 1,000, which is also the limit."""
+    """The maximum number of items to return; 0 means 1,000, which is also the limit."""
     page_token: _builtins.str
     """next_page_token of the previous response; empty for the first page."""
     @_builtins.property
@@ -632,7 +632,7 @@ class ListClientQuotasRequest(_message.Message):
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     page_size: _builtins.int
-    """The most items to return; 0 means 1,000, which is also the limit."""
+    """The maximum number of items to return; 0 means 1,000, which is also the limit."""
     page_token: _builtins.str
     """next_page_token of the previous response; empty for the first page."""
     @_builtins.property
@@ -698,7 +698,7 @@ class ListUsersRequest(_message.Message):
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     page_size: _builtins.int
-    """The most items to return; 0 means 1,000, which is also the limit."""
+    """The maximum number of items to return; 0 means 1,000, which is also the limit."""
     page_token: _builtins.str
     """next_page_token of the previous response; empty for the first page."""
     @_builtins.property
@@ -756,7 +756,9 @@ Global___ListUsersResponse: _TypeAlias = ListUsersResponse  # noqa: Y015
 
 @_typing.final
 class ListConfigsRequest(_message.Message):
-    """Asks for the configs that are set on brokers and groups. DescribeTopics returns those of topics."""
+    """Asks for the configs that are set on brokers and groups. DescribeTopics returns the configs of
+    topics.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -764,7 +766,7 @@ class ListConfigsRequest(_message.Message):
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     page_size: _builtins.int
-    """The most items to return; 0 means 1,000, which is also the limit."""
+    """The maximum number of items to return; 0 means 1,000, which is also the limit."""
     page_token: _builtins.str
     """next_page_token of the previous response; empty for the first page."""
     @_builtins.property
@@ -833,7 +835,7 @@ class ListBrokersRequest(_message.Message):
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     page_size: _builtins.int
-    """The most items to return; 0 means 1,000, which is also the limit."""
+    """The maximum number of items to return; 0 means 1,000, which is also the limit."""
     page_token: _builtins.str
     """next_page_token of the previous response; empty for the first page."""
     @_builtins.property
@@ -900,7 +902,7 @@ class ListTopicsRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     NAME_PREFIX_FIELD_NUMBER: _builtins.int
     page_size: _builtins.int
-    """The most items to return; 0 means 1,000, which is also the limit."""
+    """The maximum number of items to return; 0 means 1,000, which is also the limit."""
     page_token: _builtins.str
     """next_page_token of the previous response; empty for the first page."""
     name_prefix: _builtins.str
@@ -1005,7 +1007,7 @@ class DescribeTopicsRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     WITH_EFFECTIVE_CONFIGS_FIELD_NUMBER: _builtins.int
     page_size: _builtins.int
-    """The most topics to return; 0 means 100. Values above 1,000 count as 1,000."""
+    """The maximum number of topics to return; 0 means 100. Values above 1,000 count as 1,000."""
     page_token: _builtins.str
     """next_page_token of the previous response; empty for the first page."""
     with_effective_configs: _builtins.bool
@@ -1081,7 +1083,7 @@ class Partition(_message.Message):
 
     @_builtins.property
     def removing_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Replicas that will be removed when the others are in sync."""
+        """Replicas that will be removed when the added replicas are in sync."""
 
     def __init__(
         self,

@@ -110,8 +110,8 @@ class MetadataServiceServicer:
 
     def FindController(self, request, context):
         """Returns the leader of the quorum. The response can wait until a leader with a later epoch is
-        known or the time is over, so a client that has lost the active controller learns of the next
-        one without polling.
+        known or the timeout expires, so a client that has lost the active controller learns of the
+        next one without polling.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -37,8 +37,8 @@ class MetadataServiceStub:
     def __new__(cls, channel: _aio.Channel) -> MetadataServiceAsyncStub: ...
     FindController: _grpc.UnaryUnaryMultiCallable[_metadata_pb2.FindControllerRequest, _metadata_pb2.FindControllerResponse]
     """Returns the leader of the quorum. The response can wait until a leader with a later epoch is
-    known or the time is over, so a client that has lost the active controller learns of the next
-    one without polling.
+    known or the timeout expires, so a client that has lost the active controller learns of the
+    next one without polling.
     """
     DescribeCluster: _grpc.UnaryUnaryMultiCallable[_metadata_pb2.DescribeClusterRequest, _metadata_pb2.DescribeClusterResponse]
     """Returns the cluster's id, controllers and brokers, and the numbers of topics and partitions."""
@@ -76,8 +76,8 @@ class MetadataServiceAsyncStub(MetadataServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     FindController: _aio.UnaryUnaryMultiCallable[_metadata_pb2.FindControllerRequest, _metadata_pb2.FindControllerResponse]  # type: ignore[assignment]
     """Returns the leader of the quorum. The response can wait until a leader with a later epoch is
-    known or the time is over, so a client that has lost the active controller learns of the next
-    one without polling.
+    known or the timeout expires, so a client that has lost the active controller learns of the
+    next one without polling.
     """
     DescribeCluster: _aio.UnaryUnaryMultiCallable[_metadata_pb2.DescribeClusterRequest, _metadata_pb2.DescribeClusterResponse]  # type: ignore[assignment]
     """Returns the cluster's id, controllers and brokers, and the numbers of topics and partitions."""
@@ -118,8 +118,8 @@ class MetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_metadata_pb2.FindControllerResponse, _abc.Awaitable[_metadata_pb2.FindControllerResponse]]:
         """Returns the leader of the quorum. The response can wait until a leader with a later epoch is
-        known or the time is over, so a client that has lost the active controller learns of the next
-        one without polling.
+        known or the timeout expires, so a client that has lost the active controller learns of the
+        next one without polling.
         """
 
     @_abc_1.abstractmethod

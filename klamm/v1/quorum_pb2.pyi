@@ -127,7 +127,7 @@ class Caller(_message.Message):
     """node.id of the intended receiver."""
     @_builtins.property
     def endpoint(self) -> _records_pb2.Endpoint:
-        """The address of the caller, if it is a controller. The leader cannot learn that of a new
+        """The address of the caller, if it is a controller. The leader cannot learn the address of a new
         controller in any other way.
         """
 
@@ -376,9 +376,13 @@ class FetchRequest(_message.Message):
     epoch: _builtins.int
     """The fetcher's epoch."""
     high_watermark: _builtins.int
-    """The fetcher's high watermark. The responder responds as soon as its own is higher (KIP-1166)."""
+    """The fetcher's high watermark. The responder responds as soon as its own high watermark is
+    higher (KIP-1166).
+    """
     max_bytes: _builtins.int
-    """The most bytes of batches to return. The first batch is returned even if it is larger."""
+    """The maximum size of the batches to return, in bytes. The first batch is returned even if it is
+    larger.
+    """
     max_wait_ms: _builtins.int
     """The longest time that the responder may delay its response."""
     observer: _builtins.bool
@@ -620,7 +624,7 @@ Global___ReadIndexRequest: _TypeAlias = ReadIndexRequest  # noqa: Y015
 
 @_typing.final
 class ReadIndexResponse(_message.Message):
-    """Returns that offset."""
+    """Returns the offset that a linearizable read must include."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

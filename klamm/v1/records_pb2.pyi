@@ -706,7 +706,7 @@ class QuotaEntityPart(_message.Message):
     type: _builtins.str
     """`user`, `client-id` or `ip`."""
     name: _builtins.str
-    """The name; empty for the default of all that have no quota of their own."""
+    """The name; empty for the default, which applies to all entities without a quota of their own."""
     def __init__(
         self,
         *,
