@@ -132,7 +132,7 @@ def _as_api_error(error: KlammError) -> ApiError:
         case BadRequestError():
             return ApiError(ErrorCode.INVALID_REQUEST, str(error))
         case CommitUnknownError() | IndefiniteError():
-            return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"it may have happened: {error}")
+            return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"the change may have happened: {error}")
         case DefiniteError():
             # An error that clients retry after: another controller will be active soon.
             return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"{NOTHING_CHANGED}: {error}")

@@ -255,8 +255,8 @@ def _check_change(services: BrokerServices, resource: AlterConfigsResource) -> N
             ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             if kind == ResourceType.TOPIC
             else ErrorCode.INVALID_REQUEST,
-            f"nothing has a name of {len(name)} characters; "
-            f"{topic_names.NAME_CHARACTERS_MAX} are allowed",
+            f"the name has {len(name)} characters; at most {topic_names.NAME_CHARACTERS_MAX} are "
+            "allowed",
         )
     if kind == ResourceType.BROKER and name:
         _check_is_me(services, name, "Node id")

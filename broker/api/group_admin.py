@@ -166,7 +166,7 @@ def describe_consumer_groups(
 def _described_consumer_group(services: BrokerServices, group_id: str) -> DescribedConsumerGroup:
     try:
         if not group_id:
-            raise ApiError(ErrorCode.INVALID_GROUP_ID, "a group's id is not empty")
+            raise ApiError(ErrorCode.INVALID_GROUP_ID, "the group id must not be empty")
         group = services.groups.partitions.of(group_id).find(group_id, ConsumerGroup)
     except ApiError as error:
         return DescribedConsumerGroup(
@@ -218,7 +218,7 @@ def describe_share_groups(
 def _described_share_group(services: BrokerServices, group_id: str) -> DescribedShareGroup:
     try:
         if not group_id:
-            raise ApiError(ErrorCode.INVALID_GROUP_ID, "a group's id is not empty")
+            raise ApiError(ErrorCode.INVALID_GROUP_ID, "the group id must not be empty")
         group = services.groups.partitions.of(group_id).find(group_id, ShareGroup)
     except ApiError as error:
         return DescribedShareGroup(

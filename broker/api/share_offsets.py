@@ -170,7 +170,7 @@ async def delete(
 
 def _check_id(group_id: str) -> None:
     if not group_id:
-        raise ApiError(ErrorCode.INVALID_GROUP_ID, "a group's id is not empty")
+        raise ApiError(ErrorCode.INVALID_GROUP_ID, "the group id must not be empty")
 
 
 def _on_topic_name(caller: Caller, topic: Any) -> ErrorCode:

@@ -191,8 +191,9 @@ class MetadataFollower:
     def _handle(self, response: pb.FetchResponse, address: str) -> None:
         if response.error == pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID:
             raise StartError(
-                f"the controller at {address} is of another cluster than {self._cluster_id!r}, "
-                f"which this broker's data belongs to. Check controller.quorum.voters."
+                f"the controller at {address} belongs to a different cluster than "
+                f"{self._cluster_id!r}, which this broker's data belongs to. Check "
+                "controller.quorum.voters."
             )
         self._epoch = max(self._epoch, Epoch(response.epoch))
         if response.leader_id != NO_NODE:

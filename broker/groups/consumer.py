@@ -347,7 +347,9 @@ class ConsumerGroup(Group[MemberValue]):
         if request.protocol_type not in (None, self.protocol_type) or (
             request.protocol_name not in (None, name)
         ):
-            raise ApiError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the member's is {name}")
+            raise ApiError(
+                ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the member's protocol is {name}"
+            )
         response = SyncGroupResponse(
             protocol_type=self.protocol_type,
             protocol_name=name,
@@ -459,7 +461,10 @@ class ConsumerGroup(Group[MemberValue]):
             member = MemberValue(instance_id=instance_id)
         has_left = is_back or self._current(known_id).epoch == STATIC_LEAVE_EPOCH
         if known_id != member_id and not has_left:
-            raise ApiError(ErrorCode.UNRELEASED_INSTANCE_ID, f"{instance_id} is {known_id} still")
+            raise ApiError(
+                ErrorCode.UNRELEASED_INSTANCE_ID,
+                f"the instance id {instance_id} still belongs to the member {known_id}",
+            )
         return known_id, replace(
             member,
             client_id=client.client_id,

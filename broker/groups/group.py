@@ -178,7 +178,7 @@ class Group(ABC, Generic[Member]):
             return
         if epoch < 0 and not member_id and instance_id is None:
             if not in_transaction:
-                why = "the group has members, and this is not one of them"
+                why = "the group has members, and the client is not one of them"
                 raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, why)
             return
         self._check_member(member_id, instance_id, epoch, now, partitions, is_old=is_old)
@@ -196,7 +196,10 @@ class Group(ABC, Generic[Member]):
             if current is None:
                 raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"no instance {instance_id}")
             if current != member_id:
-                raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"{instance_id} is {current} now")
+                raise ApiError(
+                    ErrorCode.FENCED_INSTANCE_ID,
+                    f"the instance id {instance_id} now belongs to the member {current}",
+                )
         member = self.members.get(member_id)
         if member is None:
             raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"no member {member_id!r}")

@@ -159,7 +159,8 @@ class Authentication:
             raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, f"{self._mechanism} has already begun")
         if mechanism not in self._sasl.mechanisms:
             raise ApiError(
-                ErrorCode.UNSUPPORTED_SASL_MECHANISM, "not among the mechanisms of the response"
+                ErrorCode.UNSUPPORTED_SASL_MECHANISM,
+                "the mechanism is not one of the enabled mechanisms that the response lists",
             )
         if self.principal and mechanism != self._authenticated_by:
             raise AuthenticationError(

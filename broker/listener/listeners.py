@@ -183,7 +183,7 @@ class Listeners:
         if limits.max_connections_per_ip_overrides:
             most = limits.max_connections_per_ip_overrides.get(host, most)
         if self._by_host[host] >= most:
-            return f"{host} has {self._by_host[host]} already (max.connections.per.ip)"
+            return f"{host} has {self._by_host[host]} connections already (max.connections.per.ip)"
         self._connections[connection] = None
         self._by_host[host] += 1
         BROKER_CONNECTIONS.labels(connection.listener).inc()

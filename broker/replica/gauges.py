@@ -64,11 +64,13 @@ def by_topic(rows: Iterable[Row]) -> Iterator[Metric]:
     sums: dict[str, list[int]] = {}
     replicas = GaugeMetricFamily(
         "kafka_cluster_partition_replicascount",
-        "Replicas of a partition that is led here, else 0.",
+        "Replicas of a partition that this broker leads; 0 on followers.",
         labels=("topic", "partition"),
     )
     sizes = GaugeMetricFamily(
-        "kafka_log_log_size", "Bytes of a partition here.", labels=("topic", "partition")
+        "kafka_log_log_size",
+        "Size of a partition's log on this broker, in bytes.",
+        labels=("topic", "partition"),
     )
     for topic, partition, replicas_count, size_bytes, values in rows:
         before = sums.setdefault(topic, [0] * len(_BY_TOPIC))

@@ -305,5 +305,8 @@ def _unknown(producer: ProducerEpoch) -> ApiError:
 
 
 def _fenced(known: Transaction) -> ApiError:
-    why = f"fenced by epoch {known.epoch}: another producer has begun, or this one took too long"
+    why = (
+        f"fenced by epoch {known.epoch}: another producer has started, or this producer's "
+        "transaction timed out"
+    )
     return ApiError(ErrorCode.PRODUCER_FENCED, why)

@@ -87,7 +87,7 @@ def refuse_unsupported(view: View, broker_id: NodeId, features: Supported) -> No
             raise ApiError(
                 ErrorCode.UNSUPPORTED_VERSION,
                 f"{name} {level} is in force, and broker {broker_id} {why}; start a version that "
-                "does",
+                "supports it",
             )
 
 

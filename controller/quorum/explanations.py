@@ -57,7 +57,7 @@ def explain_no_vote(state: RaftState) -> str:
     """Why a controller has no vote, and how it gets one; empty if it has one."""
     me = state.config.me
     if state.recovering is not None:
-        return f"no vote until the log is whole again: {state.recovering.reason}"
+        return f"no vote until the log is complete again: {state.recovering.reason}"
     if state.is_voter:
         # Without a leader, a voter does not know what is committed.
         if state.leader == NO_NODE or (state.vote_counts(me) and state.was_named(me)):

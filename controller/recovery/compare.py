@@ -106,8 +106,9 @@ def compare(survivors: Sequence[Survivor], voter: int | None) -> Comparison:
         if _rank(chosen)[:2] < _rank(best)[:2]:
             raise StartError(
                 f"The log of node {voter} ends at offset {chosen.end_offset} in epoch "
-                f"{chosen.last_epoch}, that of node {best.meta.node_id} at {best.end_offset} in "
-                f"epoch {best.last_epoch}. Only the latter may have all committed records."
+                f"{chosen.last_epoch}, and the log of node {best.meta.node_id} at "
+                f"{best.end_offset} in epoch {best.last_epoch}. Only the latter may have all "
+                "committed records."
             )
     if max(survivor.epoch for survivor in survivors) > EPOCH_MAX - EPOCH_JUMP:
         raise StartError("The survivors' epochs are too high: there is no later one left.")

@@ -161,7 +161,7 @@ def failure(
         )
     if error.code() == KafkaError._MSG_TIMED_OUT:  # noqa: SLF001
         return CommitUnknownError(
-            "The records were not acknowledged in time. `klamm status` shows problems."
+            "The records were not acknowledged before the timeout. `klamm status` shows problems."
         )
     if error.code() in _GONE:
         return UnreachableError(

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from klamm.admin.changes import ISR, REPLICAS, STATE, Change, Key, broker
 
 NAMES_MAX = 3
-"""A sentence names so many topics or nodes."""
+"""A sentence names at most this many topics or nodes."""
 
 ANONYMOUS = "User:ANONYMOUS"
 
@@ -29,7 +29,7 @@ class Reason(NamedTuple):
 
 
 SENTENCES = {
-    "AllocateProducerIds": Reason("{who} needed ids for producers"),
+    "AllocateProducerIds": Reason("{who} requested producer ids"),
     "AlterAcls": Reason("{who} altered ACLs"),
     "AlterClientQuotas": Reason("{who} altered quotas"),
     "AlterPartitionReassignments": Reason("{who} reassigned partitions of {names}"),

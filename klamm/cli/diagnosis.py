@@ -125,9 +125,9 @@ def _advice(directory: Path | None) -> str:
 
 
 def _quorum_advice(directory: Path | None) -> str:
-    lost = "If too many are lost permanently, see `klamm quorum recover --help`."
+    lost = "If too many controllers are lost permanently, see `klamm quorum recover --help`."
     if directory is None:
-        return f"Start the others again. {lost}"
+        return f"Start the other controllers again. {lost}"
     down = [controller.name for controller in _controllers(directory) if controller.pid is None]
     if down:
         start = f"`klamm start {down[0]} --dir {directory}`"

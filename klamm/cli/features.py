@@ -65,7 +65,9 @@ def describe(connection: Connection, format_: OutputOption = Output.TABLE) -> No
         return
     output.write_table(COLUMNS, [_cells(row) for row in rows])
     if any(_can_upgrade(row) for row in rows):
-        output.note("If all nodes have a version that supports more: klamm features upgrade")
+        output.note(
+            "If all nodes run a version that supports higher levels, run: klamm features upgrade"
+        )
 
 
 @app.command("upgrade")

@@ -149,7 +149,7 @@ def fact_row(fact: Fact, now: datetime) -> tuple[object, ...]:
             fact.value,
             None,
             None,
-            "it was so when the log began",
+            "set before the first record that is still in the log",
             None,
             None,
         )
@@ -175,4 +175,4 @@ def _duration(ms: int) -> str:
 
 def _note_begin(past: History) -> None:
     if past.begins_at:
-        output.note(f"The log begins at offset {past.begins_at}. What was before is unknown.")
+        output.note(f"The log begins at offset {past.begins_at}. Earlier events are unknown.")

@@ -266,7 +266,7 @@ def _wait(connection: Connection, moves: Sequence[Move], wait_s: float) -> None:
         ]
         if len(left) != reported:
             done = len(wanted) - len(left)
-            output.note(f"{done} of {len(wanted)} are complete{_awaited(left)}.")
+            output.note(f"{done} of {len(wanted)} moves are complete{_awaited(left)}.")
             reported = len(left)
         if not left:
             return
@@ -277,8 +277,9 @@ def _wait(connection: Connection, moves: Sequence[Move], wait_s: float) -> None:
             raise CommandError(f"{name} is on {left[0]['replicas']}: another user has moved it.")
         if now_s > until_s:
             raise CommandError(
-                f"{len(left)} of {len(wanted)} are incomplete after {wait_s:g} s{_awaited(left)}. "
-                "They continue: `klamm reassign --list` shows them, and --cancel cancels them."
+                f"{len(left)} of {len(wanted)} moves are incomplete after {wait_s:g} "
+                f"s{_awaited(left)}. They continue: `klamm reassign --list` shows them, and "
+                "--cancel cancels them."
             )
         time.sleep(pause_s)
         pause_s = min(2 * pause_s, POLL_S[1])
@@ -289,7 +290,9 @@ def _awaited(left: Sequence[Row]) -> str:
     joining = Counter(
         broker for row in left for broker in set(row["adding_replicas"]) - set(row["isr"])
     )
-    return "".join(f"; broker {id_} has {count} to copy" for id_, count in joining.most_common(1))
+    return "".join(
+        f"; broker {id_} has {count} partitions to copy" for id_, count in joining.most_common(1)
+    )
 
 
 def _write_plan(moves: Sequence[Move], format_: Output, begun: int) -> None:
@@ -309,7 +312,7 @@ def _write_plan(moves: Sequence[Move], format_: Output, begun: int) -> None:
             ("TOPIC", "PARTITION", "FROM", "TO"), [list(row.values()) for row in rows]
         )
     if begun:
-        output.note(f"{begun} are in progress already.")
+        output.note(f"{begun} moves are in progress already.")
     elif not rows:
         output.note("There is nothing to move.")
 

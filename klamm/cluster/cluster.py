@@ -237,7 +237,8 @@ class LocalCluster:
             if not node.running or not (missing := self._missing_controllers()):
                 raise
             raise StartError(
-                f"{error} It continues to run, and serves when enough of them do; {missing}"
+                f"{error} The node continues to run, and serves when a majority of the "
+                f"controllers runs; {missing}"
             ) from error
 
     def _missing_controllers(self) -> str:

@@ -73,7 +73,7 @@ def read_client_security(path: Path) -> LinkSecurity:
     try:
         return client_security(str(path), path.read_text())
     except (OSError, ValueError) as error:
-        why = error.strerror if isinstance(error, OSError) else "it is no text"
+        why = error.strerror if isinstance(error, OSError) else "it is not a text file"
         raise StartError(f"Cannot read {path}: {why}.") from error
 
 

@@ -147,7 +147,9 @@ class FaultService:
             TimeoutError: A broker does not confirm the change in time.
         """
         if len(self._in_force()) >= FAULTS_MAX:
-            raise InvalidFaultError("faults", f"at most {FAULTS_MAX} can be in force")
+            raise InvalidFaultError(
+                "faults", f"at most {FAULTS_MAX} can be active at the same time"
+            )
         self._faults[next(self._fault_numbers)] = injected = InjectedFault(fault, outlives_clear)
         await self._apply()
         return injected
@@ -283,7 +285,7 @@ class FaultService:
             TimeoutError: A broker does not finish that work in time.
         """
         if not self._running():
-            raise CommandError("No broker runs, so there is none to do what is due.")
+            raise CommandError("No broker is running, so there is no clock to advance.")
         async with self._advancing:
             if clients:  # First, because expiry stores records, which have to age as well.
                 self._clients = self._clients.plus(_now_ms(), by_ms)
@@ -310,7 +312,7 @@ class FaultService:
 
     async def _do_what_is_due(self, by_ms: int) -> None:
         number = self._send(lambda number, _: self._added_time(number, by_ms))
-        await self._confirm(number, "do all that is due")
+        await self._confirm(number, "finish retention, compaction and expiry")
 
     def _added_time(self, number: int, by_ms: int | None) -> messages.AdvanceTime:
         return messages.AdvanceTime(number, self._stored, self._clients, by_ms)

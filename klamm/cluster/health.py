@@ -14,9 +14,9 @@ async def not_ready(host: str, port: int, tls: ssl.SSLContext | None = None) -> 
         async with asyncio.timeout(TIMEOUT_S):
             return _reasons(await _get(host, port, "/readyz?format=json", tls))
     except (OSError, TimeoutError):
-        return ("it does not answer",)
+        return ("it does not respond",)
     except ValueError:
-        return ("it answers with something else than Klamm would",)
+        return ("its response is not from a Klamm node",)
 
 
 async def _get(host: str, port: int, target: str, tls: ssl.SSLContext | None) -> bytes:
@@ -28,7 +28,7 @@ async def _get(host: str, port: int, target: str, tls: ssl.SSLContext | None) ->
         while chunk := await reader.read(ANSWER_BYTES_MAX):
             answer += chunk
             if len(answer) > ANSWER_BYTES_MAX:
-                raise ValueError("the answer is too long")
+                raise ValueError("the response is too long")
     finally:
         writer.close()
     return answer.partition(b"\r\n\r\n")[2]
@@ -37,5 +37,5 @@ async def _get(host: str, port: int, target: str, tls: ssl.SSLContext | None) ->
 def _reasons(body: bytes) -> tuple[str, ...]:
     answer = json.loads(body)
     if not isinstance(answer, dict) or not isinstance(answer.get("reasons"), list):
-        raise ValueError("no answer of /readyz")
+        raise ValueError("not a response of /readyz")
     return tuple(str(reason) for reason in answer["reasons"])

@@ -152,7 +152,7 @@ class NodeProcess:
             StartError: The node has ended, or is not ready in time. The message has the node's
                 reason.
         """
-        reasons: tuple[str, ...] = ("it did not answer",)
+        reasons: tuple[str, ...] = ("it did not respond",)
         loop, pause_s = asyncio.get_running_loop(), FIRST_POLL_S
         say_at, reported = loop.time() + SAY_S, reasons
         tls = (

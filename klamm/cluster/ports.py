@@ -80,7 +80,8 @@ def choose_ports(base_port: int | None, nodes: int, locks: PortLocks) -> tuple[i
         return _free(2 * nodes, locks)
     raise StartError(
         f"Port {taken} is in use; with --base-port {base} the cluster needs {wanted[0]} to "
-        f"{wanted[nodes - 1]} and {wanted[nodes]} to {wanted[-1]}. Choose another, or 0 for any."
+        f"{wanted[nodes - 1]} and {wanted[nodes]} to {wanted[-1]}. Choose another base port, or 0 "
+        "for any free ports."
     )
 
 
@@ -90,7 +91,7 @@ def check_ports(ports: tuple[int, ...], locks: PortLocks) -> None:
         if not locks.take(port):
             raise StartError(
                 f"Port {port}, which this cluster had before, is in use by another process. "
-                "Stop that one, or begin another cluster: --dir."
+                "Stop that process, or start another cluster with --dir."
             )
 
 

@@ -87,7 +87,7 @@ async def _restart(cluster: RollingCluster, name: str, say: Say, healthy_s: floa
 
 
 async def _wait_healthy(cluster: RollingCluster, when: str, healthy_s: float) -> None:
-    wrong: Sequence[str] = ("nothing is known of it",)
+    wrong: Sequence[str] = ("its state is unknown",)
     try:
         async with asyncio.timeout(healthy_s):
             while wrong := await _problems(cluster):  # noqa: ASYNC110 - other processes, no Event

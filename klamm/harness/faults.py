@@ -33,7 +33,7 @@ class AsyncRequestFault:
         return self._injected.hits
 
     async def wait(self, hits: int = 1, timeout: float = TIMEOUT_S) -> None:
-        what = f"{hits} of this fault: {self.fault}"
+        what = f"this fault to affect {hits} {'request' if hits == 1 else 'requests'}: {self.fault}"
         await status.until(self._harness, lambda: self.hits >= hits, what, timeout)
 
     async def release(self) -> None:
@@ -235,4 +235,4 @@ async def advance(
         raise ValueError(f"the time must be 1 ms to 36,500 days, is {by_ms / 1_000:g} s")
     await harness.local.faults.advance(int(by_ms), clients=clients)
     passed = timedelta(milliseconds=int(by_ms))
-    harness.note(f"{passed} passed for {'clients and ' * clients}what is stored")
+    harness.note(f"{passed} passed for {'clients and ' * clients}stored data")

@@ -129,7 +129,7 @@ class Supervisor:
             request = json.loads(line)
             await self._carry_out(str(request["command"]), str(request.get("node", "")), say)
         except (KlammError, TimeoutError) as error:
-            return {"ok": False, "error": str(error) or "it took too long"}
+            return {"ok": False, "error": str(error) or "the command timed out"}
         except (ValueError, KeyError, TypeError):
             return {"ok": False, "error": "not a request of the klamm command"}
         return {"ok": True}

@@ -150,7 +150,7 @@ class Condition(Model):
         """Half a condition would be true at once."""
         given = self.model_fields_set
         if not given & {"topic", "in_sync", "group", "fault"}:
-            raise ValueError("needs topic, in_sync, group or fault")
+            raise ValueError("the condition needs one of topic, in_sync, group and fault")
         for field, whose in NEEDS.items():
             if field in given and whose not in given:
                 raise ValueError(f"{field} needs {whose}")

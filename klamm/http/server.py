@@ -64,7 +64,7 @@ def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAP
     @app.get("/events", include_in_schema=False)
     async def events() -> StreamingResponse:
         if len(open_pages) >= PAGES_MAX:
-            raise HTTPException(503, f"{PAGES_MAX} pages are open")
+            raise HTTPException(503, f"too many pages are open; the limit is {PAGES_MAX}")
         return StreamingResponse(_events(view, open_pages), media_type="text/event-stream")
 
     for kind in (KlammError, TimeoutError, ValueError):
@@ -89,7 +89,7 @@ async def _answer_error(_: Request, error: Exception) -> Response:
         status = 504
     else:
         status = 422 if isinstance(error, ValueError) else 409
-    return _error(status, str(error) or "no response in time")
+    return _error(status, str(error) or "the request to the cluster timed out")
 
 
 def _error(status: int, detail: object) -> Response:

@@ -60,7 +60,7 @@ def sweep(
     seconds: float,
     say: Callable[[str], None],
 ) -> None:
-    """Find the faults that break a command, within about so many seconds. `say` gets a line before
+    """Find the faults that break a command, within about `seconds`. `say` gets a line before
     each run."""
 
     before: Trial | None = None
@@ -68,9 +68,13 @@ def sweep(
     def run(trial: Trial | None, limit_s: float) -> Run:
         nonlocal before
         if trial is None:
-            say("  and without the fault" if before else "without faults, to see what it sends")
+            say(
+                "  running it again without the fault"
+                if before
+                else "running the test without faults, to record its requests"
+            )
         elif trial is before:
-            say("  it has failed; once more")
+            say("  the test failed; repeating it with the same fault")
         else:
             say(f"{report.tried + 1} of {report.planned}: {trial.what}")
         before = trial
@@ -140,7 +144,7 @@ def ended(
     Args:
         command: The program and its arguments.
         environment: Its variables.
-        limit_s: It is stopped after so many seconds.
+        limit_s: The timeout of the command, in seconds.
         output: Gets its output, which is otherwise that of this process.
 
     Returns:
@@ -199,7 +203,7 @@ def _interrupted_later() -> Iterator[Sequence[int]]:
 
 def _described(status: int | None, limit_s: float) -> str:
     if status is None:
-        return f"it still runs after {limit_s:.0f} s"
+        return f"the command timed out after {limit_s:.0f} s"
     return f"exit status {status}" if status > 0 else f"ended by {signal.Signals(-status).name}"
 
 

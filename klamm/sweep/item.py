@@ -73,7 +73,7 @@ class SweptRun:
 
         def stop(_: int, __: FrameType | None) -> None:
             self.result.is_stopped = True
-            raise StillRunning(f"the test still runs after {self._limit_s:.0f} s")
+            raise StillRunning(f"the test timed out after {self._limit_s:.0f} s")
 
         began_s = time.monotonic()
         before = signal.signal(signal.SIGALRM, stop)
@@ -113,7 +113,7 @@ class SweptRun:
 
 
 def sweep(item: pytest.Item, report: Report, seconds: float) -> None:
-    """Find the faults that break a test, within about so many seconds."""
+    """Find the faults that break a test, within about `seconds`."""
     search(report, partial(_run, item), time.monotonic, seconds)
 
 

@@ -33,9 +33,9 @@ class Report:
 
     test: str
     command: Sequence[str] = ()
-    """What runs the test, if that is not pytest."""
+    """The command that runs the test; empty if pytest runs it."""
     topics: str = ""
-    """Those that the command needs, as for `--topics`."""
+    """The topics that the command needs, as for `--topics`."""
     is_complete: bool = False
     unsuitable: str = ""
     """Why no faults were tried."""
@@ -52,10 +52,10 @@ class Report:
     left: list[str] = field(default_factory=list)
     """Faults for which there was no time."""
     later_failure: str = ""
-    """The error of a run without faults after others. It has ended the sweep."""
+    """The error of a later run without faults. Such a failure ends the sweep."""
 
     def text(self) -> str:
-        """For people."""
+        """The report as text, for the terminal."""
         return "\n".join(self._lines())
 
     def _lines(self) -> Iterator[str]:
@@ -75,12 +75,12 @@ class Report:
         for what, facts in self.unnoticed.items():
             yield f"  It passes if {what}, but:"
             yield from _indented("\n".join(facts))
-        yield from _listed("It has failed only once if", self.irregular)
-        yield from _listed("Not every run sends", self.differing)
-        yield from _listed("There was no time to try", self.left)
+        yield from _listed("Faults with which it failed only once", self.irregular)
+        yield from _listed("Requests that differ between runs without faults", self.differing)
+        yield from _listed("Faults that were not tried for lack of time", self.left)
         if self.later_failure:
             yield (
-                "  The sweep has ended early, since the test now fails without faults, too. Does a "
+                "  The sweep ended early, because the test now fails without faults, too. Does a "
                 "run leave something behind, such as a client that is not closed?"
             )
             yield from _indented(self.later_failure)
@@ -104,7 +104,7 @@ class Report:
             yield f"    {fault_line(fault)}"
 
     def to_dict(self) -> dict[str, object]:
-        """For JSON."""
+        """The report as a dictionary, for JSON output."""
         return {
             "test": self.test,
             "complete": self.is_complete,

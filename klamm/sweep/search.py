@@ -43,7 +43,7 @@ class Run:
 
 
 RunTest = Callable[[Trial | None, float], Run]
-"""Runs the test with a fault, or without one, for at most so many seconds."""
+"""Runs the test with a fault, or without one, with a timeout in seconds."""
 
 
 def search(
@@ -122,8 +122,8 @@ def _unsuitable(runs: Sequence[Run], seconds: float) -> str:
         return "since it is skipped"
     if any(run.is_stopped for run in runs):
         return (
-            f"since it still runs without faults after {seconds:g} s, which is all the time for "
-            "its sweep"
+            f"since a run without faults takes longer than {seconds:g} s, the time limit of its "
+            "whole sweep"
         )
     if failures := [run.failure for run in runs if run.failure]:
         often = "fails" if len(failures) == len(runs) else "fails in one of two runs"

@@ -35,7 +35,7 @@ NAMED_MAX = 3
 TEXT_MAX = 40
 """How many characters of a value are shown."""
 
-NOT_LOOKED_AT = "Not looked at:"
+NOT_LOOKED_AT = "Not checked:"
 """The beginning of lines that are no facts about the data."""
 
 GROUP_OFFSETS = "__consumer_offsets"
@@ -47,7 +47,7 @@ TRANSACTION_STATE = "__transaction_state"
 _ONGOING = 1
 """The status of an open transaction in this topic."""
 _TRANSACTION_VALUE = struct.Struct(">hqhib")
-"""The first fields of its values: version, producer id, epoch, time-out and status."""
+"""The first fields of its values: version, producer id, epoch, timeout and status."""
 _TRANSACTIONAL_ID_AT = 4
 """In its keys, after the version and the length."""
 
@@ -59,7 +59,7 @@ _UNANSWERED = {
 }
 """What can happen after a request was carried out."""
 _ERRORS = (RESPONSE_LOST, BROKER_KILLED)
-"""Those after which a producer tells the application of an error, unless it tries again itself."""
+"""The faults after which a producer reports an error to the application, unless it retries."""
 
 
 class Batch(NamedTuple):

@@ -75,7 +75,7 @@ def test_it_finds_the_lost_response_and_repeats_it(tmp_path: Path) -> None:
 
 def test_a_command_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None:
     done = run(tmp_path, "--seconds", "1", "--", *HANGS, status=2)
-    assert "left out, since it still runs without faults after 1 s" in done.stdout
+    assert "left out, since a run without faults takes longer than 1 s" in done.stdout
     assert not running(int((tmp_path / "child").read_text()))
 
 

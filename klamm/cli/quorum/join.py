@@ -278,7 +278,7 @@ def _advised(error: ApiError, node_id: int) -> KlammError:
         ErrorCode.DUPLICATE_VOTER: " Use --replace if the other disk is lost.",
         ErrorCode.INVALID_VOTER_KEY: " Use --readmit to add it again.",
         ErrorCode.REQUEST_TIMED_OUT: f" Check in its log whether controller {node_id} can reach "
-        "the leader. The same command continues.",
+        "the leader. Run the same command again to continue.",
     }.get(error.code, "")
     return ApiError(error.code, error.message + advice)
 

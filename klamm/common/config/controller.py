@@ -155,7 +155,8 @@ def _voters(
         if not servers:
             problems.add(
                 "controller.quorum.voters is required: ID@HOST:PORT,… of every controller; or, "
-                "to join a quorum, controller.quorum.bootstrap.servers: HOST:PORT,… of some."
+                "to join a quorum, controller.quorum.bootstrap.servers: HOST:PORT,… of some "
+                "controllers."
             )
         return (), servers
     unknown = all(voter.voter_id != node_id for voter in voters)

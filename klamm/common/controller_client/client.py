@@ -538,7 +538,7 @@ class ControllerClient:
             if isinstance(error, UnreachableError):
                 raise
             raise UnreachableError(
-                f"no controller answered within {timeout_ms} ms: {error}"
+                f"no controller responded within {timeout_ms} ms: {error}"
             ) from error
 
     def _retrying(self, deadline_ms: int, *, idempotent: bool) -> AsyncRetrying:

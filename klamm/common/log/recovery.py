@@ -63,7 +63,7 @@ OBSOLETE_LINES_MAX = 100
 anew."""
 
 _SEGMENT_NAME_DIGITS = 20
-_NOT_SYNCED = "sectors of it were never written, and nobody knew it to be durable"
+_NOT_SYNCED = "some of its sectors were never written, and it was not known to be durable"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -95,7 +95,7 @@ class Scan:
         is_whole = verify_checksum(batch)
         self.is_lost = not is_whole and is_lost(batch)
         if not is_whole and not self.is_lost:
-            return "the checksum is not that of the bytes"
+            return "the checksum does not match the bytes"
         if header.base_offset != self.offset:
             return f"a batch begins at offset {header.base_offset}, expected {self.offset}"
         if header.last_offset - self._segment.base_offset > RELATIVE_OFFSET_MAX:

@@ -336,7 +336,7 @@ class Segment:
         its length and its offsets. If its checksum does not confirm them, that batch is damaged."""
         data = self._file.read_at(before, position - before)
         if data and not verify_checksum(data) and not is_placeholder(data):
-            return CorruptLogError(str(self.path), before, "the checksum is not that of the bytes")
+            return CorruptLogError(str(self.path), before, "the checksum does not match the bytes")
         return CorruptLogError(str(self.path), position, reason)
 
     def truncate(self, position: int, to: Offset) -> None:
@@ -591,7 +591,7 @@ class Segment:
             self._indexes = read = self._read_indexes()
             youngest = read[1].last()
             if youngest is None or not self._is_true(youngest) or self._has_younger(youngest):
-                raise CorruptIndexError("the largest timestamp is not that of the log")
+                raise CorruptIndexError("the largest timestamp does not match the log")
             if self._indexes is read:  # Otherwise they were rebuilt by the check.
                 self._youngest = youngest
         except CorruptIndexError:

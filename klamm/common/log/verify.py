@@ -26,7 +26,7 @@ def find_damage(
     try:
         for header, batch in iter_batches(data):
             if not verify_checksum(batch, header=header):
-                return position, "the checksum is not that of the bytes"
+                return position, "the checksum does not match the bytes"
             if expected is None and not header.base_offset <= start < header.next_offset:
                 return position, f"a batch begins at offset {header.base_offset}, expected {start}"
             if expected is not None and header.base_offset != expected:
@@ -35,13 +35,19 @@ def find_damage(
                     f"a batch begins at offset {header.base_offset}, expected {expected}",
                 )
             if header.leader_epoch < epoch or (epochs_checksummed and not is_epoch_intact(header)):
-                return position, f"epoch {header.leader_epoch} is not that of its batch"
+                return (
+                    position,
+                    f"epoch {header.leader_epoch} does not match the epoch of its batch",
+                )
             if epochs is not None and header.next_offset > epochs.end_offset:
                 return position, f"a batch ends at {header.next_offset}, behind the log"
             if epochs is not None and header.leader_epoch != epochs.epoch_at(
                 Offset(header.last_offset)
             ):
-                return position, f"epoch {header.leader_epoch} is not that of these offsets"
+                return (
+                    position,
+                    f"epoch {header.leader_epoch} does not match the epoch of these offsets",
+                )
             position += header.size_bytes
             expected, epoch = header.next_offset, header.leader_epoch
     except CorruptBatchError as error:

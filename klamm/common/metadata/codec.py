@@ -125,7 +125,7 @@ def replay_record(delta: MetadataDelta, record: Record) -> None:
         delta.replay(decoded, record.offset)
     except (KeyError, IndexError, AssertionError) as error:
         raise UnknownRecordError(
-            f"the metadata record at offset {record.offset} contradicts those before it: "
+            f"the metadata record at offset {record.offset} contradicts earlier records: "
             f"{type(error).__name__} {error}"
         ) from error
     if isinstance(decoded, FeatureLevelRecord) and decoded.level > 0:

@@ -74,7 +74,7 @@ class CompactedError(DefiniteError):
     """The requested offset is no longer in the log. `first_offset` is the first one that is."""
 
     def __init__(self, first_offset: Offset) -> None:
-        super().__init__(f"the log begins at offset {first_offset}; what was before is compacted")
+        super().__init__(f"the log begins at offset {first_offset}; earlier records are compacted")
         self.first_offset = first_offset
 
 

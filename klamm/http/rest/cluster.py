@@ -64,7 +64,7 @@ def status_of(error: Exception) -> tuple[int, int, str]:
         case RequestValidationError():
             return 422, 422, problems(error.errors(), begin=1)
         case TimeoutError() | IndefiniteError():
-            return 504, 504, str(error) or "no response in time"
+            return 504, 504, str(error) or "the request to the cluster timed out"
         case UnreachableError():
             return 503, 503, str(error)
     return *BAD_REQUEST, str(error)
@@ -150,7 +150,9 @@ async def _connect(request: Request, cluster_id: str = THIS) -> AsyncIterator[Cl
     try:
         answer = await client.any(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest())
         if cluster_id not in (THIS, answer.cluster_id):
-            raise HTTPException(404, f"this is the cluster {answer.cluster_id}")
+            raise HTTPException(
+                404, f"there is no such cluster; this cluster's id is {answer.cluster_id}"
+            )
         root = f"{str(request.base_url).rstrip('/')}{PREFIX}/{answer.cluster_id}"
         request.state.client = client
         yield Cluster(client, answer, root)

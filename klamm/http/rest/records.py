@@ -153,7 +153,7 @@ async def _body(request: Request) -> str:
     async for chunk in request.stream():
         data += chunk
         if len(data) > BODY_BYTES_MAX:
-            raise HTTPException(413, f"a body may have {BODY_BYTES_MAX} bytes")
+            raise HTTPException(413, f"a body may have at most {BODY_BYTES_MAX} bytes")
     return data.decode()
 
 

@@ -124,7 +124,7 @@ FAILURES: list[tuple[KlammError, ErrorCode, str]] = [
     (UnreachableError("none"), ErrorCode.REQUEST_TIMED_OUT, "nothing was changed"),
     (NotControllerError(), ErrorCode.REQUEST_TIMED_OUT, "nothing was changed"),
     (OverloadedError("inbox"), ErrorCode.REQUEST_TIMED_OUT, "nothing was changed"),
-    (CommitUnknownError("lost"), ErrorCode.REQUEST_TIMED_OUT, "it may have happened"),
+    (CommitUnknownError("lost"), ErrorCode.REQUEST_TIMED_OUT, "the change may have happened"),
 ]
 
 

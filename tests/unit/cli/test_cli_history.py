@@ -106,7 +106,7 @@ def test_why_has_the_decision_behind_each_value(
     assert facts["replicas"]["decision"] is None
     assert run(words, controllers.network()) == 0
     out, notes = capsys.readouterr()
-    assert "it was so when the log began" in out
+    assert "set before the first record that is still in the log" in out
     assert "begins at offset 41" in notes
     assert run(["why", "orders", "1", "--controller", "c:1"], controllers.network()) == 1
     assert "there is no orders-1 (UNKNOWN_TOPIC_OR_PARTITION)" in capsys.readouterr().err

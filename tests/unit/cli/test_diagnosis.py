@@ -80,7 +80,7 @@ def test_missing_voters_are_named(directory: Path, capsys: pytest.CaptureFixture
         "klamm: The quorum has no leader: of its 3 voters 1 (controller-1) responded, and 2 are "
         "needed. "
         f"Down: controller-1. Start them: `klamm start controller-1 --dir {directory}`. "
-        "If too many are lost permanently, see `klamm quorum recover --help`.\n"
+        "If too many controllers are lost permanently, see `klamm quorum recover --help`.\n"
     )
 
 
@@ -88,7 +88,10 @@ def test_missing_voters_are_counted_outside_of_local_clusters(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     told = said(capsys, network(up=1), "brokers", "list", "--controller", "a:1,b:2,c:3")
-    assert "of its 3 voters 1 (101) responded, and 2 are needed. Start the others again." in told
+    assert (
+        "of its 3 voters 1 (101) responded, and 2 are needed. Start the other controllers again."
+        in told
+    )
 
 
 def test_a_controller_that_knows_no_leader(capsys: pytest.CaptureFixture[str]) -> None:

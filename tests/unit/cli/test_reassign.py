@@ -84,7 +84,7 @@ async def test_the_command_waits_for_the_end(broker: OneBroker, go: Command) -> 
     assert status == 0, told
     assert [partition.replicas for partition in partitions(broker, "orders")] == [(3, 4), (4, 3)]
     assert said.split()[:6] == ["TOPIC", "PARTITION", "FROM", "TO", "orders", "0"]
-    assert told == "2 of 2 are complete.\n"
+    assert told == "2 of 2 moves are complete.\n"
     assert await go("orders --to 3,4") == (0, "", "There is nothing to move.\n")
 
 
@@ -116,8 +116,9 @@ async def test_reassignments_are_listed_and_cancelled(broker: OneBroker, go: Com
 async def test_a_reassignment_continues_after_the_timeout(go: Command) -> None:
     status, _, told = await go("orders --to 1,3 --wait-timeout 0.1")
     assert status == 1
-    assert "2 of 2 are incomplete after 0.1 s; broker 3 has 2 to copy. They continue" in told
-    assert await go("orders --to 1,3 --no-wait") == (0, "", "2 are in progress already.\n")
+    assert "2 of 2 moves are incomplete after 0.1 s; broker 3 has 2 partitions to copy." in told
+    assert "They continue" in told
+    assert await go("orders --to 1,3 --no-wait") == (0, "", "2 moves are in progress already.\n")
 
 
 async def test_partitions_that_another_user_reassigns(broker: OneBroker, go: Command) -> None:

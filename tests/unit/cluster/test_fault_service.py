@@ -86,7 +86,7 @@ async def test_who_does_not_respond_is_named(
 async def test_time_is_added_when_all_brokers_have_done_what_is_due(
     service: FaultService, paused: set[str]
 ) -> None:
-    with pytest.raises(CommandError, match="No broker runs"):
+    with pytest.raises(CommandError, match="No broker is running"):
         await service.advance(5, clients=False)
     one, hung = [await FakeBroker.connect(service, f"broker-{number}") for number in (1, 2)]
     for broker in (one, hung):
@@ -110,7 +110,7 @@ async def test_time_is_added_when_all_brokers_have_done_what_is_due(
 async def test_there_are_limits(service: FaultService, tmp_path: Path) -> None:
     for _ in range(FAULTS_MAX):
         await service.add(LOST)
-    with pytest.raises(InvalidFaultError, match="at most 100 can be in force"):
+    with pytest.raises(InvalidFaultError, match="at most 100 can be active"):
         await service.add(LOST)
     await service.clear()
     await service.add(LOST)

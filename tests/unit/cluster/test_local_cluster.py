@@ -99,7 +99,7 @@ async def test_a_paused_node_does_not_respond_until_it_is_resumed(cluster: Local
         node.name for node in cluster_file.read(cluster.layout.directory).nodes if node.paused
     ]
     assert paused == ["broker-1"]
-    assert await not_ready("127.0.0.1", node.layout.http_port) == ("it does not answer",)
+    assert await not_ready("127.0.0.1", node.layout.http_port) == ("it does not respond",)
     with pytest.raises(StartError, match="klamm resume broker-1"):
         await cluster.start_node("broker-1")
     cluster.resume("broker-1")

@@ -72,7 +72,7 @@ async def test_starting_a_node_says_at_once_which_others_are_missing(
         reason = directory / "controller-1" / "NOT-READY"
         reason.write_text("nobody leads")
         heard: list[str] = []
-        with pytest.raises(StartError, match="It continues to run") as caught:
+        with pytest.raises(StartError, match="The node continues to run") as caught:
             await cluster.start_node("controller-1", timeout_s=1.0, say=heard.append)
         advice = (
             "down: controller-2, controller-3. "

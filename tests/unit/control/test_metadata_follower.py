@@ -261,7 +261,7 @@ async def test_controllers_of_another_cluster_end_the_broker() -> None:
     async with world(controllers=1) as it:
         it.controllers[0].error = pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID
         it.log.commit()
-        with pytest.raises(StartError, match="another cluster than 'abc'"):
+        with pytest.raises(StartError, match="a different cluster than 'abc'"):
             await it.task
 
 

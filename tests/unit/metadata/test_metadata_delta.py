@@ -302,7 +302,7 @@ def test_a_damaged_batch_is_refused() -> None:
 def test_a_batch_with_an_invalid_record_has_no_effect() -> None:
     loader = MetadataLoader()
     gone = UnregisterBrokerRecord(broker_id=NodeId(7), broker_epoch=Offset(0))
-    with pytest.raises(UnknownRecordError, match="offset 0 contradicts those before it"):
+    with pytest.raises(UnknownRecordError, match="offset 0 contradicts earlier records"):
         loader.load(batch(0, gone), Offset(9))
     assert loader.image is EMPTY
 

@@ -303,7 +303,7 @@ async def test_a_node_ends_when_it_finds_damage_in_its_log(
             byte = file.read(1)
             file.seek(70)
             file.write(bytes([byte[0] ^ 4]))
-        with pytest.raises(CorruptLogError, match="byte 0: the checksum is not that of the bytes"):
+        with pytest.raises(CorruptLogError, match="byte 0: the checksum does not match the bytes"):
             await victim.ended()
         with pytest.raises(CorruptLogError):
             victim.node.read_committed(Offset(0), DEADLINE_MS)
@@ -356,7 +356,7 @@ async def test_damage_that_is_found_by_writing_a_snapshot_ends_the_node(
         with log.open("r+b") as file:
             file.seek(LAST_OFFSET_DELTA_AT + 1)
             file.write(b"\x01")
-        with pytest.raises(CorruptLogError, match="the checksum is not that of the bytes"):
+        with pytest.raises(CorruptLogError, match="the checksum does not match the bytes"):
             active.node.snapshot_point(end)
         with pytest.raises(CorruptLogError):
             await active.ended()

@@ -323,7 +323,7 @@ async def test_an_update_is_refused_if_the_voter_does_not_respond_there(
         with socket.socket() as nobody:
             nobody.bind(("127.0.0.1", 0))
             said = {
-                nobody.getsockname()[1]: "no controller answers at 127.0.0.1:",
+                nobody.getsockname()[1]: "no controller responds at 127.0.0.1:",
                 other.port: f"belongs to controller {other.node_id}, not to {active.node_id}",
             }
             for port, what in said.items():

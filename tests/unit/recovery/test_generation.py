@@ -123,7 +123,7 @@ async def test_directories_of_different_clusters_are_refused() -> None:
     with pytest.raises(StartError, match="Two directories belong to one node"):
         compare((one, one), None)
     with pytest.raises(
-        StartError, match=r"node 1 ends at offset 4 in epoch 1, that of node 2 at 4 in"
+        StartError, match=r"node 1 ends at offset 4 in epoch 1, and the log of node 2 at 4 in"
     ):
         compare((one, two), 1)
     with pytest.raises(StartError, match="None of the directories belongs to node 7"):

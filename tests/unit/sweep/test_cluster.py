@@ -19,6 +19,6 @@ def test_without_a_controller_the_report_says_so(
         kafka = Cluster.attach(never_started, loop)
         try:
             assert kafka.timeline().endswith("later events are unknown: no controller responds")
-            assert examine_data(kafka) == ["Not looked at: the data, since no controller responds."]
+            assert examine_data(kafka) == ["Not checked: the data, since no controller responds."]
         finally:
             kafka.harness.run(kafka.harness.close())

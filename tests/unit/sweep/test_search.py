@@ -77,7 +77,10 @@ def test_after_a_final_error_the_application_may_fail(run: Run, is_found: bool) 
 
 def test_what_was_left_out_is_told() -> None:
     report = swept(lambda _: Run(hits=1), seconds=6.0)
-    assert "none of 4 faults break it\n  There was no time to try: the 2nd Produce" in report.text()
+    assert (
+        "none of 4 faults break it\n  Faults that were not tried for lack of time: the 2nd Produce"
+        in report.text()
+    )
     assert report.left == [
         f"the 2nd Produce for orders gets {error}" for error in ("NOT_ENOUGH_REPLICAS", FINAL)
     ]
@@ -92,7 +95,7 @@ def test_what_was_left_out_is_told() -> None:
         ([Run(), Run()], "since it has sent nothing to the cluster"),
         (
             [Run("still runs", is_stopped=True)],
-            "since it still runs without faults after 100 s, which is all the time for its sweep",
+            "since a run without faults takes longer than 100 s, the time limit of its whole sweep",
         ),
         (
             2 * [Run(requests=[replace(ORDERS[0], client_id=TEST_PRODUCER)])],
@@ -148,7 +151,7 @@ def test_a_fault_is_not_blamed_if_the_test_has_begun_to_fail_without_it() -> Non
     search(report, lambda _, __: next(runs, FAILED), lambda: 0.0, 100.0)
     assert report.text() == (
         "test_shop: none of 1 faults break it\n"
-        "  The sweep has ended early, since the test now fails without faults, too. Does a run "
+        "  The sweep ended early, because the test now fails without faults, too. Does a run "
         "leave something behind, such as a client that is not closed?\n"
         "    assert 2 == 1"
     )
@@ -181,7 +184,7 @@ TWICE = "orders-0 has records twice"
 
 def test_what_a_fault_does_to_the_data_is_told_although_the_test_passes() -> None:
     def weak(fault: Fault) -> Run:
-        return Run(hits=1, verdict=[TWICE if fault.then in (LOST, FINAL) else "Not looked at: x"])
+        return Run(hits=1, verdict=[TWICE if fault.then in (LOST, FINAL) else "Not checked: x"])
 
     report = swept(weak)
     assert not report.findings

@@ -245,5 +245,5 @@ def test_it_is_not_certain_that_a_record_is_missing_if_others_are() -> None:
     assert verdict(Evidence(logs={ORDERS: [stored(1, "b")]}, noticed=lost)) == []
     unread = {TopicPartition("orders", number): "there was no time" for number in (1, 2)}
     assert verdict(Evidence(logs={ORDERS: []}, noticed=lost, unread=unread)) == [
-        "Not looked at: orders-1 and orders-2, since there was no time."
+        "Not checked: orders-1 and orders-2, since there was no time."
     ]
