@@ -2,6 +2,8 @@
 
     listener/       TCP connections, TLS and SASL, frames, limits
        │
+    faults/         makes client requests fail, for tests
+       │
     api/            one file for each Kafka API: request message in, response message out
        │
     shares/         share groups: which records are delivered and acknowledged
@@ -11,7 +13,13 @@
     replica/        partitions: leaders, followers, storage
     control/        registration, heartbeats and metadata, from the controllers
     quotas/         clients' quotas
-    faults/         makes requests of clients fail, for tests
+
+    app             creates these parts, starts and stops them
+    peers           sends requests to other brokers
+    long_work       runs long requests a piece at a time
+    records_thread  decodes records outside the event loop
+    advanced_clock  the coordinators' clock, which a test can advance
+    boot_id         detects a restart of the machine
 
 `python -m klamm.server` starts brokers and controllers.
 """

@@ -9,10 +9,10 @@
     topic_patterns    subscriptions by regular expression
     configs           configs that are set on a single group
     group_records     the records of __consumer_offsets that groups and offsets are stored in. Pure
-    consumer_records  those of the consumer protocol. Pure
-    share_records     those of share groups. Pure
+    consumer_records  the records of groups in the consumer protocol. Pure
+    share_records     the records of share groups. Pure
     pending_offsets   offsets that open transactions have committed. Pure
-    group_partition   all groups of one partition of that topic, see broker/coordination
+    group_partition   all groups of one partition of __consumer_offsets, see broker/coordination
     coordinator       all groups that this broker coordinates
     lag               the consumer lag of these groups, for metrics
 

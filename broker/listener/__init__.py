@@ -1,12 +1,13 @@
 """The Kafka listeners: TCP connections in, frames to handlers, responses out in request order.
 
-    sockets ── listeners ── one Connection a client
+    sockets ── listeners ── one Connection per client
                   │              │  bytes ─▶ frames ─▶ Dispatcher ─▶ handler (broker/api)
                limits,           │                          │ now, or later
-               idle sweep        └◀── socket ◀── outbox ◀── FIFO of answers
+               idle sweep        └◀── socket ◀── outbox ◀── FIFO of responses
 
     protection, tls   the TLS and SASL settings of a listener, and handshakes
     authentication    finds out which user a client is
+    dispatch          decodes a request, calls its handler, and encodes the response
     intake            which requests are handled next, and why a connection is not read from. Pure
     turns, queued     share the event loop and memory between connections; throttle: quotas
     pieces            divides requests with many elements

@@ -10,17 +10,22 @@
 
     manager        gives each replica its role, leader or follower, by the metadata
     local_partitions  opens, creates and removes the partitions on the disk
+    pending_partitions  new partitions whose creation is deferred
     partition      one replica: its role, its ISR, and the requests that wait for it
     partition_log  what a replica stores: its log and the state of producers; retention, flushes
     admission      validates the batches of producers
     producer_state what each producer has appended; producer_state_manager rebuilds it from the log
     read_replica   from which replica a consumer should read
-    markers        the ends of transactions in the log
+    markers        the control batches that commit or abort transactions
     fetch_sessions clients that fetch the same partitions repeatedly (KIP-227)
     fetchers       one fetcher for each leader; link: its connection
-    storage        the files of the data directory; checkpoints, flushed_logs: some of them
+    storage        the files of the data directory
+    checkpoints    saves offsets, and detects lost records after a start
+    flushed_logs   the state of flushed logs, which the next start does not have to read
     maintenance    periodic work: ISRs, retention, compaction, flushing
     topic_configs  the effective configs of topics
+    fenced         recently fenced brokers, which Metadata responses still list
+    counters       what a partition counts for waiting fetches and metrics; gauges: the metrics
     context        types that these modules share
 
 The roles of a replica come only from the metadata image, and a follower's records only from the

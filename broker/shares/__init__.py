@@ -2,10 +2,11 @@
 
     deliveries         which records of a partition are available, locked or finished. Pure
     sessions           which partitions a member reads from this broker. Pure
-    share_partition    one partition for one group, on its leader: deliveries, and who waits
-    partition_manager  all of them that this broker leads
-    stored_state       keeps deliveries with the group's coordinator
-    dead_letters       writes rejected records to another topic
+    share_partition    one partition for one group, on its leader: deliveries, waiting fetches
+    partition_manager  all share partitions that this broker leads
+    stored_state       stores the state of deliveries on the group's coordinator
+    dead_letters       writes rejected records to the dead-letter topic
+    configs            the configs of a share group that concern deliveries
 
 Who is a member, and which partitions it reads, is decided by the group coordinator: see
 `broker/groups/share.py`. Source: Kafka's SharePartitionManager.

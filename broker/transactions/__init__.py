@@ -2,8 +2,8 @@
 at all.
 
     state                  the state of one transactional id, and how each request changes it. Pure
-    transaction_records    the records of __transaction_state that this is stored in. Pure
-    transaction_partition  the transactional ids of one of its partitions, see broker/coordination
+    transaction_records    the records of __transaction_state that store this state. Pure
+    transaction_partition  the transactional ids of one partition, see broker/coordination
     coordinator            the transaction coordinator: requests, timeouts and expiry
     markers                sends markers to the leaders of all partitions in a transaction that ends
     marker_log             appends the markers that coordinators send, on the leaders

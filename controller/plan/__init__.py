@@ -3,7 +3,7 @@ Pure.
 
     decide(view, request, …) ──▶ Decision(records, results) ──▶ the log ──▶ replayed by every node
 
-    view             the committed metadata, and the pending one on which decisions are based
+    view             the committed metadata, and the pending metadata on which decisions are based
     brokers          registers, fences, unfences and unregisters brokers; controlled shutdown
     election         elects partition leaders; changes ISRs when brokers fail or return
     leaders          elections on request; balances leaders over brokers

@@ -13,10 +13,19 @@
         ├─ reassign   plans with `moves`           ├─▶ klamm.admin ─▶ Kafka's protocol
         ├─ acls       check                        ╯
         ├─ console    serves klamm.http
+        ├─ sweep      runs klamm.sweep with a command
         ├─ config     reference
         └─ tour       a demonstration
 
-What Kafka's commands do as easily is left to them: see klamm.tools.
+    container    finds the cluster of a container, for `docker exec`
+    network      interfaces for network access, which tests replace
+    diagnosis    explains why the controllers do not respond
+    log_files    reads the metadata log from a node's files
+    acl_words    describes ACLs in sentences
+    output       prints tables, JSON and messages
+    reference    generates docs/reference/command-line.md
+
+Tasks that Kafka's own commands do just as easily have no `klamm` command: see klamm.tools.
 
 Results go to standard output, as a table or JSON. Messages go to standard error. Exit status: 0
 success, 1 failure, 2 wrong usage, 3 the cluster cannot be reached. Commands import their modules

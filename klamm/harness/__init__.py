@@ -15,7 +15,7 @@ written for users: they become docs/reference/testing.md.
     groups       consumer groups and share groups
     status       leaders and replicas; waiting for a condition
     timeline     what was done to the cluster, and how the cluster reacted
-    reset        removes what a test has left
+    reset        returns the cluster to its initial state
 
     supervisor   the process of `klamm up`, which executes commands such as `klamm kill`
     lifecycle    starts and stops a supervisor, and sends commands to it

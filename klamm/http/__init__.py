@@ -9,5 +9,6 @@
     GET  /openapi.json     describes /api and /v3
 
 `access` decides who may send which requests, `paths` allows `/` in the ids of groups, and `server`
-runs it all.
+puts the routes together. `listening` opens the port, `thread` serves it from another thread, and
+`reference` generates docs/reference/http.md.
 """

@@ -1,16 +1,26 @@
-"""Kafka's command line tools, by their names: `kafka-topics`, `kafka-configs`, …
+"""Kafka's command line tools, under Kafka's names: `kafka-topics`, `kafka-configs`, …
 
-They work with clusters of Klamm and of Apache Kafka. Options, output and exit status are those of
-Apache Kafka 4.4, without the traces of its log. `tests/process/tools` compares them with what
-Kafka's own tools have printed.
+They work with clusters of Klamm and of Apache Kafka. Options, output and exit status are the same
+as in Apache Kafka 4.4, without its log lines and stack traces. `tests/process/tools` compares the
+output with recorded output of Kafka's own tools.
 
-    options   the parsers, and the options of all tools
-    command   runs a tool: its exit status, and the requests to the cluster
-    output    tables and errors
-    clients   librdkafka's for the console tools; client_options, lines and record_format are theirs
-    reference generates docs/reference/kafka-commands.md
-    others    one tool each, on the functions of klamm.admin
+Each tool is one module, which calls the functions of `klamm.admin`: `kafka-get-offsets` is
+`get_offsets`. The other modules support the tools:
 
-Each module imports what it needs when it needs it: a tool has to start within a third of a second
-of processor time.
+    options             the argument parsers, and the options of all tools
+    command             runs a tool: its exit status, and its requests to the cluster
+    output              prints tables and errors
+    config_options      the options of kafka-configs
+    group_options       the options that kafka-consumer-groups and kafka-share-groups share
+    reset_offsets       --reset-offsets of kafka-consumer-groups
+    reassignment_files  the JSON files of kafka-reassign-partitions
+    clients             creates librdkafka's clients for the console tools
+    client_options      the console tools' options for properties
+    lines               converts the console producer's input to records
+    consuming           the code that the two console consumers share
+    record_format       formats the records that the console consumers print
+    reference           generates docs/reference/kafka-commands.md
+
+Modules import their dependencies late, because a tool has to start within a third of a second of
+CPU time.
 """

@@ -6,8 +6,18 @@
                               └─ StartError: all         └─ topic_defaults: TopicConfig, which the
                                  invalid keys and values     keys of each topic override
 
-Later sources override earlier ones: file, environment, --override. `keys` defines the type of a
-key. The tables of keys are in `node_keys`, `broker_keys`, `controller_keys`, `security_keys` and
-`topic_keys`; `dynamic_keys` has those that can be changed while brokers run. `reference` generates
-docs/reference/configuration.md. `client` reads the file of --command-config.
+Later sources override earlier ones: file, environment, --override.
+
+    load, sources, settings   read the sources, and collect each key's value and all problems
+    broker, controller, node  the typed configuration of each role, and what both roles share
+    topic, security           the typed configuration of a topic, and of TLS, SASL and ACLs
+    client                    reads the file of --command-config
+    properties, listeners, durations, initial_topics    parsers of files and values
+
+    keys                      defines a key's type, default and allowed values
+    node_keys, broker_keys, controller_keys, security_keys, share_keys    the keys of nodes
+    topic_keys, group_keys, client_metrics_keys    the keys of topics, groups and subscriptions
+    dynamic_keys              the keys that can be changed while brokers run
+    kafka_keys                Kafka's keys that are accepted, but have no effect
+    reference                 generates docs/reference/configuration.md
 """

@@ -12,5 +12,5 @@ connection to the leader breaks, the client asks all controllers for a leader wi
 They delay their responses until one is elected, so that the client needs no polling and knows the
 new leader one round trip after the election.
 
-`kafka_quorum` converts Kafka's messages about the quorum to those of this client, and back.
+`kafka_quorum` converts Kafka's messages about the quorum to this client's messages, and back.
 """

@@ -8,6 +8,8 @@
     access         ACLs and passwords; access_codec: their records
     quotas         which quota applies to a client
     backup         reads backups
+    topic_names    which names topics can have
+    snapshot_batches  writes a snapshot's records in batches, and reads them back
 
 Controllers and brokers replay records with the same code. Images are immutable, so keeping an old
 one is safe.

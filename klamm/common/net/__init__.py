@@ -1,2 +1,6 @@
-"""Network code below gRPC and the Kafka listener: limits for open files, listening sockets, and
-connections to brokers."""
+"""Network code below gRPC and the Kafka listener.
+
+listening    opens the sockets that `listeners` configures
+kafka_link   a client connection to a broker
+descriptors  keeps file descriptors free for the log
+"""

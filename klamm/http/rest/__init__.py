@@ -3,16 +3,16 @@
     curl localhost:9099/v3/clusters/-/topics
     curl 'localhost:9099/v3/clusters/-/topics/orders/records?from=-10'
 
-    cluster        the cluster of a request, the form of all answers, and errors
+    cluster        the cluster of a request, the form of all responses, and errors
     topics         topics and partitions             ╮
-    configs        of topics and brokers             │
+    configs        configs of topics and brokers     │
     groups         consumer groups                   ├─▶ klamm.admin
     share_groups   share groups                      │
     records        reads and produces records        ╯
 
 Confluent's API cannot read records, delete consumer groups, change their offsets, or tell the lags
-of share groups: that is Klamm's own, and so is `-` in place of the cluster's id. There are no
-schemas, and no ACLs.
+of share groups: these routes are Klamm's own, and so is `-` in place of the cluster's id. There are
+no schemas, and no ACLs.
 
 Source: https://docs.confluent.io/platform/current/kafka-rest/api.html
 """
