@@ -5,7 +5,7 @@ from klamm.common.faults.added_time import AddedTime
 
 
 class AdvancedClock:
-    """A clock for time-outs of clients, and the ages of what is stored.
+    """A clock for timeouts of clients, and the ages of what is stored.
 
     Sessions of members and rebalances have deadlines by `monotonic_ms`, so they are over earlier
     when a test adds time for clients.

@@ -64,7 +64,7 @@ class Peer:
         self._link: Link | None = None
 
     async def ask(self, key: ApiKey, version: int, request: object, timeout_ms: int) -> Any:
-        """See `Peers.ask`. The time-out includes the wait for earlier requests: otherwise, the last
+        """See `Peers.ask`. The timeout includes the wait for earlier requests: otherwise, the last
         of many would learn very late that the broker hangs."""
         try:
             async with asyncio.timeout(timeout_ms / 1_000), self._turn:

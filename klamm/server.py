@@ -95,7 +95,7 @@ async def _run(commands: Sequence[Sequence[str]]) -> int:
 
 
 async def _stop(process: Process) -> int:
-    """Stop a process with SIGTERM, or SIGKILL after a time-out. Returns its exit code."""
+    """Stop a process with SIGTERM, or SIGKILL after a timeout. Returns its exit code."""
     if process.returncode is None:
         process.terminate()
         try:

@@ -101,7 +101,11 @@ async def change(
 def check_count(
     count: int, limit: int, what: str, code: ErrorCode = ErrorCode.INVALID_REQUEST
 ) -> None:
-    """Raises: ApiError: The controllers do not accept so many in one request."""
+    """Check the number of items in a request.
+
+    Raises:
+        ApiError: `count` exceeds the controllers' limit for one request.
+    """
     if count > limit:
         raise ApiError(code, f"{count} {what}, but at most {limit} are allowed")
 

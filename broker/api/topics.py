@@ -79,7 +79,9 @@ async def create(
         return await services.controllers.create_topics(wire, timeout_ms)
 
     response = await change(services, request.timeout_ms, call, partial(_correct_created, wire))
-    results |= {result.name: _create(services, context, result) for result in response.results}
+    results |= {
+        result.name: _created_result(services, context, result) for result in response.results
+    }
     return CreateTopicsResponse(
         throttle_time_ms=response.throttle_time_ms, topics=list(results.values())
     )
@@ -150,9 +152,10 @@ def _new_topic(topic: CreatableTopic) -> pb.NewTopic:
     )
 
 
-def _create(
+def _created_result(
     services: BrokerServices, context: RequestContext, result: pb.CreateTopicResult
 ) -> CreatableTopicResult:
+    """Convert the controller's result for one topic to Kafka's."""
     if result.error_code != ErrorCode.NONE:
         return CreatableTopicResult(
             name=result.name, error_code=result.error_code, error_message=result.error_message

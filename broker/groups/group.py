@@ -3,14 +3,14 @@
     kind       class            who assigns partitions
     classic    ClassicGroup     the leader of each generation, after all members have joined
     consumer   ConsumerGroup    the coordinator (KIP-848)
-    share      ShareGroup       the coordinator, some to several members (KIP-932)
+    share      ShareGroup       the coordinator; members can share a partition (KIP-932)
 
 A group is a state machine: a request and the present time lead to a Decision. What is stored in
 records changes only in `replay`, after they were written. The rest, such as when a member's session
 ends, is lost when another broker becomes the coordinator.
 
-Another kind of group is another subclass of Group: add it to `partition.AnyGroup`, and the formats
-of its records to `records.CODECS`.
+Another kind of group is another subclass of Group: add it to `group_partition.AnyGroup`, and the
+formats of its records to `group_records.CODECS`.
 """
 
 from abc import ABC, abstractmethod

@@ -53,7 +53,7 @@ PAUSE_MS = 3
 """The pause after each ENCODE_US_MAX."""
 
 SYNC_BYTES = 512 * 1024
-"""The file is synced each time that so many bytes were written."""
+"""The file is synced whenever this many bytes have been written."""
 
 HEADER_BYTES_MAX = 1024 * 1024
 """How much of a snapshot is read to find its timestamp."""

@@ -24,8 +24,8 @@ class Trigger:
     spread: float = 0.0
 
     def due(self, since_bytes: int, since_ms: int, latest_bytes: int = 0) -> bool:
-        """Whether a snapshot is due, so many bytes and milliseconds after the last one. Never if
-        nothing was committed since.
+        """Whether a snapshot is due, given the bytes and milliseconds since the last snapshot.
+        Never if nothing was committed since.
 
         Args: `latest_bytes` is the size of the last snapshot; 0 if there is none.
         """

@@ -18,7 +18,7 @@ from klamm.common.ids import EPOCH_MAX, Epoch, NodeId, Offset
 
 EPOCH_JUMP = 1_000_000
 """The new epoch is greater than the latest known one by this number. A lost voter may have begun
-later epochs that no survivor knows of, but not so many."""
+later epochs that no survivor knows of, but not this many."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -144,7 +144,11 @@ async def list_groups(
 
 
 async def describe(client: KafkaClient, name: str) -> Group:
-    """The state and the members. Raises: ApiError: GROUP_ID_NOT_FOUND."""
+    """The state and the members of a group.
+
+    Raises:
+        ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
+    """
     try:
         request = ConsumerGroupDescribeRequest(group_ids=[name])
         row = await _ask(client, name, ApiKey.CONSUMER_GROUP_DESCRIBE, request, _first_group)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
 
 READ_INTERVAL_MS, FOLLOW_INTERVAL_MS = 100, 1_000
 """A controller reports so often how far it is in the log, even if there is nothing new. If it is
-silent for the time-out, another is used."""
+silent for the timeout, another is used."""
 
 LINES_MAX = 20
 """Limit for a decision. A broker may have thousands of partitions."""

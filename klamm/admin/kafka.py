@@ -35,7 +35,7 @@ TOPIC_TRIES = 10
 CHECKED_ADDRESSES_MAX = 5
 """How many advertised addresses to check after a failure."""
 METADATA_TIMEOUT_S = 5.0
-"""The time-out for getting these addresses."""
+"""The timeout for getting these addresses."""
 ANY_PARTITION = -1
 """librdkafka chooses the partition: by key, or in turn."""
 

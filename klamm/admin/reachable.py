@@ -1,6 +1,6 @@
 """Checks whether servers listen at the given addresses, and accept the security settings.
 
-librdkafka does not report such problems. It retries until its time-out.
+librdkafka does not report such problems. It retries until its timeout.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ LISTEN_S = 1.0
 """How long a port may refuse connections. A container may still be starting."""
 
 TIMEOUT_S = 1.0
-"""The time-out of one attempt."""
+"""The timeout of one attempt."""
 
 _REQUEST_TIMEOUT_MS = round(TIMEOUT_S * 1_000) + 1_000
 """Longer, so that TIMEOUT_S applies."""
@@ -79,7 +79,7 @@ def controllers_of(
 
 
 async def check_listening(addresses: Sequence[str]) -> None:
-    """Fail soon if nothing listens, instead of after a long time-out.
+    """Fail soon if nothing listens, instead of after a long timeout.
 
     Raises:
         UnreachableError: No address accepts connections.

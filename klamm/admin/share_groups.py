@@ -56,7 +56,11 @@ async def list_groups(client: KafkaClient, states: Iterable[str] = ()) -> list[L
 
 
 async def describe(client: KafkaClient, name: str) -> Group:
-    """The state and the members. Raises: ApiError: GROUP_ID_NOT_FOUND."""
+    """The state and the members of a group.
+
+    Raises:
+        ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
+    """
     request = ShareGroupDescribeRequest(group_ids=[name])
     key = ApiKey.SHARE_GROUP_DESCRIBE
     row = await _ask(client, name, key, request, lambda answer: answer.groups[0])

@@ -37,7 +37,7 @@ from klamm.common.protocol.messages.write_txn_markers import (
 )
 
 TERMINATION_TIMEOUT_MS = 60_000
-"""The transaction time-out of a transactional id that `terminate` creates."""
+"""The transaction timeout of a transactional id that `terminate` creates."""
 
 
 class Listed(NamedTuple):

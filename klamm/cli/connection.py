@@ -81,7 +81,7 @@ class Connection:
         return KafkaClient.run(*settings, work)
 
     def kafka(self) -> tuple[str, float, LinkSecurity]:
-        """What a Kafka client needs: the bootstrap servers, the time-out in seconds, and the
+        """What a Kafka client needs: the bootstrap servers, the timeout in seconds, and the
         security settings. Raises the errors of `target.bootstrap_servers`."""
         servers = target.bootstrap_servers(self.network, self.target, self.timeout_s)
         return servers, self.timeout_s, self.target.security

@@ -23,13 +23,13 @@ RESPONSE_TIMEOUT_S = 1.0
 async def explain(
     network: Network, addresses: Sequence[str], directory: Path | None, timeout_s: float
 ) -> UnreachableError:
-    """The error for a command whose time-out has expired.
+    """The error for a command whose timeout has expired.
 
     Args:
         network: Connects to controllers.
         addresses: The controllers that the command has tried.
         directory: Of a local cluster; else None.
-        timeout_s: The time-out.
+        timeout_s: The timeout.
     """
     answers = await _ask_all(network, addresses)
     if not answers:

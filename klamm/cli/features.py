@@ -173,7 +173,11 @@ def _can_upgrade(row: dict[str, Any]) -> bool:
 
 
 def _named(metadata: str | None, feature: list[str] | None) -> dict[str, int]:
-    """The level of each feature in the options. Raises: typer.BadParameter."""
+    """The level of each feature in the options.
+
+    Raises:
+        typer.BadParameter: An option is missing or invalid, or a feature is set twice.
+    """
     levels: dict[str, int] = {}
     given = [] if metadata is None else [f"{METADATA_VERSION}={_metadata_level(metadata)}"]
     for text in given + (feature or []):

@@ -115,7 +115,11 @@ def why(
 
 
 def begin_of(since: str, now: datetime) -> datetime:
-    """The time that --since means. Raises: typer.BadParameter."""
+    """Parse the value of --since.
+
+    Raises:
+        typer.BadParameter: The value is neither a duration nor a time.
+    """
     if duration := DURATION.fullmatch(since):
         return now - timedelta(**{UNITS[duration[2]]: int(duration[1])})
     try:

@@ -22,7 +22,7 @@ class Network:
     connect: Callable[[Sequence[str]], Controllers]
     """Creates a client of controllers from their addresses, host:port. Call it in an event loop."""
     find_controllers: Callable[[str, float], Sequence[str]]
-    """Finds the controllers of brokers. Arguments: the brokers' addresses, and a time-out in
+    """Finds the controllers of brokers. Arguments: the brokers' addresses, and a timeout in
     seconds."""
     check_listening: "Callable[[Sequence[str]], Awaitable[None]] | None" = None
     """Raises UnreachableError if nothing listens at any of the addresses."""

@@ -48,7 +48,7 @@ class OwnProcess:
         return self._process.wait()
 
     def end(self) -> None:
-        """Stop the process with SIGTERM, or SIGKILL after a time-out."""
+        """Stop the process with SIGTERM, or SIGKILL after a timeout."""
         self._process.terminate()
         try:
             self._process.wait(STOP_S)

@@ -179,7 +179,11 @@ async def _describe(client: "KafkaClient") -> tuple[list[Row], list[Broker]]:
 
 
 def _selected(rows: Sequence[Row], asked: Asked) -> list[Row]:
-    """The partitions that the user has named, or all. Raises: CommandError: One does not exist."""
+    """The partitions that the user has named, or all partitions.
+
+    Raises:
+        CommandError: A named topic or partition does not exist.
+    """
     counts = Counter(row["topic"] for row in rows)
     for topic, number in asked:
         if topic not in counts:

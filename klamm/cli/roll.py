@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 HEALTHY_S = 60.0
 
 ASK_S = 10.0
-"""The time-out of a request, and of the transfer of leadership."""
+"""The timeout of a request, and of the transfer of leadership."""
 
 BEHIND_MS_MAX = 2_000
 """A controller counts as caught up if it was so this recently."""

@@ -31,7 +31,7 @@ Answer = TypeVar("Answer")
 NODE_ID = re.compile(r"[0-9]{1,10}")
 
 FOREVER_S = 10.0**6
-"""The time-out of commands that run until Ctrl-C."""
+"""The timeout of commands that run until Ctrl-C."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,8 +87,11 @@ def find(
 
 
 def secured(found: Target, command_config: Path | None) -> Target:
-    """The same target with the security settings of a file. Raises: CommandError: It cannot be
-    read."""
+    """The same target with the security settings of a file.
+
+    Raises:
+        CommandError: The file cannot be read.
+    """
     if command_config is None:
         return found
     return replace(found, security=credentials.read_client_security(command_config))
@@ -145,7 +148,11 @@ def find_to_change(directory: Path | None) -> Path:
 
 
 def in_directory(directory: Path) -> Target:
-    """The cluster of DIR/cluster.json. Raises: UnreachableError: There is none."""
+    """The cluster of DIR/cluster.json.
+
+    Raises:
+        UnreachableError: The directory has no cluster.
+    """
     try:
         cluster = cluster_file.read(directory)
     except CommandError as error:
@@ -172,8 +179,8 @@ def ask(
         network: The network.
         target: The cluster.
         question: Sends the requests with a client of the controllers, and returns the result.
-        timeout_s: The time-out of a single request.
-        at_most_s: The time-out for everything; by default `timeout_s`.
+        timeout_s: The timeout of a single request.
+        at_most_s: The timeout for everything; by default `timeout_s`.
 
     Raises:
         UnreachableError: No controller responds in time.
@@ -203,7 +210,7 @@ def ask(
 
 
 async def _check(network: Network, target: Target, controllers: Sequence[str]) -> None:
-    """Fail early instead of after a time-out. Without controllers, the brokers are checked."""
+    """Fail early instead of after a timeout. Without controllers, the brokers are checked."""
     servers = [] if controllers else target.bootstrap_servers.split(",")
     if target.directory is not None:
         await diagnosis.check_not_down(network, target.controllers, target.directory)

@@ -185,7 +185,11 @@ class LocalCluster:
             return isinstance(error, FileNotFoundError | NotADirectoryError)
 
     def node(self, name: str) -> NodeProcess:
-        """Find a node by its name. Raises: CommandError: There is no such node."""
+        """Find a node by its name.
+
+        Raises:
+            CommandError: There is no such node.
+        """
         if name not in self._nodes:
             raise CommandError(f"There is no {name} here; there are {', '.join(self.nodes)}.")
         return self.nodes[name]

@@ -3,7 +3,7 @@
     this process ── command, environment; stdin, output, directory ──▶ fork server ── fork ──▶ node
                  ◀───────────────────────────── process id, pidfd ─────────────────────────────┘
 
-A node that imports everything itself needs half a second more of processor time for its start, and
+A node that imports everything itself needs half a second more of CPU time for its start, and
 15 MB more memory.
 
 It consists of two processes, for controllers and for brokers, which import their code at the same

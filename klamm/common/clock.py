@@ -7,7 +7,7 @@ from typing import Protocol
 
 class Clock(Protocol):
     def monotonic_ms(self) -> int:
-        """A monotonic clock in milliseconds, for time-outs."""
+        """A monotonic clock in milliseconds, for timeouts."""
         ...
 
     def wall_ms(self) -> int:

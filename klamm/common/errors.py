@@ -247,7 +247,7 @@ class OverloadedError(DefiniteError):
 
 
 class UnreachableError(DefiniteError):
-    """No controller responded, or there was no leader, within the time-out; nothing was sent."""
+    """No controller responded, or there was no leader, within the timeout; nothing was sent."""
 
 
 class HandshakeError(UnreachableError):

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from klamm.v1 import metadata_pb2 as pb
 
 TIMEOUT_MS = 2_000
-"""The time-out of requests. After it, the page shows a problem."""
+"""The timeout of requests. After it, the page shows a problem."""
 
 UPDATE_INTERVAL_S = 1.0
 """The interval of updates without changes of the metadata."""
@@ -32,7 +32,7 @@ GROUPS_INTERVAL_S = 2.0
 """The interval of updates of the consumer groups."""
 
 GROUPS_TIMEOUT_S = 10.0
-"""The time-out of all requests for such an update."""
+"""The timeout of all requests for such an update."""
 
 TOPICS_MAX = 200
 GROUPS_MAX = 50

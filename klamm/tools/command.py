@@ -103,7 +103,7 @@ def request(
 
 
 def client_config(path: str | None) -> "tuple[float, LinkSecurity]":
-    """The time-out in seconds, and how to connect, of a file for --command-config.
+    """The timeout in seconds, and how to connect, of a file for --command-config.
 
     Raises:
         ToolError: The file cannot be read.

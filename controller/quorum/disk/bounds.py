@@ -32,7 +32,7 @@ from klamm.common.log.files import FSYNC_THREADS, NO_ROOM, Files
 QUORUM_BOUNDS = "quorum-bounds"
 
 EPOCH_STRIDE = 1_000
-"""How far the ceiling is raised each time: one more write to the disk for so many elections."""
+"""How far the ceiling is raised each time: this many elections cost one more write to the disk."""
 
 BOUNDS_EVERY_MS = 2_000
 """How often the file is updated while records are appended."""

@@ -120,7 +120,11 @@ def _check(path: Path, *, force: bool) -> None:
 
 
 def _read(files: Files, part: Path) -> "Backup":
-    """Read the backup from disk. Raises: CommandError: It is damaged."""
+    """Read the backup from disk.
+
+    Raises:
+        CommandError: The backup is damaged.
+    """
     from klamm.common.log.snapshot import CorruptSnapshotError
     from klamm.common.metadata.backup import read
 

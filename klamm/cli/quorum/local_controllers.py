@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from klamm.v1 import quorum_pb2 as quorum
 
 MARGIN_MS = 2_000
-"""Time for the leader's own time-out error to arrive."""
+"""Time for the leader's own timeout error to arrive."""
 
 POLL_S = 0.1
 
@@ -106,7 +106,7 @@ def ask(
         network: The network.
         where: The cluster.
         request: The change.
-        timeout_s: Its time-out.
+        timeout_s: Its timeout.
         check: Called repeatedly during the wait, which ends if it raises an error.
     """
 

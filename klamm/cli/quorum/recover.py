@@ -86,7 +86,11 @@ def restore(
 
 
 def _cluster_of(source: Path) -> str:
-    """The cluster id of a backup. Raises: CommandError: There is none."""
+    """The cluster id of a backup.
+
+    Raises:
+        CommandError: The file cannot be read, or has no cluster id.
+    """
     from klamm.common.log.snapshot import CorruptSnapshotError
     from klamm.common.metadata.backup import read
 

@@ -35,7 +35,7 @@ EndpointOption = Annotated[
 
 @dataclass(frozen=True, kw_only=True)
 class VoterConnection(Connection):
-    """A connection with a longer time-out."""
+    """A connection with a longer timeout."""
 
     timeout_s: TimeoutOption = CHANGE_S
 
@@ -182,7 +182,11 @@ def _request(
 
 
 def endpoint_of(address: str) -> Any:
-    """Parse `HOST:PORT`. Raises: typer.BadParameter."""
+    """Parse `HOST:PORT`.
+
+    Raises:
+        typer.BadParameter: The endpoint is missing or invalid.
+    """
     from klamm.v1 import records_pb2 as records
 
     try:

@@ -223,7 +223,8 @@ def is_epoch_intact(header: BatchHeader) -> bool:
 
 
 def records_fit(header: BatchHeader) -> bool:
-    """Whether a batch of this size can have so many records. Always True for compressed batches."""
+    """Whether a batch of this size can have the number of records that its header claims. Always
+    True for compressed batches."""
     room = header.size_bytes - HEADER_BYTES
     return header.compression_bits != 0 or header.records_count * RECORD_BYTES_MIN <= room
 

@@ -39,7 +39,7 @@ BATCH_BYTES = 32 * 1024
 much larger."""
 
 BATCH_RECORDS_MAX = 250
-"""A batch also ends after so many records."""
+"""A batch also ends after this many records."""
 
 
 def image_batches(

@@ -36,7 +36,7 @@ def results_of(api_key: int, api_version: int) -> Results | None:
 
 
 def _results_of(request: StructLayout, response: StructLayout) -> Results | None:
-    """In every API, they are the first array of the request, and the first one with error codes."""
+    """Pairs the request's first array with the response's first array that has error codes."""
     elements = next((field for field in request.fields if field.is_array), None)
     results = next(
         (field for field in response.fields if field.is_array and _can_fail(field)), None

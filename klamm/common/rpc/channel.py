@@ -86,7 +86,7 @@ CHANNEL_OPTIONS: Options = (
     ("grpc.max_receive_message_length", RESPONSE_BYTES_MAX),
     ("grpc.initial_reconnect_backoff_ms", RECONNECT_MS),
     ("grpc.max_reconnect_backoff_ms", RECONNECT_MS),
-    # In spite of its name, this is the time-out of an attempt to connect.
+    # In spite of its name, this is the timeout of an attempt to connect.
     ("grpc.min_reconnect_backoff_ms", CONNECT_TIMEOUT_MS),
     # Channels to the same address share no connection, so that each can be closed alone.
     ("grpc.use_local_subchannel_pool", 1),

@@ -22,7 +22,7 @@ from klamm.common.protocol.messages.describe_cluster import (
 )
 
 TIMEOUT_S = 10.0
-"""The time-out of a request to the brokers."""
+"""The timeout of a request to the brokers."""
 
 PREFIX = "/v3/clusters"
 OF_CLUSTER = f"{PREFIX}/{{cluster_id}}"

@@ -110,7 +110,11 @@ async def read_records(
 
 
 async def _positions(cluster: Cluster, topic: str, start: str) -> Positions:
-    """Where to begin. Raises: ValueError: `start` is invalid."""
+    """Parse the position at which reading begins.
+
+    Raises:
+        ValueError: `start` is invalid.
+    """
     if _POSITIONS.fullmatch(start):
         pairs = (pair.split(":") for pair in start.split(","))
         return {int(index): int(offset) for index, offset in pairs}
@@ -158,8 +162,12 @@ async def _body(request: Request) -> str:
 
 
 def _objects(text: str) -> list[object]:
-    """The JSON values in a text. Raises: ValueError: There is something else, or nothing. So an
-    error after the first record does not leave it produced."""
+    """The JSON values in a text. The whole text is parsed first, so that no record is produced if
+    a later one is malformed.
+
+    Raises:
+        ValueError: The text is empty, or is not a sequence of JSON values.
+    """
     decoder = json.JSONDecoder()
     values, end = [], 0
     try:
@@ -207,8 +215,12 @@ class _Sending:
     def _produce(
         self, record: NewRecord, on_delivery: Callable[[KafkaError | None, Message], None]
     ) -> None:
-        """Raises: ValueError: Data is not what its type says. KafkaException: librdkafka refuses
-        the record."""
+        """Send one record.
+
+        Raises:
+            ValueError: The key or the value does not match its declared type.
+            KafkaException: librdkafka refuses the record.
+        """
         self._producer.send(
             self._topic,
             record.partition_id,
