@@ -75,7 +75,8 @@ def format_(
 ) -> None:
     """Create the data directory and the configuration of a new controller.
 
-    By default, it is the only controller of a new cluster. Others can join with `klamm join`.
+    By default, the controller is the only one of a new cluster. Other controllers can join with
+    `klamm join`.
 
     \b
     klamm format --dir one

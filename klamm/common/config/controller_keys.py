@@ -60,8 +60,8 @@ CONTROLLER_KEYS: KeyTable = table(
         "klamm.liveness.port",
         0,
         "A second port on the controller listener's host, on which brokers are pinged; 0 stands "
-        "for any free port. A broker that cannot reach it is fenced only after "
-        "broker.session.timeout.ms if its machine is lost.",
+        "for any free port. If a broker cannot reach this port, the loss of its machine is "
+        "noticed only after broker.session.timeout.ms.",
         high=65_535,
     ),
     _controller.integer(
