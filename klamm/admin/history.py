@@ -32,7 +32,7 @@ silent for the timeout, another is used."""
 LINES_MAX = 20
 """Limit for a decision. A broker may have thousands of partitions."""
 
-QUORUM = Key("quorum")
+QUORUM, ACTIVE_CONTROLLER = Key("quorum"), "active controller"
 
 
 class Earlier(NamedTuple):
@@ -210,7 +210,7 @@ class History:
             self._topics[record.topic.topic_id] = record.topic.name
         if event.HasField("leader_change"):
             name = self._controller(event.leader_change.leader_id)
-            new: Iterable[Value] = [Value(QUORUM, "active controller", name)]
+            new: Iterable[Value] = [Value(QUORUM, ACTIVE_CONTROLLER, name)]
         elif event.HasField("voters"):
             voters = changes.nodes_text(voter.voter_id for voter in event.voters.voters)
             new = [Value(QUORUM, "voters", voters)]

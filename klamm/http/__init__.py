@@ -2,6 +2,7 @@
 
     GET  /                 static: the page, which shows the cluster
     GET  /events           view: what the page shows, as Server-Sent Events
+                           grid: partitions by brokers; failovers: the time line
     …    /api/…            cluster_api: what the pytest fixture can do, for every language
                            history_api: what has happened, and why
     …    /v3/clusters/…    rest: topics, configs, groups and records, as in Confluent's REST API

@@ -1,8 +1,10 @@
-"""The state of the cluster for the console: nodes, topics, groups, and recent changes."""
+"""The state of the cluster for the console: nodes, failovers, topics, groups and decisions."""
 
 import asyncio
+import time
 from collections import deque
 from contextlib import suppress
+from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +14,7 @@ from klamm.cluster import cluster_file
 from klamm.common.config.security import LinkSecurity
 from klamm.common.errors import ApiError, KlammError
 from klamm.common.faults.fault import OBSERVER
+from klamm.http import failovers, grid
 from klamm.http.rest.cluster import Brokers
 
 if TYPE_CHECKING:
@@ -38,6 +41,9 @@ TOPICS_MAX = 200
 GROUPS_MAX = 50
 DECISIONS_MAX = 60
 
+MARKS_MAX = 2_000
+"""The time line is made from so many of the latest marks of the metadata log."""
+
 Json = dict[str, Any]
 
 
@@ -57,6 +63,9 @@ class View:
         self.brokers = Brokers(bootstrap_servers, security)
         self.directory = directory
         self._decisions: deque[Json] = deque(maxlen=DECISIONS_MAX)
+        self._marks = deque[failovers.Mark]()
+        self._known_since_ms = round(1_000 * time.time())
+        """From then on, all decisions are known. The log may have been compacted before."""
         self._groups: list[Json] = []
         self._has_changes = asyncio.Event()
         self._changed = asyncio.Condition()
@@ -82,7 +91,7 @@ class View:
                 found = {**await self._cluster(), "problem": None}
             except KlammError as error:
                 found = {**self.now, "problem": str(error)}
-            found["processes"] = _processes(self.directory)
+            found |= self._processes_and_failovers()
             found["groups"], found["decisions"] = self._groups, list(self._decisions)
             if found != self.now:
                 async with self._changed:
@@ -106,7 +115,7 @@ class View:
         end = max(ends.values(), default=0)
         return {
             "cluster_id": cluster.header.cluster_id,
-            "leader": cluster_file.controller_label(cluster.header.leader_id, self.directory),
+            "leader": self._controller(cluster.header.leader_id),
             "epoch": cluster.header.epoch,
             "topic_count": cluster.topic_count,
             "offline": cluster.offline_partition_count,
@@ -122,8 +131,26 @@ class View:
                 for controller in cluster.controllers
             ],
             "brokers": [_broker(broker) for broker in cluster.brokers],
-            "topics": [_topic(topic) for topic in topics.topics],
+            "topics": grid.of_topics(topics.topics, cluster.brokers),
         }
+
+    def _processes_and_failovers(self) -> Json:
+        """Needs no controller, so that the page also shows the failure that costs the majority.
+
+        `processes` has running, paused or down for each node of a local cluster; else it is None.
+        """
+        processes: dict[str, str] | None = None
+        marks = list[failovers.Mark]()
+        if self.directory is not None:
+            processes = {}
+            with suppress(KlammError):
+                local = cluster_file.read(self.directory)
+                processes = {node.name: node.state for node in local.nodes}
+                # An earlier failure would look as if the cluster had never reacted to it.
+                events = [event for event in local.events if event.at_ms >= self._known_since_ms]
+                marks += map(failovers.of_process, events)
+        found = failovers.group((*marks, *self._marks))
+        return {"processes": processes, "failovers": [asdict(failover) for failover in found]}
 
     def _controller(self, node_id: int) -> str:
         if self.directory is None:
@@ -131,14 +158,19 @@ class View:
         return cluster_file.controller_label(node_id, self.directory)
 
     async def _follow(self) -> None:
-        """Collect decisions. If the controllers do not respond, begin again."""
+        """Collect decisions and their marks. If the controllers do not respond, begin again."""
         while True:
             decisions = deque[Json](maxlen=DECISIONS_MAX)
+            marks = deque[failovers.Mark](maxlen=MARKS_MAX)
             with suppress(KlammError):
                 past = history.of_cluster(self.directory)
                 async for decision in history.read(
                     self.controllers, past, TIMEOUT_MS, directory=self.directory, follow=True
                 ):
+                    if decision.offset is not None:
+                        self._known_since_ms = min(self._known_since_ms, decision.at_ms)
+                    marks += failovers.of_decision(decision)
+                    self._marks = marks
                     if not decision.is_internal:
                         decisions.appendleft(decision.to_json())
                         self._decisions = decisions
@@ -203,27 +235,3 @@ def _broker(broker: "pb.Broker") -> Json:
         "leads": broker.leader_count,
         "replicas": broker.replica_count,
     }
-
-
-def _topic(topic: "pb.Topic") -> Json:
-    return {
-        "name": topic.name,
-        "partitions": [
-            {
-                "index": row.partition,
-                "leader": row.leader_id,
-                "isr": sorted(row.isr),
-                "replicas": sorted(row.replicas),
-            }
-            for row in topic.partitions
-        ],
-    }
-
-
-def _processes(directory: Path | None) -> dict[str, str] | None:
-    """The process state of each node in a local cluster: running, paused or down."""
-    if directory is None:
-        return None
-    with suppress(KlammError):
-        return {node.name: node.state for node in cluster_file.read(directory).nodes}
-    return {}

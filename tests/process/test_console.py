@@ -6,6 +6,8 @@ Needs Chromium and its driver (`chromium`, `chromedriver`) on the PATH; skipped 
 import os
 import re
 import shutil
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -20,6 +22,7 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.select import Select
 
+from klamm.cluster import cluster_file
 from tests.deadline import PROCESSES_S
 from tests.process.commands import klamm
 
@@ -27,7 +30,7 @@ pytestmark = pytest.mark.process
 
 BROWSER, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
 PICTURE = os.environ.get("KLAMM_CONSOLE_PICTURE")
-"""Where to save a screenshot of a failover, for the README."""
+"""Where to save a screenshot of the first failovers, for the README."""
 
 
 @pytest.fixture(scope="module")
@@ -42,10 +45,11 @@ def console(directory: str) -> Iterator[str]:
         "up", "--detach", "--http", "--dir", directory, "--base-port", "0"
     )
     assert status == 0, complaint
-    status, _, complaint = klamm(
-        "topics", "create", "shown", "--partitions", "6", "--dir", directory
-    )
-    assert status == 0, complaint
+    for topic, count in (("orders", "12"), ("payments", "12"), ("shown", "6")):
+        status, _, complaint = klamm(
+            "topics", "create", topic, "--partitions", count, "--dir", directory
+        )
+        assert status == 0, complaint
     address = said.split()[-1]
     yield address
     assert klamm("down", "--dir", directory)[0] == 0
@@ -91,18 +95,84 @@ def press(page: webdriver.Chrome, label: str) -> None:
     button.send_keys(Keys.ENTER)
 
 
-def test_a_failover_is_shown(page: webdriver.Chrome) -> None:
-    until(lambda: "shown" in text(page, "topics"), "the topic")
-    victim = "broker-1"
-    press(page, f"kill {victim}")
-    until(lambda: f"{victim} down" in text(page, "brokers"), "the broker to be down")
-    until(lambda: "broker 1 lost the connection" in text(page, "decisions"), "the decision")
+def cells(page: webdriver.Chrome, table: str, node: str) -> list[str]:
+    """The texts in a node's row of a table, as a screen reader gets them."""
+    script = """const row = [...document.querySelectorAll(arguments[0] + " tbody tr")]
+                  .find(row => row.querySelector("th[scope=row]").textContent === arguments[1]);
+                return [...row?.querySelectorAll("td") ?? []].map(cell => cell.textContent)"""
+    return list(page.execute_script(script, table, node))
+
+
+def lane(page: webdriver.Chrome, node: str) -> dict[int, str]:
+    """The marks of a node in the time line, by the numbers of their columns."""
+    return {column: mark for column, mark in enumerate(cells(page, "#lanes", node)) if mark}
+
+
+def replicas(page: webdriver.Chrome, broker: str) -> set[str]:
+    """The states of a broker's replicas of the topic `shown`."""
+    return set(cells(page, "[aria-label='shown, partitions 0 to 5']", broker))
+
+
+def test_failovers_are_shown(page: webdriver.Chrome) -> None:
+    until(lambda: replicas(page, "broker-1") == {"leader", "in sync"}, "the topic")
+    active = text(page, "summary").split()[0]
+    press(page, f"kill {active}")
+    until(lambda: f"{active} replaced after" in text(page, "lanes"), "the election")
+    until(lambda: not text(page, "summary").startswith(active), "the new active controller")
+    elected = text(page, "summary").split()[0]
+    assert max(lane(page, active)) < max(lane(page, elected))
+    assert [*lane(page, active).values()][-1] == "killed"
+    assert [*lane(page, elected).values()][-1] == "elected"
+
+    press(page, "pause broker-1")
+    until(lambda: "broker-1 fenced after" in text(page, "lanes"), "the fencing")
+    until(lambda: replicas(page, "broker-1") == {"offline"}, "the replicas to be offline")
+    *_, (_, failure), (column, fencing) = lane(page, "broker-1").items()
+    assert failure == "paused"
+    assert fencing.startswith("fenced")
+    assert any("takes over" in lane(page, f"broker-{n}").get(column, "") for n in (2, 3))
+    after_ms = re.findall(r"broker-1 fenced after (\d+) ms", text(page, "lanes"))[-1]
+    assert f"+{after_ms} ms" in text(page, "lanes")
     assert "leader 1 -> " in text(page, "decisions")
+    assert not page.find_element(By.ID, "only-log").is_displayed()
     if PICTURE:
-        page.save_screenshot(PICTURE)
-    press(page, f"start {victim}")
-    until(lambda: f"{victim} active" in text(page, "brokers"), "the broker to serve again")
+        save_picture(page, PICTURE)
+
+    press(page, f"start {active}")
+    press(page, "resume broker-1")
+    until(lambda: "unfenced" in lane(page, "broker-1").values(), "the broker to serve again")
+    until(lambda: replicas(page, "broker-1") <= {"leader", "in sync"}, "the replicas to catch up")
     assert not page.find_element(By.ID, "problem").is_displayed()
+
+
+def save_picture(page: webdriver.Chrome, path: str) -> None:
+    """Save the page from its top to the end of the grid."""
+    page.execute_cdp_cmd("Emulation.setScrollbarsHidden", {"hidden": True})
+    page.execute_script("document.activeElement.blur()")
+    grid = page.find_element(By.CSS_SELECTOR, "section:has(#topics)").rect
+    size = {"width": 1180, "height": round(grid["y"] + grid["height"]) + 12}
+    screen = {**size, "deviceScaleFactor": 1, "mobile": False}
+    page.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)
+    page.save_screenshot(path)
+
+
+def test_of_another_cluster_only_the_metadata_log_is_shown(
+    page: webdriver.Chrome, console: str, directory: str
+) -> None:
+    addresses = ",".join(node.address for node in cluster_file.read(Path(directory)).controllers)
+    command = [sys.executable, "-m", "klamm.cli", "console", "--controller", addresses]
+    with subprocess.Popen([*command, "--port", "0"], stdout=subprocess.PIPE, text=True) as other:
+        try:
+            assert other.stdout is not None
+            page.get(other.stdout.readline().split()[-1])
+            httpx.post(f"{console}api/nodes/broker-2/kill", timeout=30).raise_for_status()
+            until(lambda: replicas(page, "broker-2") == {"offline"}, "the replicas to be offline")
+            until(lambda: "fenced: connection lost" in lane(page, "broker-2").values(), "fencing")
+            assert not re.search("killed|after", text(page, "lanes"))
+            assert "does not say when a node failed" in text(page, "only-log")
+        finally:
+            other.terminate()
+            httpx.post(f"{console}api/nodes/broker-2/start", timeout=PROCESSES_S)
 
 
 def test_the_page_fits_a_phone(page: webdriver.Chrome) -> None:
@@ -119,8 +189,6 @@ def test_the_page_has_a_dark_mode(page: webdriver.Chrome) -> None:
     until(lambda: "controller-1" in text(page, "controllers"), "the controllers")
     colour = "return getComputedStyle(document.body).backgroundColor"
     assert max(map(int, re.findall(r"\d+", page.execute_script(colour)))) < 64
-    if PICTURE:
-        page.save_screenshot(f"{PICTURE}.dark.png")
 
 
 def test_records_are_shown_and_sent(page: webdriver.Chrome, directory: str) -> None:
@@ -190,8 +258,19 @@ def test_share_groups_are_shown(page: webdriver.Chrome, console: str) -> None:
 
 
 def test_the_page_says_why_a_partition_has_its_leader(page: webdriver.Chrome) -> None:
-    until(lambda: page.find_elements(By.CSS_SELECTOR, "button.partition"), "the partitions")
-    page.find_element(By.CSS_SELECTOR, "button.partition").send_keys(Keys.ENTER)
+    """By keyboard: Tab stops at one partition of a topic, and other keys lead to the others."""
+    until(lambda: replicas(page, "broker-1"), "the partitions")
+
+    def type_key(key: str) -> str:
+        page.switch_to.active_element.send_keys(key)
+        return str(page.switch_to.active_element.accessible_name)
+
+    page.find_element(By.CSS_SELECTOR, "[aria-label='records of payments']").send_keys(Keys.TAB)
+    keys = Keys.TAB, Keys.TAB, Keys.END, Keys.LEFT
+    assert list(map(type_key, keys)) == ["records of shown", "shown-0", "shown-5", "shown-4"]
+    type_key(Keys.ENTER)
     until(lambda: "ISR: " in text(page, "reasons"), "the reasons")
     assert "replicas: " in text(page, "reasons")
     assert "created shown" in text(page, "reasons")
+    assert "shown-4" in text(page, "h-why")
+    assert type_key(Keys.ESCAPE) == "shown-4"

@@ -21,6 +21,28 @@ function cell(content) {
   return made;
 }
 
+// The header of a "row" or a "col".
+export function heading(scope, content, kind) {
+  const made = element("th", undefined, kind);
+  made.scope = scope;
+  made.append(content);
+  return made;
+}
+
+// A shape of style.css. Screen readers skip it, so it needs a text beside it.
+export function symbol(kind) {
+  const made = element("i", undefined, `symbol ${kind}`);
+  made.setAttribute("aria-hidden", "true");
+  return made;
+}
+
+// A text for screen readers only.
+export const unseen = text => element("span", text, "unseen");
+
+// The local time of day, with milliseconds.
+export const clock = at_ms =>
+  new Date(at_ms).toLocaleTimeString([], {hourCycle: "h23", hour: "2-digit", minute: "2-digit", second: "2-digit", fractionalSecondDigits: 3});
+
 // A button that calls `act`, and is disabled until that is done.
 export function button(text, label, act, kind) {
   const made = element("button", text, kind);
@@ -42,7 +64,7 @@ export function fill(body, rows) {
     else if (!known.isEqualNode(made)) {
       const focused = known.contains(document.activeElement) && document.activeElement.textContent;
       known.replaceWith(made);
-      if (focused) [...made.querySelectorAll("button")].find(b => b.textContent === focused)?.focus();
+      if (focused) [...made.querySelectorAll("button")].find(b => b.textContent === focused)?.focus({preventScroll: true});
     }
   });
   while (body.children.length > rows.length) body.lastElementChild.remove();

@@ -1,0 +1,214 @@
+"""The time line of the page: failures of nodes, and how the cluster reacted to them. Pure.
+
+    events of processes ─┐                       0 ms       +650 ms
+                         ├─▶ marks ─▶ broker-1   paused ─── fenced
+    the metadata log ────┘            broker-2   ────────── leads orders-0
+
+Only a local cluster has events of processes. The metadata log does not say when a node failed, so
+the failovers of other clusters begin with the election or the fencing.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from itertools import groupby
+from typing import NamedTuple
+
+from klamm.admin.changes import LEADER, STATE, Key
+from klamm.admin.history import ACTIVE_CONTROLLER, Decision
+from klamm.cluster.cluster_file import NodeEvent
+
+GAP_MS = 3_000
+"""A mark that comes later than this after the previous mark begins a new failover."""
+
+WAITING_GAP_MS = 60_000
+"""The same limit while a failed node has not been replaced: that can take a session timeout."""
+
+STEPS_MAX = 100
+"""The time line has so many of the latest steps."""
+
+NAMES_MAX = 2
+"""A mark names so many partitions. More are only counted."""
+
+
+class Kind(StrEnum):
+    """What a mark says about its node. The page has a symbol for each kind."""
+
+    FAILURE = "failure"
+    """The process has ended, or was paused."""
+    START = "start"
+    """The process has started or was resumed, or the broker has registered."""
+    FIRST_ELECTION = "first-election"
+    ELECTION = "election"
+    FENCING = "fencing"
+    """The broker may not lead any more."""
+    UNFENCING = "unfencing"
+    LEADERS = "leaders"
+    """The broker has become the leader of partitions."""
+    OFFLINE = "offline"
+    """Partitions that the broker led have no leader."""
+
+
+class Lane(StrEnum):
+    """The state of a node between two steps, if it is not an ordinary one."""
+
+    ACTIVE = "active"
+    """The active controller."""
+    FAILED = "failed"
+    """Has failed, but is still the active controller, or an unfenced broker."""
+    OUT = "out"
+    """Down, paused or fenced."""
+
+
+class Mark(NamedTuple):
+    """Something that happened to a node."""
+
+    at_ms: int
+    """In ms since the Unix epoch."""
+    node: str
+    """Its name on the page, such as `broker-1`."""
+    kind: Kind
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """The marks of one millisecond: a column of the time line."""
+
+    after_ms: int
+    """Since the first step of the failover."""
+    marks: dict[str, list[tuple[Kind, str]]]
+    """The kind and text of each mark, by the name of the node."""
+    lanes: dict[str, Lane]
+    """The state of nodes after the step, by their names."""
+
+
+@dataclass(slots=True)
+class Failover:
+    """Steps that belong together: a failure and the reaction to it, or the return of a node."""
+
+    at_ms: int
+    """The time of the first step, in ms since the Unix epoch."""
+    steps: list[Step] = field(default_factory=list)
+    replaced_ms: dict[str, int] = field(default_factory=dict)
+    """For each node whose failure has a mark: the time from there to the election or fencing."""
+
+
+BROKER_STATES = {
+    "registered": (Kind.START, "registered"),
+    "active": (Kind.UNFENCING, "unfenced"),
+    "stopping": (Kind.FENCING, "shuts down"),
+    "fenced": (Kind.FENCING, "fenced"),
+    "unregistered": (Kind.FENCING, "unregistered"),
+}
+
+FENCING_CAUSES = {"FenceBroker": "connection lost", "FenceSilentBroker": "no heartbeats"}
+"""By the name of the request, if a controller has made it."""
+
+
+def of_process(event: NodeEvent) -> Mark:
+    """The mark for an event of a node's process."""
+    kind = Kind.START if event.what in ("started", "was resumed") else Kind.FAILURE
+    return Mark(event.at_ms, event.node, kind, event.what.removeprefix("was "))
+
+
+def of_decision(decision: Decision) -> Iterator[Mark]:
+    """The marks for the elections, states of brokers and new partition leaders in a decision."""
+    at_ms = decision.at_ms
+    partitions: dict[tuple[str, Kind], list[Key]] = {}
+    for key, name, before, after in decision.changes:
+        if name == ACTIVE_CONTROLLER and after is not None:
+            kind = Kind.ELECTION if decision.offset else Kind.FIRST_ELECTION
+            yield Mark(at_ms, after.replace(" ", "-"), kind, "elected")
+        elif name == STATE and after in BROKER_STATES:
+            kind, text = BROKER_STATES[after]
+            if decision.who != key.name and decision.request in FENCING_CAUSES:
+                text += f": {FENCING_CAUSES[decision.request]}"
+            yield Mark(at_ms, key.name.replace(" ", "-"), kind, text)
+        elif name == LEADER and before is not None:  # Otherwise, the partition is new.
+            broker, kind = (before, Kind.OFFLINE) if after == "none" else (after, Kind.LEADERS)
+            partitions.setdefault((f"broker-{broker}", kind), []).append(key)
+    for (node, kind), keys in partitions.items():
+        names = ", ".join(map(str, keys)) if len(keys) <= NAMES_MAX else f"{len(keys)} partitions"
+        text = f"takes over {names}" if kind is Kind.LEADERS else f"no leader for {names}"
+        yield Mark(at_ms, node, kind, text)
+
+
+def group(marks: Iterable[Mark]) -> list[Failover]:
+    """Group marks, in any order, into failovers with the latest `STEPS_MAX` steps, oldest first.
+
+    A failover ends before the next failure, or before a gap without marks; but it goes on while a
+    failed node has not been replaced. The start of the cluster is left out.
+    """
+    found, nodes, previous_ms = list[Failover](), _Nodes(), 0
+    ordered = sorted(marks, key=lambda mark: mark.at_ms)
+    for at_ms, same_time in groupby(ordered, key=lambda mark: mark.at_ms):
+        now = list(same_time)
+        is_trouble = any(mark.kind in (Kind.FAILURE, Kind.FENCING, Kind.ELECTION) for mark in now)
+        if not found:
+            is_new = is_trouble
+        elif nodes.failed_ms:
+            is_new = at_ms - previous_ms > WAITING_GAP_MS
+        else:
+            is_new = at_ms - previous_ms > GAP_MS or any(map(nodes.is_new_failure, now))
+        if is_new:
+            found.append(Failover(at_ms))
+        replaced_ms = nodes.apply(now)
+        if found:
+            by_node: dict[str, list[tuple[Kind, str]]] = {}
+            for mark in now:
+                by_node.setdefault(mark.node, []).append((mark.kind, mark.text))
+            found[-1].steps.append(Step(at_ms - found[-1].at_ms, by_node, nodes.lanes()))
+            found[-1].replaced_ms |= replaced_ms
+        previous_ms = at_ms
+    room = STEPS_MAX
+    for failover in reversed(found):
+        failover.steps = failover.steps[-room:] if room else []
+        room -= len(failover.steps)
+    return [failover for failover in found if failover.steps]
+
+
+class _Nodes:
+    """What the marks so far say about the nodes."""
+
+    def __init__(self) -> None:
+        self.failed_ms: dict[str, int] = {}
+        """When the nodes failed that have not been replaced yet."""
+        self._active: str | None = None
+        self._down = set[str]()
+        self._fenced = set[str]()
+
+    def is_new_failure(self, mark: Mark) -> bool:
+        """Whether the mark is the failure of a node that was working until then."""
+        return mark.kind is Kind.FAILURE and mark.node not in self._down | self._fenced
+
+    def apply(self, marks: Sequence[Mark]) -> dict[str, int]:
+        """Returns the failed nodes that these marks replace, with the ms since their failure."""
+        replaced_ms = {}
+        for mark in marks:
+            node, replaced = mark.node, None
+            match mark.kind:
+                case Kind.FAILURE:
+                    has_duties = node == self._active or node.startswith("broker")
+                    if has_duties and self.is_new_failure(mark):
+                        self.failed_ms[node] = mark.at_ms
+                    self._down.add(node)
+                case Kind.START:
+                    self._down.discard(node)
+                    self.failed_ms.pop(node, None)
+                case Kind.ELECTION | Kind.FIRST_ELECTION:
+                    replaced, self._active = self._active, node
+                case Kind.FENCING:
+                    replaced = node
+                    self._fenced.add(node)
+                case Kind.UNFENCING:
+                    self._fenced.discard(node)
+            if replaced in self.failed_ms:
+                replaced_ms[replaced] = mark.at_ms - self.failed_ms.pop(replaced)
+        return replaced_ms
+
+    def lanes(self) -> dict[str, Lane]:
+        """The state of each node that is not an ordinary one."""
+        lanes = {} if self._active is None else {self._active: Lane.ACTIVE}
+        lanes |= dict.fromkeys(sorted(self._down | self._fenced), Lane.OUT)
+        return lanes | dict.fromkeys(self.failed_ms, Lane.FAILED)

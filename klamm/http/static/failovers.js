@@ -1,0 +1,39 @@
+// The time line, as a table: a row for each node, a column for each step. `failovers.py` decides them.
+
+import {by, clock, element, fill, heading, symbol} from "./dom.js";
+
+// `nodes`: the names of the present nodes. `isLocal`: whether the times of failures are known.
+export function showFailovers(failovers, nodes, isLocal) {
+  by("no-failover").hidden = failovers.length > 0;
+  by("lanes").hidden = !failovers.length;
+  by("only-log").hidden = isLocal;
+  const box = by("lanes"), wasAtEnd = box.scrollLeft + box.clientWidth >= box.scrollWidth - 2;
+  const steps = failovers.flatMap(failover => failover.steps.map((step, at) => ({...step, isFirst: at === 0})));
+  const names = new Set([...nodes, ...steps.flatMap(step => Object.keys(step.marks))]);
+  const titles = element("tr"), times = element("tr");
+  titles.append(element("td", undefined, "node"), ...failovers.map(title));
+  times.append(element("td", undefined, "node"), ...steps.map(({after_ms, isFirst}) =>
+    heading("col", after_ms ? `+${after_ms} ms` : "0 ms", isFirst ? "first" : "")));
+  fill(box.querySelector("thead"), [titles, times]);
+  fill(box.querySelector("tbody"), [...names].map(name => {
+    const lane = element("tr");
+    lane.append(heading("row", name, "node"), ...steps.map(step => cell(name, step)));
+    return lane;
+  }));
+  if (wasAtEnd) box.scrollLeft = box.scrollWidth;   // Who reads an earlier failover stays there.
+}
+
+function title({at_ms, steps, replaced_ms}) {
+  const made = heading("col", element("time", clock(at_ms)), "first");
+  made.colSpan = steps.length;
+  for (const [node, ms] of Object.entries(replaced_ms))
+    made.append(" ", element("strong", `${node} ${node.startsWith("broker") ? "fenced" : "replaced"} after ${ms} ms`));
+  return made;
+}
+
+function cell(node, {marks, lanes, isFirst}) {
+  const made = element("td", undefined, isFirst ? "first" : ""), lane = element("div", undefined, `lane ${lanes[node] ?? ""}`);
+  for (const [kind, text] of marks[node] ?? []) lane.append(symbol(kind), element("span", text, "mark"));
+  made.append(lane);
+  return made;
+}

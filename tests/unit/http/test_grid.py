@@ -1,0 +1,40 @@
+"""The grid of the page: the state of each replica."""
+
+import pytest
+
+from klamm.http import grid
+from klamm.v1 import metadata_pb2 as pb
+
+BROKERS = [
+    pb.Broker(broker_id=1, state=pb.BROKER_STATE_ACTIVE),
+    pb.Broker(broker_id=2, state=pb.BROKER_STATE_CONTROLLED_SHUTDOWN),
+    pb.Broker(broker_id=3, state=pb.BROKER_STATE_FENCED),
+]
+
+
+@pytest.mark.parametrize(
+    ("leader", "isr", "expected"),
+    [
+        (1, [1, 2], {1: "leader", 2: "in sync"}),
+        (1, [1], {1: "leader", 2: "behind", 3: "offline"}),
+        (-1, [3], {1: "behind", 3: "offline"}),
+        (2, [2], {2: "leader", 9: "offline"}),
+    ],
+)
+def test_the_states_of_replicas(leader: int, isr: list[int], expected: dict[int, str]) -> None:
+    partition = pb.Partition(leader_id=leader, isr=isr, replicas=list(expected))
+    (topic,) = grid.of_topics([pb.Topic(name="orders", partitions=[partition])], BROKERS)
+    assert topic["partitions"] == [expected]
+
+
+def test_internal_topics_are_last_and_partitions_beyond_the_limit_are_counted() -> None:
+    counts = {"__consumer_offsets": 50, "orders": grid.PARTITIONS_MAX - 1, "payments": 3}
+    topics = [pb.Topic(name=name, partitions=[pb.Partition()] * n) for name, n in counts.items()]
+    assert [
+        (topic["name"], len(topic["partitions"]), topic["partition_count"])
+        for topic in grid.of_topics(topics, BROKERS)
+    ] == [
+        ("orders", grid.PARTITIONS_MAX - 1, grid.PARTITIONS_MAX - 1),
+        ("payments", 1, 3),
+        ("__consumer_offsets", 0, 50),
+    ]
