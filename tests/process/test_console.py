@@ -26,7 +26,7 @@ from klamm.cluster import cluster_file
 from tests.deadline import PROCESSES_S
 from tests.process.commands import klamm
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.system]
 
 BROWSER, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
 PICTURE = os.environ.get("KLAMM_CONSOLE_PICTURE")

@@ -10,7 +10,7 @@ import pytest
 from tests.deadline import PROCESSES_S
 from tests.process.namespaces.network import Network, Unavailable, network
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.system]
 
 COUNT = 100
 DELAY_MS = 40

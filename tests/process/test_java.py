@@ -24,7 +24,7 @@ needs_java = pytest.mark.skipif(
     shutil.which("java") is None or not JARS.exists(), reason="needs Java and `make kafka-jars`"
 )
 
-pytestmark = [pytest.mark.process, needs_java]
+pytestmark = [pytest.mark.process, pytest.mark.system, needs_java]
 
 PARTITIONS = 2
 LINES = 200
@@ -60,7 +60,10 @@ def test_kafka_streams_counts_each_word_once(cluster: Running, tmp_path: Path) -
     source, target = "lines", "counts"
     for topic in (source, target):
         cluster.fresh_topic(topic, PARTITIONS, min_insync_replicas="2")
-    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers})
+    # Without idempotence, the retry after a kill could store a line twice.
+    producer = Producer(
+        {"bootstrap.servers": cluster.bootstrap_servers, "enable.idempotence": True}
+    )
     command = ["java", "-cp", f"{JARS}/*", "tests/java/WordCount.java"]
     command += [cluster.bootstrap_servers, source, target, str(tmp_path / "state")]
     expected: Counter[str] = Counter()

@@ -13,7 +13,7 @@ from tests.process.namespaces.controllers import faketime
 from tests.process.namespaces.network import Unavailable, network
 from tests.process.namespaces.trial import Trial
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.system]
 
 FAULT_S = 25.0
 

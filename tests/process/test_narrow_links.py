@@ -11,7 +11,7 @@ from tests.process.namespaces.clients import set_config
 from tests.process.namespaces.controllers import IDS, Controllers, wait_for
 from tests.process.namespaces.network import Unavailable, network
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.system]
 
 BITS_PER_SECOND = 1_000_000
 FETCH_TIMEOUT_MS = 3_000

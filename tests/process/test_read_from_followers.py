@@ -69,6 +69,7 @@ def test_a_consumer_goes_on_at_the_leader_without_its_follower(kafka: Cluster) -
     consumer.close()
 
 
+@pytest.mark.system
 @needs_java
 def test_javas_consumer_reads_from_a_follower(kafka: Cluster, tmp_path: Path) -> None:
     kafka.create_topic("orders")

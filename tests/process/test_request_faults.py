@@ -203,6 +203,7 @@ async def test_aiokafka(async_kafka: AsyncCluster) -> None:
         await sending
 
 
+@pytest.mark.system
 @needs_java
 def test_java_clients(kafka: Cluster, tmp_path: Path) -> None:
     """They fetch in sessions, whose requests do not name all partitions."""

@@ -269,6 +269,7 @@ def test_commands(node: SecuredNode) -> None:
     assert sent(producer, "from dave", "daves") == "TOPIC_AUTHORIZATION_FAILED"
 
 
+@pytest.mark.system
 @needs_java
 def test_kafkas_own_tools(node: SecuredNode) -> None:
     where = as_admin(node)

@@ -30,6 +30,7 @@ FAULT_S = 6.0
 SAID = f"{other_version.FEATURE} 1 is in force, and this version does not support the feature"
 
 
+@pytest.mark.system
 async def test_versions_can_be_mixed_under_faults(tmp_path: Path) -> None:
     """All nodes have one history, log and state in the end."""
     try:
