@@ -1,5 +1,5 @@
 """deploy/docker-compose.yml with a real Docker engine: clients on the host and in the network, and
-killed nodes.
+nodes that are killed, frozen or cut off.
 
 Skipped if there is no Docker engine.
 """
@@ -11,11 +11,24 @@ import subprocess
 import sys
 import threading
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from pathlib import Path
 
+import grpc
 import pytest
-from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    Consumer,
+    KafkaError,
+    Message,
+    Producer,
+    TopicPartition,
+)
+
+from klamm.v1 import metadata_pb2, metadata_pb2_grpc
+from tests.deadline import PROCESSES_S, until
 
 ROOT = Path(__file__).resolve().parents[2]
 FILE = ROOT / "deploy" / "docker-compose.yml"
@@ -23,6 +36,16 @@ CONTROLLERS = ("klamm-controller-1", "klamm-controller-2", "klamm-controller-3")
 NODES = (*CONTROLLERS, "klamm-broker-4", "klamm-broker-5", "klamm-broker-6")
 ON_THE_HOST = "localhost:29092,localhost:39092,localhost:49092"
 IN_THE_NETWORK = "broker-4:19092,broker-5:19092,broker-6:19092"
+SEND_EVERY_S = 0.01
+FAILURES = {
+    "kill": ("kill klamm-{0}", "start klamm-{0}"),
+    "pause": ("pause klamm-{0}", "unpause klamm-{0}"),
+    "disconnect": (
+        "network disconnect klamm klamm-{0}",
+        "network connect --alias {0} klamm klamm-{0}",
+    ),
+}
+"""For each failure of a node, the arguments of `docker` that cause it, and those that repair it."""
 
 pytestmark = pytest.mark.docker
 
@@ -55,15 +78,6 @@ def health(node: str) -> str:
     return docker("inspect", "-f", "{{.State.Health.Status}}", node).strip()
 
 
-def until(condition: Callable[[], bool], what: str, timeout_s: float = 120) -> None:
-    pause = threading.Event()
-    for _ in range(int(timeout_s / 0.5)):
-        if condition():
-            return
-        pause.wait(0.5)
-    raise AssertionError(f"waited {timeout_s} s for {what}, in vain")
-
-
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[None]:
     compose = compose_command()
@@ -94,13 +108,6 @@ def klamm(*arguments: str, on: str = "klamm-controller-1") -> str:
     return docker("exec", on, "klamm", *arguments)
 
 
-def leader() -> int:
-    controllers = "controller-1:9093,controller-2:9093,controller-3:9093"
-    on = next(node for node in NODES if health(node) == "healthy")
-    told = json.loads(klamm("quorum", "describe", "--controller", controllers, "-o", "json", on=on))
-    return int(told["leader_id"])
-
-
 def produce(values: range) -> None:
     failed: list[object] = []
     producer = Producer({"bootstrap.servers": ON_THE_HOST, "acks": "all"})
@@ -112,23 +119,6 @@ def produce(values: range) -> None:
         )
     assert producer.flush(60) == 0
     assert failed == []
-
-
-def consume(count: int) -> list[int]:
-    consumer = Consumer({"bootstrap.servers": ON_THE_HOST, "group.id": "unused"})
-    consumer.assign([TopicPartition("orders", index, OFFSET_BEGINNING) for index in range(6)])
-    values: list[int] = []
-
-    def more() -> bool:
-        for message in consumer.consume(1_000, timeout=0.1):
-            value = message.value()
-            if message.error() is None and value is not None:
-                values.append(int(value))
-        return len(values) >= count
-
-    until(more, f"{count} records", timeout_s=60)
-    consumer.close()
-    return sorted(values)
 
 
 def test_the_console_shows_the_cluster(cluster: None) -> None:
@@ -181,17 +171,113 @@ def test_commands_on_the_host_and_in_a_container(cluster: None) -> None:
         assert b"broker_" in answer.read()
 
 
-def test_the_cluster_survives_a_killed_controller_and_a_killed_broker(cluster: None) -> None:
-    active = f"klamm-controller-{leader()}"
-    docker("kill", active)
-    produce(range(100, 200))
-    until(lambda: leader() > 0, "another leader")
-    docker("kill", "klamm-broker-5")
-    produce(range(200, 300))
-    assert consume(300) == list(range(300))
-    for node in (active, "klamm-broker-5"):
-        docker("start", node)
-        until(lambda node=node: health(node) == "healthy", f"{node} to be healthy again")  # type: ignore[misc]
+def describe(topic: str, controller_id: int) -> metadata_pb2.DescribeTopicsResponse | None:
+    """Ask a controller for a topic. Returns None if it does not respond, or has no quorum."""
+    with grpc.insecure_channel(f"localhost:{controller_id + 1}9093") as channel:
+        request = metadata_pb2.DescribeTopicsRequest(names=[topic])
+        try:
+            return metadata_pb2_grpc.MetadataServiceStub(channel).DescribeTopics(request, timeout=1)
+        except grpc.RpcError:
+            return None
+
+
+def leaders(topic: str, controller_id: int) -> dict[str, int]:
+    """The ids of the active controller and of the broker that leads partition 0, by kind of node.
+    Empty if the controller does not respond."""
+    response = describe(topic, controller_id)
+    if response is None:
+        return {}
+    partition = response.topics[0].partitions[0]
+    return {"controller": response.header.leader_id, "broker": partition.leader_id}
+
+
+def is_whole(topic: str) -> bool:
+    """Whether all controllers are in the quorum, and all replicas of partition 0 are in sync."""
+    responses = (describe(topic, controller_id) for controller_id in (1, 2, 3))
+    return all(each and len(each.topics[0].partitions[0].isr) == 3 for each in responses)
+
+
+@contextmanager
+def producing(topic: str) -> Iterator[list[int]]:
+    """Send 0, 1, 2 … with acks=all, and yield the growing list of acknowledged values. At the end,
+    check that all values were acknowledged."""
+    acknowledged: list[int] = []
+    stop = threading.Event()
+    producer = Producer(
+        {
+            "bootstrap.servers": ON_THE_HOST,
+            "acks": "all",
+            "enable.idempotence": True,
+            # By default, the client would wait a minute for a frozen broker.
+            "socket.timeout.ms": 3_000,
+            "topic.metadata.refresh.interval.ms": 1_000,
+        }
+    )
+
+    def on_delivery(error: object, message: Message) -> None:
+        if error is None:
+            acknowledged.append(int(message.value() or b""))
+
+    def send() -> int:
+        sent = 0
+        while not stop.wait(SEND_EVERY_S):
+            producer.produce(topic, str(sent), on_delivery=on_delivery)
+            producer.poll(0)
+            sent += 1
+        producer.flush(PROCESSES_S)
+        return sent
+
+    with ThreadPoolExecutor(1) as thread:
+        sending = thread.submit(send)
+        try:
+            yield acknowledged
+        finally:
+            stop.set()
+    assert acknowledged == list(range(sending.result()))
+
+
+def consume(topic: str) -> list[int]:
+    """All values of partition 0."""
+    settings = {"bootstrap.servers": ON_THE_HOST, "group.id": "none", "enable.partition.eof": True}
+    values: list[int] = []
+    with closing(Consumer(settings)) as consumer:
+        consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
+        while (message := consumer.poll(PROCESSES_S)) is not None:
+            error = message.error()
+            if error is None:
+                values.append(int(message.value() or b""))
+            elif error.code() == KafkaError._PARTITION_EOF:
+                break
+    return values
+
+
+@pytest.mark.parametrize("kind", ["controller", "broker"])
+@pytest.mark.parametrize("failure", FAILURES)
+def test_a_lost_leader_loses_no_record(cluster: None, failure: str, kind: str) -> None:
+    topic = f"{failure}-{kind}"
+    klamm("topics", "create", topic, "-p", "1", "--bootstrap-server", IN_THE_NETWORK)
+    until(lambda: is_whole(topic), "three replicas in sync")
+    with producing(topic) as acknowledged:
+
+        def wait_for_more_records() -> None:
+            count = len(acknowledged) + 50
+            until(lambda: len(acknowledged) >= count, "more records to be acknowledged")
+
+        wait_for_more_records()
+        before: dict[str, int] = {}
+        until(lambda: before.update(leaders(topic, 1)) or before, "the leaders")
+        lost = before[kind]
+        survivor = 2 if lost == 1 else 1
+        fail, repair = (command.format(f"{kind}-{lost}").split() for command in FAILURES[failure])
+        docker(*fail)
+        try:
+            until(lambda: leaders(topic, survivor).get(kind, -1) not in (lost, -1), "a new leader")
+            wait_for_more_records()
+        finally:
+            docker(*repair)
+        until(lambda: is_whole(topic), f"{kind}-{lost} to be back")
+        wait_for_more_records()
+    assert consume(topic) == acknowledged
 
 
 def test_docker_stop_causes_a_clean_shutdown(cluster: None) -> None:

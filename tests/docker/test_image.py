@@ -17,7 +17,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from klamm.cluster.certificate_authority import Authority
-from tests.docker.test_compose import docker, has_engine, health, until
+from tests.deadline import until
+from tests.docker.test_compose import docker, has_engine, health
 
 ROOT = Path(__file__).resolve().parents[2]
 NAME = "klamm-one"
