@@ -14,7 +14,8 @@ Comments in the page, which readers do not see, say the rest:
     <!-- run: klamm up --detach -->         more commands
     <!-- until: klamm status -->            more commands, repeated until they succeed
     <!-- long: it sends for an hour -->     `make sim` runs the page, `make test` does not
-    <!-- needs Docker -->                   the page is skipped if there is no Docker engine
+    <!-- needs Docker -->                   tests/docker runs the rest of this section, as a script
+                                            of its own
 """
 
 import re
@@ -125,6 +126,24 @@ def blocks(text: str) -> list[Block]:
         elif not comment.startswith((LONG, DOCKER)):
             before = comment
     return found
+
+
+def split_at_docker(text: str) -> tuple[str, str]:
+    """Split a page into the part that needs no Docker, and the part that does. The latter goes from
+    its comment to the next heading that is not a subheading. Both keep their line numbers."""
+    plain, with_docker = [], []
+    level, docker_level, in_block = 0, 0, False
+    for line in text.splitlines():
+        in_block ^= line.lstrip().startswith("```")
+        if not in_block and (heading := re.match("#+(?= )", line)):
+            level = len(heading[0])
+            if level <= docker_level:
+                docker_level = 0
+        elif line == f"<!-- {DOCKER} -->":
+            docker_level = level
+        plain.append("" if docker_level else line)
+        with_docker.append(line if docker_level else "")
+    return "\n".join(plain), "\n".join(with_docker)
 
 
 def script(text: str) -> str:

@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 
 from tests.deadline import PROCESSES_S
-from tests.docker.test_compose import compose_command
 from tests.process import doc_pages
 
 pytestmark = pytest.mark.process
@@ -26,38 +25,33 @@ ALONE = ("unshare", "--map-root-user", "--pid", "--fork", "--kill-child", "--mou
 WITH_PORTS = (*ALONE, "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 """The same with a network of its own, where all ports are free."""
 
-OLD_COMPOSE = """\
-docker() {
-  if [ "$1" = compose ]; then shift; docker-compose "$@"; else command docker "$@"; fi
-}
-"""
-"""Lets `docker compose` run docker-compose, where only that is installed."""
 
-
-def pages() -> Iterator[Any]:
+def pages(*, with_docker: bool) -> Iterator[Any]:
+    """Test parameters: of each page, the part that needs Docker, or the other part."""
     for path in doc_pages.PAGES:
-        text = path.read_text()
+        text = doc_pages.split_at_docker(path.read_text())[with_docker]
         if any(block.runs for block in doc_pages.blocks(text)):
             name = str(path.relative_to(doc_pages.ROOT))
-            comments = doc_pages.comments(text)
             marks = [pytest.mark.xdist_group(name)]
-            if any(comment.startswith(doc_pages.LONG) for comment in comments):
+            if any(comment.startswith(doc_pages.LONG) for comment in doc_pages.comments(text)):
                 marks.append(pytest.mark.long)
-            if doc_pages.DOCKER in comments:
-                marks.append(pytest.mark.docker)
             yield pytest.param(text, id=name, marks=marks)
 
 
-@pytest.mark.parametrize("text", list(pages()))
+@pytest.mark.parametrize("text", list(pages(with_docker=False)))
 def test_a_page_works_as_written(text: str, tmp_path: Path) -> None:
-    alone: tuple[str, ...] = WITH_PORTS
-    before = ""
-    if doc_pages.DOCKER in doc_pages.comments(text):
-        alone = ALONE  # Its containers publish their ports in the machine's network.
-        compose = compose_command()
-        if compose is None:
-            pytest.skip("no Docker engine, or no compose, can be had here")
-        before = "" if compose[0] == "docker" else OLD_COMPOSE
+    check_page(text, tmp_path, WITH_PORTS)
+
+
+def check_page(text: str, tmp_path: Path, alone: tuple[str, ...], before: str = "") -> None:
+    """Run a page, and compare the output with what the page shows.
+
+    Args:
+        text: The page.
+        tmp_path: An empty directory.
+        alone: The command that isolates the script: `ALONE` or `WITH_PORTS`.
+        before: Lines for bash that run first.
+    """
     if subprocess.run([*alone, "true"], capture_output=True, check=False).returncode:
         pytest.skip("no namespaces for processes and networks can be had here")
     here, home = tmp_path / "here", tmp_path / "home"

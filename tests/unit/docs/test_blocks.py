@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.process.doc_pages import PAGES, ROOT, blocks, missing, script
+from tests.process.doc_pages import PAGES, ROOT, blocks, missing, script, split_at_docker
 
 
 def test_each_block_is_run_or_says_why_not() -> None:
@@ -71,6 +71,15 @@ until klamm status; do test ! -e $HERE/failed; sleep 0.3; done
 test ! -e $HERE/failed
 """
     )
+
+
+def test_docker_is_needed_until_the_end_of_the_section() -> None:
+    section = "<!-- needs Docker -->\n```\n# a comment\ntwo\n```\n### C\n```\nthree\n```\n"
+    parts = split_at_docker(f"# A\n```\none\n```\n## B\n{section}## D\n```\nfour\n```\n")
+    assert [[(block.line, block.code) for block in blocks(part)] for part in parts] == [
+        [(2, "one\n"), (16, "four\n")],
+        [(7, "# a comment\ntwo\n"), (12, "three\n")],
+    ]
 
 
 def test_only_numbers_that_count_something_must_be_the_same() -> None:

@@ -1,0 +1,37 @@
+"""What the README and the documentation do with Docker works as written.
+
+Skipped if there is no Docker engine. tests/process/doc_pages.py says how a page is run.
+"""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.docker.test_compose import compose_command
+from tests.process.test_doc_pages import ALONE, check_page, pages
+
+pytestmark = pytest.mark.docker
+
+OLD_COMPOSE = """\
+docker() {
+  if [ "$1" != compose ]; then command docker "$@"; return; fi
+  shift
+  docker-compose "${@/#--wait/--detach}"
+  if [[ " $* " = *" --wait "* ]]; then
+    while command docker ps --filter name=klamm- | grep -E 'starting|unhealthy'; do sleep 1; done
+  fi
+}
+"""
+"""Lets `docker compose` run docker-compose 1.29, which lacks `--wait`."""
+
+
+@pytest.mark.parametrize("text", list(pages(with_docker=True)))
+def test_a_page_works_as_written(text: str, tmp_path: Path) -> None:
+    compose = compose_command()
+    if compose is None:
+        pytest.skip("no Docker engine, or no compose, can be had here")
+    if "grpcurl" in text and shutil.which("grpcurl") is None:
+        pytest.skip("grpcurl is not installed")
+    # No network of its own: the containers publish their ports in the machine's network.
+    check_page(text, tmp_path, ALONE, "" if compose[0] == "docker" else OLD_COMPOSE)
