@@ -28,6 +28,7 @@ SERVICES = {
     "grpc.reflection.v1alpha.ServerReflection",
     "klamm.v1.AdminService",
     "klamm.v1.ControllerService",
+    "klamm.v1.LivenessService",
     "klamm.v1.MetadataService",
     "klamm.v1.QuorumService",
 }
