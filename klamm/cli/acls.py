@@ -44,6 +44,21 @@ _HINTS = {
 }
 
 
+Topic = Annotated[
+    str | None, typer.Option("--topic", metavar="NAME", help="Check access to this topic.")
+]
+Group = Annotated[
+    str | None, typer.Option("--group", metavar="NAME", help="Check access to this group.")
+]
+TransactionalId = Annotated[
+    str | None,
+    typer.Option(
+        "--transactional-id", metavar="NAME", help="Check access to this transactional id."
+    ),
+]
+Cluster = Annotated[bool, typer.Option("--cluster", help="Check access to the cluster itself.")]
+
+
 @app.callback()
 def _acls() -> None:
     """Show what ACLs, the permissions of users, allow."""
@@ -57,21 +72,10 @@ def check(
     operation: Annotated[
         str, typer.Option("--operation", metavar="OPERATION", help="The operation: read, write, …")
     ],
-    topic: Annotated[
-        str | None, typer.Option("--topic", metavar="NAME", help="Check access to this topic.")
-    ] = None,
-    group: Annotated[
-        str | None, typer.Option("--group", metavar="NAME", help="Check access to this group.")
-    ] = None,
-    transactional_id: Annotated[
-        str | None,
-        typer.Option(
-            "--transactional-id", metavar="NAME", help="Check access to this transactional id."
-        ),
-    ] = None,
-    cluster: Annotated[
-        bool, typer.Option("--cluster", help="Check access to the cluster itself.")
-    ] = False,
+    topic: Topic = None,
+    group: Group = None,
+    transactional_id: TransactionalId = None,
+    cluster: Cluster = False,
     host: Annotated[
         str | None,
         typer.Option("--host", metavar="IP", help="The client's IP address. [default: any]"),

@@ -43,6 +43,19 @@ NodeArgument = Annotated[
     typer.Argument(metavar="NODE", help="controller-1, broker-2, …", autocompletion=_node_names),
 ]
 
+ControllersOption = Annotated[
+    int | None,
+    typer.Option(
+        "--controllers",
+        min=1,
+        max=CONTROLLERS_MAX,
+        help="The number of controllers. [default: 3]",
+    ),
+]
+BrokersOption = Annotated[
+    int | None,
+    typer.Option("--brokers", min=1, max=BROKERS_MAX, help="The number of brokers. [default: 3]"),
+]
 BasePortOption = Annotated[
     int | None,
     typer.Option(
@@ -104,21 +117,8 @@ def add_to(app: typer.Typer) -> None:
 
 
 def up(
-    controllers: Annotated[
-        int | None,
-        typer.Option(
-            "--controllers",
-            min=1,
-            max=CONTROLLERS_MAX,
-            help="The number of controllers. [default: 3]",
-        ),
-    ] = None,
-    brokers: Annotated[
-        int | None,
-        typer.Option(
-            "--brokers", min=1, max=BROKERS_MAX, help="The number of brokers. [default: 3]"
-        ),
-    ] = None,
+    controllers: ControllersOption = None,
+    brokers: BrokersOption = None,
     directory: Annotated[
         Path | None,
         typer.Option(

@@ -22,6 +22,17 @@ PROGRESS_INTERVAL_MS = 100
 CONTROL_RECORDS = ("leader_change", "voters", "snapshot_header", "snapshot_footer")
 
 
+AtOption = Annotated[
+    int | None,
+    typer.Option(
+        "--at",
+        min=0,
+        metavar="OFFSET",
+        help="With --image: print the metadata as it was before this offset.",
+    ),
+]
+
+
 @app.callback()
 def _metadata() -> None:
     """Show, back up and restore the cluster's metadata."""
@@ -44,15 +55,7 @@ def dump(
     image: Annotated[
         bool, typer.Option("--image", help="Print the current metadata, not the records.")
     ] = False,
-    at: Annotated[
-        int | None,
-        typer.Option(
-            "--at",
-            min=0,
-            metavar="OFFSET",
-            help="With --image: print the metadata as it was before this offset.",
-        ),
-    ] = None,
+    at: AtOption = None,
     log_dir: Annotated[
         Path | None,
         typer.Option("--log-dir", help="Read a node's files, a .checkpoint or a backup."),

@@ -93,11 +93,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
         help="For --generate: the ids of the brokers to move the partitions to.",
     )
     add("--disable-rack-aware", action="store_true", help="Ignore the racks of brokers.")
-    add(
-        "--additional",
-        action="store_true",
-        help="Start the moves even if other moves are in progress.",
-    )
+    add("--additional", action="store_true", help="Start even if other moves are in progress.")
     add(
         "--throttle",
         type=int,
