@@ -27,7 +27,8 @@ class Trigger:
         """Whether a snapshot is due, given the bytes and milliseconds since the last snapshot.
         Never if nothing was committed since.
 
-        Args: `latest_bytes` is the size of the last snapshot; 0 if there is none.
+        Args:
+            latest_bytes: The size of the last snapshot; 0 if there is none.
         """
         if since_bytes <= 0:
             return False

@@ -6,7 +6,7 @@ this package.
           │
     kafka_client    requests to any broker, to a leader, to a coordinator
           │
-    error_descriptions    Kafka's descriptions of error codes
+    error_descriptions    Kafka's descriptions of error codes, from error_codes.tsv
 
     kafka         Klamm's producer and consumer, with confluent-kafka
     librdkafka    converts the configuration of Java clients to librdkafka's

@@ -60,7 +60,8 @@ def plan(
     for broker_id in constraints.to:
         if broker_id not in known:
             raise CommandError(
-                f"Broker {broker_id} is not available: `klamm brokers list` shows all."
+                f"Broker {broker_id} is not available: `klamm brokers list` shows all brokers and "
+                "their states."
             )
     return _Plan(partitions, known, constraints).moves()
 

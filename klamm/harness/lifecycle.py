@@ -149,7 +149,8 @@ def start_detached(request: Request, say: Say, serve_http: ServeHttp | None = No
 
 
 def _leave_terminal(log_file: Path) -> None:
-    """Let neither Ctrl-C nor the end of the terminal reach this process, and write to a file."""
+    """Detach this process from the terminal, so that neither Ctrl-C nor SIGHUP reaches it, and
+    redirect its output to the log file."""
     os.setsid()
     with open(os.devnull, "rb") as nothing, log_file.open("ab") as log:
         os.dup2(nothing.fileno(), STDIN)
@@ -213,7 +214,8 @@ def stop(directory: Path) -> bool:
     """Stop the cluster, and wait until it has stopped. Returns False if it was not running.
 
     Raises:
-        CommandError: It did not stop in time, or there is no cluster in this directory.
+        CommandError: The cluster did not stop before the timeout, or there is no cluster in this
+            directory.
     """
     cluster_file.read(directory)
     try:
@@ -227,8 +229,8 @@ def stop(directory: Path) -> bool:
 
 
 def _stop_orphans(directory: Path) -> bool:
-    """Stop the nodes of a killed supervisor by signals, brokers first. Returns False if there were
-    none."""
+    """Stop the nodes of a killed supervisor by signals, brokers first. Returns False if no node was
+    running."""
     cluster = cluster_file.read(directory)
     any_ran = False
     for rows in (cluster.brokers, cluster.controllers):
@@ -253,7 +255,7 @@ def _wait_ended(nodes: Sequence[RunningNode], directory: Path) -> bool:
 
 
 def _wait(condition: Callable[[], bool], timeout_s: float) -> bool:
-    """Wait until `condition` holds. Returns False if it did not in time."""
+    """Wait until `condition` holds. Returns False after the timeout."""
 
     async def poll() -> bool:
         try:

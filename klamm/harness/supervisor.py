@@ -40,7 +40,7 @@ class Supervisor:
     """Runs a cluster until a signal, `klamm down`, `stop` or its directory's deletion ends it."""
 
     def __init__(self, cluster: LocalCluster) -> None:
-        """Call it in the event loop that is to run the cluster."""
+        """Create the supervisor in the event loop that will run the cluster."""
         self.cluster = cluster
         self.harness = Harness(cluster, asyncio.get_running_loop())
         self._stopping = asyncio.Event()
@@ -94,8 +94,8 @@ class Supervisor:
         self._stopping.set()
 
     def _write_file(self, *, up: bool) -> None:
-        """Write the address of the socket. `up` is True once everything has started and was
-        printed."""
+        """Write the address of the socket. `up` is True once all nodes have started and their
+        addresses were printed."""
         content = {"pid": os.getpid(), "up": up, "socket": str(self._socket_path)}
         replace_file(self.cluster.layout.directory / SUPERVISOR_FILE, json.dumps(content) + "\n")
 

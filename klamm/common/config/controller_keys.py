@@ -101,8 +101,8 @@ CONTROLLER_KEYS: KeyTable = table(
         "metadata.log.max.record.bytes.between.snapshots",
         20_971_520,
         "A snapshot is written when this many bytes have been committed since the last snapshot. "
-        "If that snapshot is smaller than this value, its size is the threshold instead, but at "
-        "least 256 KiB.",
+        "It is written earlier if these bytes exceed both 256 KiB and a quarter of the last "
+        "snapshot's size.",
         low=1,
     ),
     _controller.long(
