@@ -106,7 +106,7 @@ def test_time_passes(api: httpx.Client, directory: str) -> None:
     assert klamm("produce", "orders", "--dir", directory, typed="apples\n")[0] == 0
     assert api.post("/advance", json={"days": 8, "clients": True}).status_code == 204
     assert values(directory) == []
-    assert any("passed for clients and what" in line for line in api.get("/timeline").json())
+    assert any("passed for clients and stored" in line for line in api.get("/timeline").json())
     refused = api.post("/advance", json={"clients": True})
     assert (refused.status_code, "1 ms to 36,500 days" in refused.text) == (422, True)
 
