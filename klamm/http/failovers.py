@@ -119,12 +119,15 @@ def of_decision(decision: Decision) -> Iterator[Mark]:
     for key, name, before, after in decision.changes:
         if name == ACTIVE_CONTROLLER and after is not None:
             kind = Kind.ELECTION if decision.offset else Kind.FIRST_ELECTION
-            yield Mark(at_ms, after.replace(" ", "-"), kind, "elected")
+            text = "elected"
+            if before is not None and before != after:
+                text += f" in place of {_node(before)}"
+            yield Mark(at_ms, _node(after), kind, text)
         elif name == STATE and after in BROKER_STATES:
             kind, text = BROKER_STATES[after]
             if decision.who != key.name and decision.request in FENCING_CAUSES:
                 text += f": {FENCING_CAUSES[decision.request]}"
-            yield Mark(at_ms, key.name.replace(" ", "-"), kind, text)
+            yield Mark(at_ms, _node(key.name), kind, text)
         elif name == LEADER and before is not None:  # Otherwise, the partition is new.
             broker, kind = (before, Kind.OFFLINE) if after == "none" else (after, Kind.LEADERS)
             partitions.setdefault((f"broker-{broker}", kind), []).append(key)
@@ -166,6 +169,11 @@ def group(marks: Iterable[Mark]) -> list[Failover]:
         failover.steps = failover.steps[-room:] if room else []
         room -= len(failover.steps)
     return [failover for failover in found if failover.steps]
+
+
+def _node(name: str) -> str:
+    """The page's name of a node: `broker-1` for the history's `broker 1`."""
+    return name.replace(" ", "-")
 
 
 class _Nodes:

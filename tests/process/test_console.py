@@ -122,7 +122,7 @@ def test_failovers_are_shown(page: webdriver.Chrome) -> None:
     elected = text(page, "summary").split()[0]
     assert max(lane(page, active)) < max(lane(page, elected))
     assert [*lane(page, active).values()][-1] == "killed"
-    assert [*lane(page, elected).values()][-1] == "elected"
+    assert [*lane(page, elected).values()][-1] == f"elected in place of {active}"
 
     press(page, "pause broker-1")
     until(lambda: "broker-1 fenced after" in text(page, "lanes"), "the fencing")

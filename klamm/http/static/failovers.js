@@ -20,7 +20,7 @@ export function showFailovers(failovers, nodes, isLocal) {
     lane.append(heading("row", name, "node"), ...steps.map(step => cell(name, step)));
     return lane;
   }));
-  if (wasAtEnd) box.scrollLeft = box.scrollWidth;   // Who reads an earlier failover stays there.
+  if (wasAtEnd) box.scrollLeft = box.scrollWidth;   // A reader of an earlier failover keeps the place.
 }
 
 function title({at_ms, steps, replaced_ms}) {

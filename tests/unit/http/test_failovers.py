@@ -64,12 +64,21 @@ def test_the_marks_of_a_decision(
     assert list(failovers.of_decision(decision)) == [Mark(2_000, *mark) for mark in expected]
 
 
-@pytest.mark.parametrize(("offset", "kind"), [(0, Kind.FIRST_ELECTION), (90, Kind.ELECTION)])
-def test_only_the_election_that_begins_the_log_is_the_first(offset: int, kind: Kind) -> None:
-    change = records.LeaderChangeRecord(leader_id=3)
-    event = pb.WatchEvent(offset=offset, timestamp_ms=5, leader_change=change)
-    (decision,) = History().decisions([event])
-    assert list(failovers.of_decision(decision)) == [Mark(5, "controller-3", kind, "elected")]
+@pytest.mark.parametrize(
+    ("leader_by_offset", "kind", "text"),
+    [
+        ({0: 3}, Kind.FIRST_ELECTION, "elected"),
+        ({90: 3}, Kind.ELECTION, "elected"),  # The log before it is compacted.
+        ({0: 3, 90: 3}, Kind.ELECTION, "elected"),
+        ({0: 1, 90: 3}, Kind.ELECTION, "elected in place of controller-1"),
+    ],
+)
+def test_the_mark_of_an_election(leader_by_offset: dict[int, int], kind: Kind, text: str) -> None:
+    *_, decision = History().decisions(
+        pb.WatchEvent(offset=offset, leader_change=records.LeaderChangeRecord(leader_id=leader))
+        for offset, leader in leader_by_offset.items()
+    )
+    assert list(failovers.of_decision(decision)) == [Mark(0, "controller-3", kind, text)]
 
 
 @pytest.mark.parametrize(
