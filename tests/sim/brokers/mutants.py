@@ -82,8 +82,10 @@ def _forgotten(known: Transaction, new_id: int, now_ms: int) -> Transaction:
     )
 
 
-def _any_epoch(producers: producer_state.Producers, batch: producer_state.Incoming) -> Any:
-    verdict = _check(producers, batch)
+def _any_epoch(
+    producers: producer_state.Producers, batch: producer_state.Incoming, **more: Any
+) -> Any:
+    verdict = _check(producers, batch, **more)
     return ErrorCode.NONE if verdict is ErrorCode.INVALID_PRODUCER_EPOCH else verdict
 
 

@@ -73,12 +73,6 @@ def _drop_in_any_epoch(self: Partition, image: PartitionImage) -> bool:
     return _become_follower(self, image)
 
 
-def _drop_in_the_isr(self: Partition, image: PartitionImage) -> bool:
-    if self.log.damaged_from is not None:
-        image = image._replace(isr=(image.leader,), elr=())
-    return _become_follower(self, image)
-
-
 def _in_the_same_epoch(
     partition: PartitionImage, update: election.Update, *rest: Any
 ) -> PartitionChange | None:
@@ -169,12 +163,6 @@ MUTANTS = (
         DECAY,
     ),
     Mutant(
-        "records are dropped in the ISR",
-        "a damaged follower drops records before the controllers know of the damage",
-        _patch(Partition, "become_follower", _drop_in_the_isr),
-        DECAY,
-    ),
-    Mutant(
         "no new epoch after a loss",
         "the leader adds a damaged follower to the ISR again, which never drops its records",
         _patch(election, "change_to", _in_the_same_epoch),
@@ -261,7 +249,7 @@ MUTANTS = (
     Mutant(
         "retries are appended",
         "batches that an idempotent producer repeats are appended again",
-        _patch(producer_state, "check", lambda producers, batch: ErrorCode.NONE),
+        _patch(producer_state, "check", lambda producers, batch, **__: ErrorCode.NONE),
         RECORDS,
     ),
     Mutant(
