@@ -50,8 +50,12 @@ class Relay:
             start_new_session=True,
         )
         assert process.stdout is not None
-        async with asyncio.timeout(REQUEST_TIMEOUT_S):
-            port, password = (await process.stdout.readline()).decode().split()
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                port, password = (await process.stdout.readline()).decode().split()
+        except BaseException:
+            await cls(process, 0, "").close()
+            raise
         return cls(process, int(port), password)
 
     def environment(self, node: str) -> Mapping[str, str]:

@@ -20,6 +20,9 @@ Result = TypeVar("Result")
 TIMEOUT_S = 30.0
 """The timeout of each request and each wait, unless an operation has an argument for it."""
 
+CANCEL_TIMEOUT_S = 5.0
+"""How long the event loop waits for cancelled operations before it is closed."""
+
 OPERATION_TIMEOUT_S = 4 * TIMEOUT_S
 """The timeout of a whole operation. Its steps time out earlier, with a better error message."""
 
@@ -130,6 +133,15 @@ def loop_in_thread() -> Iterator[asyncio.AbstractEventLoop]:
     try:
         yield loop
     finally:
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join()
-        loop.close()
+        try:
+            asyncio.run_coroutine_threadsafe(_wait_for_cancelled_tasks(), loop).result()
+        finally:
+            loop.call_soon_threadsafe(loop.stop)
+            thread.join()
+            loop.close()
+
+
+async def _wait_for_cancelled_tasks() -> None:
+    """An operation that Ctrl-C has interrupted may still be ending a process that it started."""
+    if cancelled := [task for task in asyncio.all_tasks() if task.cancelling()]:
+        await asyncio.wait(cancelled, timeout=CANCEL_TIMEOUT_S)

@@ -5,11 +5,14 @@ import base64
 import socket
 import subprocess
 import sys
+from concurrent.futures import Future
+from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
 
 from klamm.cluster import relay
+from klamm.harness.harness import loop_in_thread
 from tests.deadline import DEADLINE_S
 
 
@@ -55,3 +58,21 @@ async def test_callers_without_the_password_are_not_connected(
     finally:
         await started.close()
     assert capfd.readouterr().err == ""
+
+
+def test_an_interrupted_start_ends_the_process_before_its_loop_is_closed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Otherwise asyncio complains about the closed loop when the process ends, as after Ctrl-C."""
+    create, started = asyncio.create_subprocess_exec, Future[asyncio.subprocess.Process]()
+
+    async def create_silent(*_: str, **options: Any) -> asyncio.subprocess.Process:
+        started.set_result(await create("cat", **options))
+        return started.result()
+
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", create_silent)
+    with loop_in_thread() as loop:
+        starting = asyncio.run_coroutine_threadsafe(relay.Relay.start(), loop)
+        process = started.result(DEADLINE_S)
+        starting.cancel()
+    assert process.returncode is not None
