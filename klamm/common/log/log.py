@@ -184,6 +184,15 @@ class Log:
         return False
 
     @property
+    def has_unwritten_start(self) -> bool:
+        """Whether segments were deleted since the last `checkpoint`, so that `open` would take them
+        for lost."""
+        if self._checkpoint is None or self._missing_from is not None:
+            return False
+        written = self._checkpoint.log_start_offset
+        return written is not None and written < self.log_start_offset
+
+    @property
     def size_bytes(self) -> int:
         return sum(segment.size_bytes for segment in self._segments)
 
@@ -534,7 +543,8 @@ class Log:
     def close(self, *, durably: bool = True) -> None:
         """Flush, write indexes and the checkpoint, and close the files.
 
-        If the log has failed or is empty, the files are only closed.
+        If the log has failed, the files are only closed. For an empty log, at most its start offset
+        is written.
 
         Args:
             durably: If False, the indexes are not synced. After a power failure, `open` then has
@@ -553,6 +563,8 @@ class Log:
                     self._segments.active.write_indexes()
                 if durably:
                     self.checkpoint()
+            if self._failure.reason is None and self.has_unwritten_start:
+                self.checkpoint()
         finally:
             self.abandon()
 

@@ -20,6 +20,7 @@ from broker.replica.storage import HIGH_WATERMARKS, PARTITION_METADATA
 from klamm.common.errors import ApiError, ErrorCode, StartError
 from klamm.common.ids import Epoch, Offset, TopicPartition
 from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
+from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.common.log.record_batch import assign_offsets
 from tests.deadline import DEADLINE_S
 from tests.sim.disk import SimFiles
@@ -274,3 +275,34 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     assert (the_one(again).log.end_offset, the_one(again).high_watermark) == (3, 2)
     assert not again.manager._storage.waiting
     assert {perhaps for _, _, perhaps in again.losses.reported} == {True}
+
+
+@SHORT
+@pytest.mark.parametrize("deleted", [1, 2], ids=["one segment", "all records"])
+@pytest.mark.parametrize("is_checkpointed", [False, True])
+async def test_segments_that_expired_without_a_checkpoint_are_not_taken_for_lost(
+    replicas: Replicas, files: SimFiles, code: int, deleted: int, is_checkpointed: bool
+) -> None:
+    """Retention deletes segments even if it cannot write down the new log start offset."""
+    image = partition_image(replicas=(ME,))
+    replicas.publish(image)
+    held = the_one(replicas)
+    for value in (b"1", b"2"):
+        append(replicas, value)
+        held.log.roll()
+    held.delete_before(Offset(deleted))
+    files.fail("append", code, path=LEADER_EPOCH_CHECKPOINT, once=False)
+    await maintenance._expire(held)
+    files.heal()
+    if is_checkpointed:
+        await maintenance._checkpoint(held, replicas.manager._storage)
+    await replicas.manager.stop()
+
+    for _ in range(2):
+        again = replicas_on(replicas.directory, files)
+        await again.manager.load()
+        again.publish(image)
+        log = the_one(again).log
+        assert (log.log_start_offset, log.damaged_from) == (deleted, None)
+        append(again, b"3")
+        files.kill()
