@@ -324,7 +324,7 @@ class _Peer:
         self._wrong_peer = False
         self.pinging: asyncio.Task[None] | None = None
         self.is_lost = False
-        """Whether it has responded to pings, and no longer does."""
+        """Whether it has stopped responding to pings, and has not been reached again since."""
         self.earlier_leader: tuple[NodeId, Epoch] | None = None
         """The leader and epoch in its last response, if that epoch is earlier than this node's."""
 
@@ -437,6 +437,8 @@ class _Peer:
                 _log.info("pings ended", peer=self.node_id)
                 self.is_lost = True
                 self.lose_stream()
+            elif self.is_connected:  # It has responded on the usual connection.
+                self.is_lost = False
 
     def lose_stream(self) -> None:
         """End the stream, and post StreamLost."""
