@@ -350,7 +350,7 @@ class ControllerClient:
             voters = [voter.node_id for voter in quorum.current_voters]
             if quorum.responder_id == quorum.leader_id and quorum.leader_id in voters:
                 return quorum
-            self.controllers.try_another()
+            self.controllers.avoid(node)
             raise UnreachableError(f"no leader has described the quorum within {timeout_ms} ms")
 
         return await self._query(call, timeout_ms)
@@ -497,12 +497,13 @@ class ControllerClient:
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
 
         async def attempt() -> Response:
-            asked = [asyncio.create_task(ask())]
+            node = self.controllers.any()
+            asked = [asyncio.create_task(ask(node))]
             try:
                 done, _ = await asyncio.wait(asked, timeout=SLOW_QUERY_MS / 1_000)
                 if not done and len(self.controllers.addresses) > 1:
-                    self.controllers.try_another()
-                    asked.append(asyncio.create_task(ask()))
+                    self.controllers.avoid(node)
+                    asked.append(asyncio.create_task(ask(self.controllers.any())))
                 for first in asyncio.as_completed(asked):
                     with suppress(KlammError):
                         return await first
@@ -511,13 +512,12 @@ class ControllerClient:
                 for task in asked:
                     task.cancel()
 
-        async def ask() -> Response:
+        async def ask(node: Node) -> Response:
             timeout = min(self._left(deadline_ms), READ_ATTEMPT_MS_MAX) / 1_000
-            node = self.controllers.any()
             try:
                 answer = await call(node, timeout)
             except grpc.aio.AioRpcError as error:
-                self.controllers.try_another()
+                self.controllers.avoid(node)
                 failure = from_call(error)
                 if isinstance(failure, UnreachableError):
                     self.controllers.mark_unreachable(node.address)

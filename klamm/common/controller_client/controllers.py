@@ -126,6 +126,12 @@ class Controllers:
         """Use the next controller for queries, because this one failed or lags behind."""
         self._next_any += 1
 
+    def avoid(self, node: Node) -> None:
+        """As `try_another`, unless `node` is no longer the current controller for queries. So
+        several queries that fail there together do not lead back to it."""
+        if self.any().address == node.address:
+            self.try_another()
+
     def leader_lost(self, leader: Leader) -> None:
         """The connection to `leader` broke: search again, unless another leader is known
         already."""

@@ -74,6 +74,8 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
         self.hang = asyncio.Event()
         """While this is cleared, changes get no response."""
         self.hang.set()
+        self.is_frozen = False
+        """Queries get no response."""
         add: dict[str, Callable[[FakeController, grpc.aio.Server], None]] = {
             "klamm.v1.MetadataService": add_MetadataServiceServicer_to_server,
             "klamm.v1.AdminService": add_AdminServiceServicer_to_server,
@@ -111,6 +113,8 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
 
     async def DescribeCluster(self, request: Any, context: Any) -> Any:
         self.calls.append("DescribeCluster")
+        if self.is_frozen:
+            await asyncio.get_running_loop().create_future()
         return metadata_pb2.DescribeClusterResponse(header=self._header())
 
     async def Session(self, requests: Any, context: Any) -> Any:

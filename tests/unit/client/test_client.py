@@ -267,6 +267,18 @@ async def test_queries_are_repeated_at_another_controller(world: World) -> None:
     assert response.header.responder_id != served.node_id
 
 
+async def test_concurrent_queries_do_not_return_to_a_frozen_controller(world: World) -> None:
+    _, controllers, client = world
+    first = client.controllers.any().address
+    (frozen,) = (controller for controller in controllers.values() if controller.address == first)
+    frozen.is_frozen = True
+    await asyncio.gather(
+        *(client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS) for _ in controllers)
+    )
+    await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
+    assert frozen.calls.count("DescribeCluster") <= len(controllers)
+
+
 async def test_a_watch_continues_at_another_controller_without_a_gap(world: World) -> None:
     _, controllers, client = world
     seen: list[int] = []
