@@ -159,7 +159,10 @@ class Sessions:
         silent_ms = session.last_contact_ms + timeout_ms
         if session.disconnected_ms is None:
             return silent_ms
-        return min(silent_ms, session.disconnected_ms + self._grace_ms)
+        closed_ms = session.disconnected_ms + self._grace_ms
+        if session.broker_id in self._pinged:  # Its process runs, and may still have a lease.
+            closed_ms = max(closed_ms, session.last_contact_ms + session.fence_after_ms)
+        return min(silent_ms, closed_ms)
 
     def without_contact(self) -> tuple[Session, ...]:
         """Sessions of brokers that have not contacted this leader yet."""

@@ -37,8 +37,8 @@ HEARTBEAT_INTERVAL_MS = 125
 
 LEASE_MS = 400
 """If the controller has responded to a heartbeat, it does not fence the broker for at least this
-time from when the heartbeat was sent, unless the stream of heartbeats ends. Then the broker is
-fenced after `klamm.broker.session.grace.ms`, and gives up its lease as soon as it notices."""
+time from when the heartbeat was sent, unless both of the broker's connections are closed, as when
+its process ends. Then it is fenced after `klamm.broker.session.grace.ms`."""
 
 FENCE_AFTER_MS = 700
 """A broker without a connection with pings is fenced this long after its last heartbeat. In the

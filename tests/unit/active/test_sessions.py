@@ -46,6 +46,18 @@ def test_a_broker_is_fenced_early_only_if_both_heartbeats_and_pings_have_stopped
     assert held.next_deadline_ms() == 600 + TIMEOUT_MS, "its link is too slow for pings"
 
 
+def test_a_broker_that_responds_to_pings_is_not_fenced_before_its_lease_has_ended() -> None:
+    """It may not know that its stream of heartbeats was closed."""
+    held = sessions()
+    stream = held.on_stream_opened(ONE, EPOCH[ONE], 0)
+    held.on_pings_began(ONE)
+    held.on_heartbeat(ONE, EPOCH[ONE], Offset(5), 100, fence_after_ms=700)
+    held.on_stream_closed(ONE, stream, 200)
+    assert held.next_deadline_ms() == 800
+    held.on_pings_ended(ONE)
+    assert held.next_deadline_ms() == 200 + GRACE_MS
+
+
 def test_a_session_ends_after_the_grace_period_if_its_stream_breaks() -> None:
     held = sessions()
     stream = held.on_stream_opened(ONE, Offset(3), 100)
