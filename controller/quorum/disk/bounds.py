@@ -17,6 +17,7 @@ distrust      Why the log is not complete: it has lost acknowledged records, and
 """
 
 import asyncio
+import threading
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -110,16 +111,18 @@ class BoundsFile:
         self._files = files
         self._path = metadata_log_dir / QUORUM_BOUNDS
         self._lock = asyncio.Lock()
-        self._write_in_thread = partial(wrap(write_atomically), executor=FSYNC_THREADS)
+        self._write_in_thread = partial(wrap(self._write_file), executor=FSYNC_THREADS)
+        self._writing = threading.Lock()
+        """The thread of a cancelled call may still be writing when the controller stops."""
         self._reached = (bounds.end_offset, bounds.epoch)
 
     def write_now(self, bounds: Bounds) -> None:
-        """Write the file, durably. Only allowed while no other method runs.
+        """Write the file, durably. Only allowed when all other calls have ended, or were cancelled.
 
         Raises:
             OSError: The disk failed.
         """
-        write_atomically(self._files, self._path, bounds.encode())
+        self._write_file(bounds)
         self.bounds = bounds
         self._reached = (bounds.end_offset, bounds.epoch)
 
@@ -182,8 +185,12 @@ class BoundsFile:
 
     async def _write(self, bounds: Bounds) -> None:
         if bounds != self.bounds:
-            await self._write_in_thread(self._files, self._path, bounds.encode())
+            await self._write_in_thread(bounds)
             self.bounds = bounds
+
+    def _write_file(self, bounds: Bounds) -> None:
+        with self._writing:
+            write_atomically(self._files, self._path, bounds.encode())
 
 
 def _number(value: object) -> int:
