@@ -2,6 +2,7 @@
 (KIP-219)."""
 
 import asyncio
+import socket
 from typing import Any
 
 import pytest
@@ -97,8 +98,11 @@ async def test_addresses_with_too_many_new_connections_are_throttled(ip: str) ->
     are accepted again."""
     _, connections = with_quota(ip=ip)
     async with listening({COORDINATOR: slow_down}, None, connections) as it:
-        await seconds(await connect(it), "first")
-        second = await connect(it)
+        # Both are in the listener's backlog before it accepts one, so they are in the same window.
+        address = "127.0.0.1", it.ports["PLAINTEXT"]
+        sockets = [socket.create_connection(address) for _ in range(2)]
+        first, second = [RawClient(*await asyncio.open_connection(sock=one)) for one in sockets]
+        await seconds(first, "first")
         second.writer.write(second.frame(COORDINATOR, VERSION, ask("second")))
         assert await second.is_closed()
         await seconds(await connect(it), "third")
