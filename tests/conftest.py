@@ -8,7 +8,7 @@ from hypothesis import settings
 
 from klamm.common.collector import YOUNG_OBJECTS_MAX
 from klamm.common.net import descriptors
-from klamm.pytest_plugin import SHARED
+from klamm.pytest_fixtures import SHARED
 
 # A machine that others use may stand still in the middle of an example: a property has no deadline,
 # and a test that hangs has pytest's.

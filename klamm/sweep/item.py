@@ -12,6 +12,7 @@ import traceback
 from collections.abc import Generator
 from functools import partial
 from types import FrameType
+from typing import Any
 
 import pytest
 from _pytest.runner import runtestprotocol
@@ -44,31 +45,29 @@ class SweptRun:
         self._began_s = 0.0
         self._has_passed = False
 
-    @pytest.hookimpl(wrapper=True)
+    @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(
-        self, fixturedef: pytest.FixtureDef[object]
-    ) -> Generator[None, object, object]:
+        self, fixturedef: "pytest.FixtureDef[object]"
+    ) -> Generator[None, Any, None]:
         """Begin when the cluster is ready: other fixtures can have parts of the application."""
-        value = yield
+        outcome = yield
+        value = None if outcome.excinfo else outcome.get_result()
         if fixturedef.argname == "kafka" and isinstance(value, Cluster):
             self._kafka, self._began_s = value, time.time()
             if self._fault is None:
                 cluster.start_recording(value)
             else:
                 self._injected = cluster.inject(value, self._fault)
-        return value
 
-    @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_setup(self) -> Generator[None, object, object]:
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_setup(self) -> Generator[None, Any, None]:
         """Count the requests of fixtures, which a fault that is set in the test does not see."""
-        try:
-            return (yield)
-        finally:
-            if self._injected is not None:
-                self.result.by_fixtures = self._injected.matches
+        yield
+        if self._injected is not None:
+            self.result.by_fixtures = self._injected.matches
 
-    @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_call(self, item: pytest.Item) -> Generator[None, object, object]:
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_call(self, item: pytest.Item) -> Generator[None, Any, None]:
         """End the test function after the time limit."""
 
         def stop(_: int, __: FrameType | None) -> None:
@@ -79,26 +78,23 @@ class SweptRun:
         before = signal.signal(signal.SIGALRM, stop)
         signal.setitimer(signal.ITIMER_REAL, self._limit_s, STOP_AGAIN_S)
         try:
-            result = yield
-            self._has_passed = True
-            return result
-        except AssertionError as error:
-            *_, (frame, _) = traceback.walk_tb(error.__traceback__)
-            self.result.is_assertion = frame.f_code.co_filename == str(item.path)
-            raise
+            outcome = yield
+            self._has_passed = outcome.excinfo is None
+            if outcome.excinfo and isinstance(error := outcome.excinfo[1], AssertionError):
+                *_, (frame, _) = traceback.walk_tb(error.__traceback__)
+                self.result.is_assertion = frame.f_code.co_filename == str(item.path)
         finally:
             signal.setitimer(signal.ITIMER_REAL, 0)
             signal.signal(signal.SIGALRM, before)
             self.result.took_s = time.monotonic() - began_s
 
-    @pytest.hookimpl(wrapper=True, tryfirst=True)
-    def pytest_runtest_teardown(self) -> Generator[None, object, object]:
+    @pytest.hookimpl(hookwrapper=True, tryfirst=True)
+    def pytest_runtest_teardown(self) -> Generator[None, Any, None]:
         """Look at the cluster before its fixture ends, which it must do in any case."""
         try:
             self._look_at_cluster()
         finally:
-            result = yield
-        return result
+            yield
 
     def _look_at_cluster(self) -> None:
         if self._kafka is not None and self._injected is None:

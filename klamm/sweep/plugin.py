@@ -14,9 +14,12 @@ import pytest
 
 if TYPE_CHECKING:  # As in `klamm.pytest_plugin`.
     from klamm.sweep.report import Report
+    from klamm.testing import Cluster
 
 SECONDS = 30.0
 
+CLUSTER: "pytest.StashKey[Cluster]" = pytest.StashKey()
+"""In the stash of a test: the running cluster that it uses. `klamm.pytest_fixtures` sets it."""
 REPORTS = pytest.StashKey[list["Report"]]()
 FROM_WORKERS = pytest.StashKey[TemporaryDirectory[str]]()
 """Has the workers' files."""
@@ -51,11 +54,12 @@ def pytest_configure_node(node: Any) -> None:
     stash = node.config.stash
     if FROM_WORKERS not in stash:
         stash[FROM_WORKERS] = TemporaryDirectory(prefix="klamm-sweep-")
+        node.config.add_cleanup(stash[FROM_WORKERS].cleanup)
     node.workerinput[FILE] = str(Path(stash[FROM_WORKERS].name, node.gateway.id))
 
 
-@pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+@pytest.hookimpl(hookwrapper=True, tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, None]:
     """Sweep before the test runs as usual, which reports whether it passes."""
     is_wanted = item.config.getoption("klamm_sweep")
     for marker in reversed([*item.iter_markers("klamm")]):  # The closest one decides.
@@ -71,7 +75,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         finally:
             if file := getattr(item.config, "workerinput", {}).get(FILE):
                 Path(file).write_text(json.dumps(_texts(item.config)))
-    return (yield)
+    yield
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
@@ -81,7 +85,7 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 
 
 def pytest_terminal_summary(
-    terminalreporter: pytest.TerminalReporter, config: pytest.Config
+    terminalreporter: "pytest.TerminalReporter", config: pytest.Config
 ) -> None:
     if texts := _texts(config):
         terminalreporter.section("what breaks if Kafka fails")

@@ -9,7 +9,7 @@
         assert kafka.records("orders") == ["three apples"]
 
 With pytest, the fixture `kafka` is such a cluster, and `async_kafka` the same for coroutines: see
-`klamm.pytest_plugin`.
+`klamm.pytest_fixtures`.
 
     cluster    `Cluster`, whose methods run the operations of `klamm.harness` and block
     faults     the result of `Cluster.fault`

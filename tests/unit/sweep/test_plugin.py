@@ -70,7 +70,7 @@ def test_markers_for_the_sweep_and_for_the_cluster_do_not_hide_one_another(
         def close(self) -> None:
             pass
 
-    monkeypatch.setattr("klamm.pytest_plugin._start_cluster", lambda _, **asked: Asked(asked))
+    monkeypatch.setattr("klamm.pytest_fixtures._start_cluster", lambda _, **asked: Asked(asked))
     tests = """
 del kafka
 
