@@ -1,13 +1,13 @@
 """Options that several commands have in common."""
 
-from enum import Enum
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 
-class Output(Enum):
+class Output(StrEnum):
     """The output format."""
 
     TABLE = "table"

@@ -4,7 +4,8 @@ import sys
 from argparse import Namespace
 from collections.abc import Iterable, Sequence
 
-from confluent_kafka import AcknowledgeType, Message, ShareConsumer
+import confluent_kafka
+from confluent_kafka import Message
 
 from klamm.admin.librdkafka import share_consumer_settings
 from klamm.tools import client_options, command, consuming
@@ -24,6 +25,11 @@ def main() -> None:
 
 
 def run(arguments: Sequence[str]) -> int:
+    if not hasattr(confluent_kafka, "ShareConsumer"):
+        raise ToolError(
+            f"confluent-kafka {confluent_kafka.__version__} has no share consumer. "
+            "Install a newer one: pip install --upgrade confluent-kafka"
+        )
     parser = _parser()
     options = _parse(parser, arguments)
     given = client_options.client_properties(options)
@@ -36,7 +42,7 @@ def run(arguments: Sequence[str]) -> int:
         "share.acknowledgement.mode": "explicit",
     }
     with command.Signals() as signals:
-        _Consuming(ShareConsumer, settings, options, text_of, signals).run()
+        _Consuming(confluent_kafka.ShareConsumer, settings, options, text_of, signals).run()
     return 0
 
 
@@ -75,15 +81,17 @@ def _parse(parser: ToolParser, arguments: Sequence[str]) -> Namespace:
     if options.reject and options.release:
         parser.fail("At most one of --reject and --release may be specified.")
     client_options.use_new_names(parser, options, consuming.renamed(_CONFIG), warning="Option")
-    options.acknowledge_type = AcknowledgeType.ACCEPT
+    options.acknowledge_type = confluent_kafka.AcknowledgeType.ACCEPT
     if options.reject or options.release:
         options.acknowledge_type = (
-            AcknowledgeType.REJECT if options.reject else AcknowledgeType.RELEASE
+            confluent_kafka.AcknowledgeType.REJECT
+            if options.reject
+            else confluent_kafka.AcknowledgeType.RELEASE
         )
     return options
 
 
-class _Consuming(Consuming[ShareConsumer]):
+class _Consuming(Consuming["confluent_kafka.ShareConsumer"]):
     """Acknowledges only records that it has printed: others get the rest."""
 
     def start(self) -> None:
@@ -104,7 +112,7 @@ class _Consuming(Consuming[ShareConsumer]):
                     raise
                 command.log("ERROR", "Error processing message, rejecting this message:")
                 command.say(str(error))
-                kind = AcknowledgeType.REJECT
+                kind = confluent_kafka.AcknowledgeType.REJECT
             done.append((message, kind))
         sys.stdout.flush()
         for message, kind in done:

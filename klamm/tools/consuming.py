@@ -4,9 +4,9 @@ import sys
 from abc import ABC, abstractmethod
 from argparse import Namespace
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Message, ShareConsumer
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message
 
 from klamm.common.clock import SystemClock
 from klamm.common.config.sources import Given
@@ -16,10 +16,13 @@ from klamm.tools.command import ToolError
 from klamm.tools.options import ToolParser, attribute
 from klamm.tools.record_format import formatter
 
+if TYPE_CHECKING:  # Old versions of confluent-kafka do not have it.
+    from confluent_kafka import ShareConsumer
+
 POLL_S = 0.1
 """Python sees Ctrl-C only between two calls of librdkafka."""
 
-Client = TypeVar("Client", Consumer, ShareConsumer)
+Client = TypeVar("Client", Consumer, "ShareConsumer")
 
 
 def renamed(config: str) -> tuple[Renamed, ...]:
