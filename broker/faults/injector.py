@@ -25,6 +25,7 @@ from broker.faults.affected import affected_partitions, topic_name
 from broker.faults.link import FaultLink, OnAdvance, OnLook
 from broker.faults.reads import Reads
 from broker.faults.responses import has_error, keep_innermost_errors, merge
+from broker.faults.sessions import SESSION_APIS, Sessions
 from broker.listener.dispatch import ConnectionFault
 from broker.peers import sending_broker
 from broker.replica.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
@@ -39,7 +40,6 @@ from klamm.common.protocol.codec import decode_response
 from klamm.common.protocol.messages.fetch import FetchResponse
 from klamm.common.protocol.messages.produce import ProduceRequest
 from klamm.common.protocol.results import results_of
-from klamm.common.security.acls import Authorizer
 from klamm.common.telemetry.logs import logger
 
 log = logger(__name__)
@@ -56,10 +56,11 @@ Happens = Callable[[int, Affected], Awaitable[bool]]
 class Faults:
     """The faults in force. Replaces handlers in the table that the dispatcher uses."""
 
-    def __init__(self, table: MutableMapping[int, Api], authorizer: Authorizer | None) -> None:
+    def __init__(self, table: MutableMapping[int, Api], services: BrokerServices) -> None:
         self._table, self._originals = table, dict(table)
-        self._authorizer = authorizer
-        self._link = FaultLink(self.apply)
+        self._authorizer = services.authorizer
+        self._sessions = Sessions(services)
+        self._link = FaultLink(self.apply, self._sessions.carry_out)
         self._reads = Reads(self._link.send)
         self._cut: tuple[str, ...] = ()
         self._cut_changed = asyncio.Event()
@@ -77,6 +78,8 @@ class Faults:
         self._cut = wanted.cut
         self._cut_changed.set()
         self._cut_changed = asyncio.Event()
+        if not wanted.watches_sessions:
+            self._sessions.forget()
         for key, api in self._originals.items():
             of_api = {
                 number: fault
@@ -92,6 +95,8 @@ class Faults:
                 api = api if self._authorizer is None else authorized(api, self._authorizer)
             if wanted.notices_reads and api.key is ApiKey.FETCH:
                 api = replace(api, handle=partial(self._read, api.handle))
+            if wanted.watches_sessions and api.key in SESSION_APIS:
+                api = replace(api, handle=partial(self._sessions.handle, api.handle))
             if wanted.cut:
                 api = replace(api, handle=partial(self._unless_cut, api.handle))
             self._table[key] = api

@@ -11,6 +11,7 @@ from klamm.common.faults.messages import (
     AdvanceTime,
     Decision,
     Done,
+    EndSessions,
     Look,
     SetFaults,
 )
@@ -24,13 +25,17 @@ OnAdvance = Callable[[AdvanceTime], Awaitable[None]]
 OnLook = Callable[[str], Iterable[SharedRecords]]
 """Returns the unfinished records that this broker knows for a share group's id."""
 
+OnSessions = Callable[[EndSessions], Awaitable[None]]
+"""Carries out a command about the sessions of clients."""
+
 
 class FaultLink:
     """Carries out the service's commands with the broker's callbacks, after `connect`."""
 
-    def __init__(self, apply: Callable[[SetFaults], None]) -> None:
+    def __init__(self, apply: Callable[[SetFaults], None], on_sessions: OnSessions) -> None:
         """`apply` replaces the faults in force."""
-        self._apply = apply
+        self._apply, self._on_sessions = apply, on_sessions
+        self._commands: set[asyncio.Task[None]] = set()
         self._numbers = count()
         self._decisions: dict[int, asyncio.Future[bool]] = {}
         """The requests that wait for the service, by the numbers of their `Matched` messages."""
@@ -94,6 +99,9 @@ class FaultLink:
                     decision.set_result(message.happens)
             case AdvanceTime():
                 self._advancing = asyncio.create_task(self._on_advance(message), name="advance")
+            case EndSessions():
+                self._commands.add(task := asyncio.create_task(self._carry_out(message)))
+                task.add_done_callback(self._commands.discard)
             case Look():
                 self.send(Done(message.number, tuple(self._look(message.group))))
             case SetFaults():
@@ -105,4 +113,8 @@ class FaultLink:
 
     async def _on_advance(self, message: AdvanceTime) -> None:
         await self._advance(message)
+        self.send(Done(message.number))
+
+    async def _carry_out(self, message: EndSessions) -> None:
+        await self._on_sessions(message)
         self.send(Done(message.number))

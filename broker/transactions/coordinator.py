@@ -218,6 +218,20 @@ class TransactionCoordinator:
             fenced = state.fenced(entry.known, new_id, self._clock.wall_ms())
             await partition.execute(entry, entry.change(fenced))
 
+    async def abort(self, transactional_id: str) -> None:
+        """Abort the open transaction of this id, if there is one, as if it had taken too long.
+
+        Raises:
+            ApiError: As for requests.
+        """
+        partition = self.partitions.of(transactional_id)
+        entry = partition.transactions.get(transactional_id)
+        if entry is not None and entry.known is not None and entry.known.status is Status.ONGOING:
+            entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
+            if entry.known is not None and entry.known.status is Status.ONGOING:
+                fenced = state.fenced(entry.known, new_id, self._clock.wall_ms())
+                await partition.execute(entry, entry.change(fenced))
+
     async def _expire_ids(self) -> None:
         interval_ms = self._config.transaction_remove_expired_transaction_cleanup_interval_ms
         while True:

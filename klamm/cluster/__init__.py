@@ -13,6 +13,7 @@
     credentials     the certificates of a cluster with TLS, signed by its `certificate_authority`
     roll            restarts the nodes one by one
     network         simulates network partitions; relay: the proxy in front of the controllers
+    application     the process of the code under test
     fault_service   counts the requests that each fault affects
 
 Brokers ask the fault service before a fault takes effect, so its counts cover the whole cluster,

@@ -103,7 +103,7 @@ class FaultService:
         """For each broker's name, the callers that get no responses from it."""
         self._is_recording = False
         self._recorded: list[recorded.RecordedRequest] = []
-        self._notices_reads = False
+        self._notices_reads = self._watches_sessions = False
         self.noticed: list[recorded.AffectedPartition | recorded.ReadStart] = []
         """The writes that faults have affected, and the offsets at which clients have begun to
         read, in the order of their arrival."""
@@ -229,6 +229,24 @@ class FaultService:
         self._notices_reads = True
         await self._apply()
 
+    async def watch_sessions(self, is_wanted: bool = True) -> None:
+        """Let the brokers note the connections of clients, which `end_sessions` needs.
+
+        Raises:
+            TimeoutError: A broker does not confirm the change in time.
+        """
+        if self._watches_sessions != is_wanted:
+            self._watches_sessions = is_wanted
+            await self._apply()
+
+    async def end_sessions(self) -> None:
+        """Remove the group members, and abort the transactions, whose connections are closed.
+
+        Raises:
+            TimeoutError: A broker does not confirm the command in time.
+        """
+        await self._confirm(self._send(lambda number, _: messages.EndSessions(number)), "respond")
+
     async def catch_up(self) -> None:
         """Wait until `noticed` has all reports that brokers have sent so far.
 
@@ -322,7 +340,8 @@ class FaultService:
             key: fault for key, fault in self._in_force().items() if fault.node in (None, broker)
         }
         cut = tuple(sorted(self._cut.get(broker, ())))
-        return messages.SetFaults(number, faults, cut, self._is_recording, self._notices_reads)
+        reports = self._is_recording, self._notices_reads, self._watches_sessions
+        return messages.SetFaults(number, faults, cut, *reports)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         broker = _Broker(writer)

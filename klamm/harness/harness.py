@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from klamm.cluster import credentials
+from klamm.cluster.application import ApplicationProcess
 from klamm.cluster.cluster import LocalCluster
 from klamm.cluster.fault_service import InjectedFault
 
@@ -49,6 +50,8 @@ class Harness:
         """What was done to the cluster, with the time in seconds since the Unix epoch."""
         self.faults: list[InjectedFault] = []
         """The faults of requests that were injected since the last reset."""
+        self.applications: list[ApplicationProcess] = []
+        """The applications that were started since the last reset."""
         self.groups: dict[str, str] = {}
         """The last known state of each group that a test has asked about, for error messages."""
         self._queries: ControllerClient | None = None
@@ -118,7 +121,8 @@ class Harness:
         return self._queries
 
     async def close(self) -> None:
-        """Stop all nodes, and unlock the cluster's directory."""
+        """End all applications, stop all nodes, and unlock the cluster's directory."""
+        await asyncio.gather(*(application.close() for application in self.applications))
         if self._queries is not None:
             await self._queries.close()
         await self.local.close()

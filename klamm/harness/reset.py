@@ -26,7 +26,7 @@ from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import ResourceType
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
-from klamm.harness import faults
+from klamm.harness import applications, faults
 from klamm.harness.harness import TIMEOUT_S, Harness
 from klamm.harness.topics import check, create_topic
 from klamm.v1 import admin_pb2, records_pb2
@@ -41,13 +41,14 @@ POLL_S = 0.002
 async def reset(harness: Harness) -> None:
     """Return the cluster to its initial state: all nodes run, and there are no faults, topics,
     consumer groups, transactional ids, users, ACLs, quotas or changed configs. The cluster's
-    initial `topics` are created again, without records.
+    initial `topics` are created again, without records. The processes of `application` are killed.
 
     Close your clients first, because a running client can create its topics and groups again.
 
     Raises:
         StartError: A node does not start.
     """
+    lasting = await applications.end_for_reset(harness)
     await faults.heal(harness)
     layout = harness.local.layout
     async with harness.client() as client, asyncio.timeout(TIMEOUT_S):
@@ -68,6 +69,8 @@ async def reset(harness: Harness) -> None:
         await create_topic(
             harness, topic.name, partitions=topic.partitions, replicas=topic.replicas, **config
         )
+    for application in lasting:
+        await application.start()
 
 
 async def _image(client: ControllerClient) -> MetadataImage:

@@ -24,6 +24,7 @@ async def timeline(harness: Harness, since: float = 0.0) -> str:
         since: Earlier events are left out. In seconds since the Unix epoch, like `time.time()`.
     """
     events = [*harness.actions, *await _decisions(harness)]
+    events += [event for application in harness.applications for event in application.events]
     for injected in harness.faults:
         events += [(at_s, f"fault at {at}: {injected.fault}") for at_s, at in injected.first_hits]
     lines = [

@@ -11,10 +11,11 @@
 With pytest, the fixture `kafka` is such a cluster, and `async_kafka` the same for coroutines: see
 `klamm.pytest_fixtures`.
 
-    cluster    `Cluster`, whose methods run the operations of `klamm.harness` and block
-    faults     the result of `Cluster.fault`
-    awaited    `AsyncCluster`, the same methods for coroutines
-    reference  generates docs/reference/testing.md
+    cluster      `Cluster`, whose methods run the operations of `klamm.harness` and block
+    faults       the result of `Cluster.fault`
+    application  the result of `Cluster.application`
+    awaited      `AsyncCluster`, the same methods for coroutines
+    reference    generates docs/reference/testing.md
 """
 
 from klamm.harness.groups import Group, SharedRecord

@@ -14,7 +14,17 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import update_wrapper
 from typing import Any, Concatenate, Self
 
-from klamm.harness import faults, groups, nodes, records, reset, status, timeline, topics
+from klamm.harness import (
+    applications,
+    faults,
+    groups,
+    nodes,
+    records,
+    reset,
+    status,
+    timeline,
+    topics,
+)
 from klamm.harness.harness import TIMEOUT_S, Harness, Result
 from klamm.testing.cluster import Addresses, Cluster, Given
 
@@ -98,6 +108,7 @@ class AsyncCluster(Addresses):
     paused = _entering(nodes.paused)
     fault = _awaiting(faults.fault)
     refuse = _awaiting(faults.refuse)
+    application = _awaiting(applications.application)
     slow = _entering(faults.slow)
     cut = _entering(faults.cut)
     heal = _awaiting(faults.heal)

@@ -25,8 +25,19 @@ from klamm.cluster import credentials
 from klamm.cluster.cluster import LocalCluster
 from klamm.common.errors import KlammError
 from klamm.common.faults.fault import TEST_PRODUCER
-from klamm.harness import faults, groups, nodes, records, reset, status, timeline, topics
+from klamm.harness import (
+    applications,
+    faults,
+    groups,
+    nodes,
+    records,
+    reset,
+    status,
+    timeline,
+    topics,
+)
 from klamm.harness.harness import TIMEOUT_S, Harness, Result, loop_in_thread
+from klamm.testing.application import Application
 from klamm.testing.faults import RequestFault
 
 Given = ParamSpec("Given")
@@ -54,6 +65,19 @@ def _injecting(
 
     def method(self: "Cluster", /, *given: Given.args, **named: Given.kwargs) -> RequestFault:
         return RequestFault(self.harness, _blocking(operation)(self, *given, **named))
+
+    return update_wrapper(method, operation)
+
+
+def _starting(
+    operation: Callable[
+        Concatenate[Harness, Given], Coroutine[Any, Any, applications.AsyncApplication]
+    ],
+) -> Callable[Concatenate["Cluster", Given], Application]:
+    """Like `_blocking`, for an operation that returns an application."""
+
+    def method(self: "Cluster", /, *given: Given.args, **named: Given.kwargs) -> Application:
+        return Application(self.harness, _blocking(operation)(self, *given, **named))
 
     return update_wrapper(method, operation)
 
@@ -279,6 +303,7 @@ class Cluster(Addresses):
     paused = _entering(nodes.paused)
     fault = _injecting(faults.fault)
     refuse = _injecting(faults.refuse)
+    application = _starting(applications.application)
     slow = _entering(faults.slow)
     cut = _entering(faults.cut)
     heal = _blocking(faults.heal)

@@ -8,6 +8,7 @@ import re
 import sys
 from collections.abc import Callable
 
+from klamm.testing.application import Application
 from klamm.testing.cluster import Cluster
 from klamm.testing.faults import RequestFault
 
@@ -30,6 +31,8 @@ Every method has a timeout, and can raise the following errors. Klamm's own erro
 This page is generated from `klamm/testing` and `klamm/harness` by `make docs`.
 """
 
+_CLASSES = {"": Cluster, "fault": RequestFault, "application": Application}
+
 SECTIONS = {
     "Faults of nodes": (
         *("kill", "stop", "start_node", "restart", "pause", "resume"),
@@ -38,6 +41,10 @@ SECTIONS = {
     "Faults of requests": (
         *("fault", "fault.hits", "fault.wait", "fault.release", "fault.end"),
         *("refuse", "slow"),
+    ),
+    "Run the application as a process": (
+        *("application", "application.kill", "application.stop", "application.start"),
+        *("application.is_running", "application.output", "application.close"),
     ),
     "Faults of the network": ("cut",),
     "End all faults": ("heal", "reset"),
@@ -58,9 +65,8 @@ def reference_markdown() -> str:
     for title, names in SECTIONS.items():
         parts.append(f"## {title}\n")
         for name in names:
-            of_fault = name.removeprefix("fault.")
-            of, member = (Cluster, name) if of_fault == name else (RequestFault, of_fault)
-            parts.append(_described(name, getattr(of, member)))
+            of, _, member = name.rpartition(".")
+            parts.append(_described(name, getattr(_CLASSES[of], member)))
     parts.append(_described("Cluster", Cluster.__init__))
     return "\n".join(parts)
 

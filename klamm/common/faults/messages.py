@@ -6,7 +6,7 @@ Each message is one line of JSON: its fields, and `type`, the name of its class.
       ── Hello ─────────────────────────────────────▶   first of all
       ◀── AdvanceTime (if time was added), SetFaults ─   before the broker serves clients
 
-      ◀── a Command: SetFaults, AdvanceTime or Look ──   at any time
+      ◀── a Command: SetFaults, AdvanceTime, Look, … ─   at any time
       ── Done ──────────────────────────────────────▶   when the command is carried out
 
       ── Matched ───────────────────────────────────▶   a request matches a fault
@@ -41,6 +41,8 @@ class SetFaults:
     """Whether the broker sends a `RecordedRequest` for each request of a client."""
     notices_reads: bool = False
     """Whether the broker sends a `ReadStart` when a client begins to read a partition."""
+    watches_sessions: bool = False
+    """Whether the broker notes the connections of group members and transactional producers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +68,15 @@ class Look:
     number: int
     """Identifies the command in `Done`."""
     group: str
+
+
+@dataclass(frozen=True, slots=True)
+class EndSessions:
+    """An application has ended. The broker removes the group members, and aborts the transactions,
+    whose connections are closed, as it would after their timeouts."""
+
+    number: int
+    """Identifies the command in `Done`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +120,7 @@ class Matched:
     """The records or committed offsets that the request would write."""
 
 
-Command = SetFaults | AdvanceTime | Look
+Command = SetFaults | AdvanceTime | Look | EndSessions
 ToBroker = Command | Decision
 ToService = Hello | Done | Matched | recorded.RecordedRequest | recorded.ReadStart
 

@@ -67,7 +67,7 @@ async def running(tmp_path: Path, **keys: str) -> AsyncIterator[FaultyBroker]:
             topic = pb.NewTopic(name=name, num_partitions=2, replication_factor=1)
             await one.controllers.create_topics(pb.CreateTopicsRequest(topics=[topic]))
         before = dict(one.apis)
-        faults = Faults(one.apis, one.authorizer)
+        faults = Faults(one.apis, one.services)
         await faults.follow(str(service.socket), "broker-1", AsyncMock(), one.shares.unfinished)
         yield FaultyBroker(one, service)
         await service.clear()

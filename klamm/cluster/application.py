@@ -1,0 +1,185 @@
+"""Runs the code under test as a process, and starts it again as a supervisor in production does.
+
+    start ─▶ runs ─┬─ fails, or a fault ends it ─▶ its sessions are ended ─▶ start
+                   └─ exit status 0, or the test ends it ─▶ its sessions are ended ─▶ waits
+
+The process leads a process group of its own, and signals go to the whole group: commands such as
+`npm start` do not pass them on.
+"""
+
+import asyncio
+import os
+import shlex
+import signal
+import tempfile
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from klamm.common.errors import StartError
+
+STOP_S = 10.0
+"""After SIGTERM, an application has this time to end. Then it is killed, as by `docker stop`."""
+
+RESTARTS_MAX = 3
+"""An application that has failed more often than this is not started again."""
+
+OUTPUT_BYTES_MAX = 1024 * 1024
+"""How much of the end of an application's output can be read."""
+
+NAME_CHARACTERS_MAX = 40
+
+
+class Failure(NamedTuple):
+    """A process has ended by itself, with an exit status other than 0."""
+
+    status: int
+    """Negative for a signal."""
+    output: str
+    """The output of this process alone."""
+
+
+class ApplicationProcess:
+    """A command, and the process that runs it now. All methods belong to one event loop."""
+
+    def __init__(
+        self,
+        command: Sequence[str],
+        environment: Mapping[str, str],
+        directory: Path | None,
+        end_sessions: Callable[[], Awaitable[None]],
+    ) -> None:
+        """
+        Args:
+            command: The program and its arguments.
+            environment: All its environment variables.
+            directory: Its working directory; None for that of this process.
+            end_sessions: Removes an ended process from its groups, and aborts its transactions.
+        """
+        self._command, self._environment, self._directory = command, environment, directory
+        self._end_sessions = end_sessions
+        name = shlex.join(Path(word).name or word for word in command)
+        self.name = name if len(name) <= NAME_CHARACTERS_MAX else f"{name[:NAME_CHARACTERS_MAX]}…"
+        self.outlives_reset = False
+        """Whether a reset of the cluster starts the application again."""
+        self.events: list[tuple[float, str]] = []
+        """For the timeline, with the time in seconds since the Unix epoch."""
+        self.failures: list[Failure] = []
+        self._output = tempfile.TemporaryFile("ab+")  # noqa: SIM115 - `close` closes it.
+        self._last_output = ""
+        self._process: asyncio.subprocess.Process | None = None
+        self._supervising: asyncio.Task[None] | None = None
+        self._is_wanted = self._is_signalled = False
+
+    @property
+    def is_running(self) -> bool:
+        """Whether a process runs, or is about to be started again."""
+        return self._supervising is not None and not self._supervising.done()
+
+    def output(self, since: int = 0) -> str:
+        """Standard output and standard error of all its processes, from byte `since` on."""
+        if self._output.closed:
+            return self._last_output
+        start = max(since, self._output_bytes() - OUTPUT_BYTES_MAX)
+        return os.pread(self._output.fileno(), OUTPUT_BYTES_MAX, start).decode(errors="replace")
+
+    def _output_bytes(self) -> int:
+        return os.fstat(self._output.fileno()).st_size
+
+    async def start(self) -> None:
+        """Start the process, unless it is running.
+
+        Raises:
+            StartError: The program or the directory does not exist, or the application is closed.
+        """
+        if self._output.closed:
+            raise StartError(f"The application {self.name} is closed.")
+        if not self.is_running:
+            self._is_wanted = True
+            # Shielded: a process that is started must be supervised, or nobody would end it.
+            await asyncio.shield(self._start())
+
+    async def _start(self) -> None:
+        since = self._output_bytes()
+        process = await self._execute()
+        self._supervising = asyncio.create_task(self._supervise(process, since), name="application")
+
+    async def _execute(self) -> asyncio.subprocess.Process:
+        try:
+            self._process = await asyncio.create_subprocess_exec(
+                *self._command,
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=self._output,
+                stderr=self._output,
+                env=self._environment,
+                cwd=self._directory,
+                start_new_session=True,
+            )
+        except OSError as error:
+            why = f"{error.strerror}: {error.filename}" if error.filename else error.strerror
+            raise StartError(f"The application {self.name} does not start. {why}.") from None
+        self._is_signalled = False
+        self._note("started")
+        if not self._is_wanted:  # It was ended meanwhile.
+            self._signal(signal.SIGKILL)
+        return self._process
+
+    async def _supervise(self, process: asyncio.subprocess.Process, since: int) -> None:
+        while True:
+            status = await process.wait()
+            is_signalled = self._is_signalled
+            self._signal(signal.SIGKILL)  # Its children.
+            self._process = None
+            if not is_signalled:
+                self._note(f"ended by itself, with exit status {status}")
+                self.failures += [Failure(status, self.output(since))] if status else []
+            with suppress(TimeoutError):  # The sessions then end by their own timeouts.
+                await self._end_sessions()
+            may_repeat = status != 0 and len(self.failures) <= RESTARTS_MAX
+            if not self._is_wanted or not (is_signalled or may_repeat):
+                return
+            since = self._output_bytes()
+            try:
+                process = await self._execute()
+            except StartError as error:
+                self.failures.append(Failure(1, str(error)))
+                return
+
+    def interrupt(self, number: signal.Signals) -> None:
+        """Send SIGKILL, or SIGTERM and after STOP_S SIGKILL. The application is started again."""
+        if (process := self._process) is None:
+            return
+        self._note("killed" if number is signal.SIGKILL else "gets SIGTERM")
+        self._signal(number)
+
+        def kill_if_running() -> None:
+            if self._process is process:
+                self._note(f"killed, because it still ran {STOP_S:g} s after SIGTERM")
+                self._signal(signal.SIGKILL)
+
+        if number is not signal.SIGKILL:
+            asyncio.get_running_loop().call_later(STOP_S, kill_if_running)
+
+    async def end(self, number: signal.Signals) -> None:
+        """Like `interrupt`, but wait until the process has ended, and do not start it again."""
+        self._is_wanted = False
+        self.interrupt(number)
+        if self._supervising is not None:
+            await asyncio.shield(self._supervising)
+
+    async def close(self) -> None:
+        """Kill the process for good. Its output can still be read."""
+        await self.end(signal.SIGKILL)
+        self._last_output = self.output()
+        self._output.close()
+
+    def _signal(self, number: signal.Signals) -> None:
+        if self._process is not None:
+            self._is_signalled = True
+            with suppress(ProcessLookupError, PermissionError):  # macOS: only zombies are left.
+                os.killpg(self._process.pid, number)
+
+    def _note(self, what: str) -> None:
+        self.events.append((time.time(), f"application {self.name} {what}"))

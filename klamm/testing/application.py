@@ -1,0 +1,50 @@
+"""The code under test as a process, for synchronous code."""
+
+from typing import Self
+
+from klamm.harness.applications import AsyncApplication
+from klamm.harness.harness import Harness
+
+
+class Application:
+    """A running application. In a `with` statement, it is killed at the end of the block."""
+
+    def __init__(self, harness: Harness, started: AsyncApplication) -> None:
+        self._harness, self._started = harness, started
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the process runs, or is about to be started again."""
+        return self._started.is_running
+
+    @property
+    def output(self) -> str:
+        """The last megabyte of standard output and standard error, of all its processes."""
+        return self._started.output
+
+    def kill(self) -> None:
+        """Send SIGKILL, and wait until the process has ended. It is not started again."""
+        self._harness.run(self._started.kill())
+
+    def stop(self) -> None:
+        """Send SIGTERM, and wait until the process has ended; after 10 s it is killed. It is not
+        started again."""
+        self._harness.run(self._started.stop())
+
+    def start(self) -> None:
+        """Start the process again after `kill` or `stop`. Does nothing if it is running.
+
+        Raises:
+            StartError: The program does not exist any more.
+        """
+        self._harness.run(self._started.start())
+
+    def close(self) -> None:
+        """Kill the process for good."""
+        self._harness.run(self._started.close())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

@@ -1,0 +1,76 @@
+"""The code under test as a process: `kafka.application`."""
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from klamm.cluster.application import RESTARTS_MAX
+from klamm.common.errors import StartError
+from klamm.testing import Cluster
+
+pytestmark = pytest.mark.process
+
+HOLDS_A_TRANSACTION = """
+import os, uuid
+from confluent_kafka import Consumer, Producer
+
+servers = {"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"]}
+consumer = Consumer({**servers, "group.id": "shop", "group.protocol": os.environ["PROTOCOL"]})
+consumer.subscribe(["orders"], on_assign=lambda *_: print("assigned"))
+producer = Producer({**servers, "transactional.id": str(uuid.uuid4())})
+producer.init_transactions()
+producer.begin_transaction()
+producer.produce("orders", "never committed")
+producer.flush()
+print("written")
+while True:
+    consumer.poll(0.05)
+"""
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_killed_application_leaves_its_group_and_its_transaction_is_aborted(
+    kafka: Cluster, protocol: str
+) -> None:
+    kafka.create_topic("orders")
+    command = [sys.executable, "-c", HOLDS_A_TRANSACTION]
+    with kafka.application(command, env={"PROTOCOL": protocol}) as shop:
+        kafka.until(lambda: "assigned" in shop.output and "written" in shop.output)
+        kafka.produce("orders", "after it")
+        assert (kafka.group("shop").members, kafka.records("orders")) == (1, [])
+        shop.kill()
+        assert not shop.is_running
+        kafka.until(lambda: kafka.group("shop").members == 0)
+        kafka.until(lambda: kafka.records("orders") == ["after it"])
+        shop.start()
+        kafka.until(lambda: shop.output.count("assigned") == 2)
+    assert "killed" in kafka.timeline()
+
+
+def test_an_application_that_fails_is_started_again_a_few_times(kafka: Cluster) -> None:
+    failing = kafka.application("sh -c 'echo $BOOTSTRAP_SERVERS; exit 3'")
+    done = kafka.application("echo done")
+    kafka.until(lambda: not failing.is_running and not done.is_running)
+    first = kafka.bootstrap_servers.partition(",")[0]
+    assert (failing.output.split(), done.output) == ([first] * (RESTARTS_MAX + 1), "done\n")
+    assert "ended by itself, with exit status 3" in kafka.timeline()
+
+
+def test_sigterm_reaches_the_children_and_a_reset_kills_all(kafka: Cluster, tmp_path: Path) -> None:
+    child = "trap 'echo stopped; exit' TERM; echo $$; sleep 1000 & wait"
+    shop = kafka.application(["sh", "-c", 'trap : TERM; sh -c "$0"', child], cwd=tmp_path)
+    kafka.until(lambda: shop.output)
+    shop.stop()
+    assert shop.output.split()[-1] == "stopped"
+    other = kafka.application("sh -c 'echo $$; exec sleep 1000'")
+    kafka.until(lambda: other.output)
+    kafka.reset()
+    with pytest.raises(ProcessLookupError):
+        os.kill(int(other.output), 0)
+
+
+def test_a_program_that_does_not_exist_is_named(kafka: Cluster) -> None:
+    with pytest.raises(StartError, match=r"no-such-program does not start\. No such file"):
+        kafka.application("no-such-program")
