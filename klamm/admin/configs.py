@@ -111,6 +111,11 @@ async def of_brokers(client: KafkaClient) -> dict[str, str] | None:
     return {row.name: row.value or "" for row in result.configs}
 
 
+async def is_klamm(client: KafkaClient) -> bool:
+    """Whether the brokers are Klamm's. False if this user may not see their configuration."""
+    return any(name.startswith("klamm.") for name in await of_brokers(client) or ())
+
+
 async def describe_topics(client: KafkaClient, topics: Iterable[str]) -> dict[str, list[Config]]:
     """All configs of each topic, in the broker's order."""
     resources = [

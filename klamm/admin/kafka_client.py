@@ -23,7 +23,8 @@ from enum import IntEnum
 from typing import Any, NamedTuple, Self, TypeVar
 
 from klamm.admin import error_descriptions
-from klamm.common.config.listeners import format_address, parse_address
+from klamm.common.config.client import bootstrap_addresses
+from klamm.common.config.listeners import format_address
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import (
     NO_MAJORITY,
@@ -33,7 +34,6 @@ from klamm.common.errors import (
     CommitUnknownError,
     ErrorCode,
     KlammError,
-    StartError,
     UnreachableError,
 )
 from klamm.common.metadata.topic_names import METADATA_TOPIC
@@ -522,20 +522,6 @@ class KafkaClient:
         self._links[address] = link
         self._versions[address] = {row.api_key: row.max_version for row in answer.api_keys}
         return link
-
-
-def bootstrap_addresses(text: str) -> list[Address]:
-    """Parse `bootstrap.servers` as Kafka does: also `PLAINTEXT://host:port`, and a comma at the
-    end. Raises: StartError: It is invalid."""
-    addresses = []
-    for server in filter(None, map(str.strip, text.split(","))):
-        try:
-            addresses.append(parse_address(server.rpartition("://")[2]))
-        except ValueError as error:
-            raise StartError(f"Invalid url in bootstrap.servers: {server}: {error}") from None
-    if not addresses:
-        raise StartError("No resolvable bootstrap urls given in bootstrap.servers")
-    return addresses
 
 
 def by_topic(places: Iterable[Place]) -> Topics:

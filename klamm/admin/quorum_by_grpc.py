@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Self, TypeVar
 
-from klamm.admin.kafka_client import bootstrap_addresses
 from klamm.admin.quorum import TIMEOUT_MS
 from klamm.admin.reachable import check_controllers
+from klamm.common.config.client import bootstrap_addresses
 from klamm.common.config.listeners import format_address
 from klamm.common.config.security import LinkSecurity
 from klamm.common.controller_client import kafka_quorum

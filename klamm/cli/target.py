@@ -22,7 +22,7 @@ from klamm.admin.controllers import Controllers
 from klamm.cli import diagnosis
 from klamm.cli.network import Network
 from klamm.cluster import cluster_file, credentials, state
-from klamm.common.config.listeners import format_address, parse_addresses
+from klamm.common.config.listeners import format_address, parse_bootstrap_servers
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import CommandError, HandshakeError, UnreachableError
 
@@ -255,9 +255,6 @@ def bootstrap_servers(network: Network, target: Target, timeout_s: float) -> str
 
 def _addresses(option: str, text: str) -> tuple[str, ...]:
     try:
-        addresses = parse_addresses(tuple(part for part in text.split(",") if part.strip()))
+        return tuple(format_address(*address) for address in parse_bootstrap_servers(text))
     except ValueError as error:
         raise typer.BadParameter(f"{option} {error}") from error
-    if not addresses:
-        raise typer.BadParameter(f"{option} must be HOST:PORT, is empty")
-    return addresses

@@ -163,6 +163,13 @@ def _check(parser: ToolParser, options: Namespace) -> None:
         parser.fail(
             "--bootstrap-controller is not supported by Klamm's kafka-acls: use --bootstrap-server"
         )
+    needs = {
+        "force": ("remove",),
+        "operation": ("allow-principal", "deny-principal"),
+        "allow-host": ("allow-principal",),
+        "deny-host": ("deny-principal",),
+    }
+    parser.warn_without(options, needs)
 
 
 def _patterns(parser: ToolParser, options: Namespace) -> list[AclFilter]:

@@ -6,6 +6,8 @@ from typing import Any, TypeVar
 
 from confluent_kafka import KafkaError, KafkaException
 
+from klamm.common.config.client import bootstrap_addresses
+from klamm.common.config.listeners import format_address
 from klamm.tools import command
 from klamm.tools.command import ToolError
 
@@ -50,10 +52,12 @@ def create(
 
     Raises:
         ToolError: A value is invalid.
+        StartError: An address is invalid.
     """
+    addresses = bootstrap_addresses(bootstrap_servers)
     every = {
         **settings,
-        "bootstrap.servers": bootstrap_servers,
+        "bootstrap.servers": ",".join(format_address(*address) for address in addresses),
         "log_level": 0,
         "error_cb": errors.on_error,
     }
@@ -68,9 +72,7 @@ def create(
             if unknown is None:
                 raise ToolError(reason) from error
             del every[unknown[1]]
-            command.log(
-                "WARN", f"{unknown[1]} has no effect: librdkafka, which this command uses, lacks it"
-            )
+            command.no_effect(unknown[1], "librdkafka, which this command uses, lacks it")
 
 
 def text_of(error: KafkaError) -> str:

@@ -87,7 +87,8 @@ def request(
         from klamm.common.security import tls
 
         tls.client_context(security.tls, tls.load(security.tls))  # Not to wait with wrong files.
-    timeout_s = limit_s or timeout_s
+    if limit_s is not None:
+        timeout_s = limit_s
     try:
         return KafkaClient.run(
             options.bootstrap_server,
@@ -144,6 +145,11 @@ def log(level: str, text: str) -> None:
     """Write a line to standard error as Kafka's tools log it. Scripts look for `ERROR`."""
     now = datetime.now(UTC).astimezone()
     say(f"[{now:%Y-%m-%d %H:%M:%S},{now.microsecond // 1_000:03}] {level} {text}")
+
+
+def no_effect(what: str, why: str) -> None:
+    """Warn that an option or a property is ignored. `why` completes "… has no effect: "."""
+    log("WARN", f"{what} has no effect: {why}")
 
 
 class Signals:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from klamm.common.metadata import topic_names
+from klamm.tools import command
 from klamm.tools.command import ToolError
 from klamm.tools.options import ToolParser, is_set
 
@@ -112,6 +113,9 @@ def parse(arguments: Sequence[str]) -> tuple[Namespace, Entities]:
     parser.forbid(options, "describe", "add-config", "delete-config")
     entities = _entities(options)
     _check(options, entities)
+    parser.warn_without(options, {"all": ("describe",), "add-config-file": ("alter",)})
+    if options.all and options.describe and entities.types[0] in QUOTA_TYPES:
+        command.no_effect("--all", f"{entities.types[0]} have no defaults or static configs")
     return options, entities
 
 

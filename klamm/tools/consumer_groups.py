@@ -150,6 +150,10 @@ def _parse(parser: ToolParser, arguments: Sequence[str]) -> Namespace:
         parser.fail(f"Command must include exactly one action: {names}")
     group_options.check_names(parser, options, "state", "state", STATES)
     group_options.check_names(parser, options, "type", "types", TYPES)
+    group_options.warn_of_ignored(parser, options, SCENARIOS)
+    if options.delete_offsets:
+        for name in options.group[:-1]:
+            command.no_effect(f"--group {name}", "--delete-offsets takes only the last group")
     return options
 
 

@@ -62,6 +62,21 @@ def check_available(parser: ToolParser, options: Namespace) -> None:
             )
 
 
+def warn_of_ignored(parser: ToolParser, options: Namespace, scenarios: Scenarios) -> None:
+    """Say which options have no effect with the action, or with the other options."""
+    of_reset = (*scenarios, "all-topics", "dry-run", "execute", "export")
+    needs = {
+        **dict.fromkeys(of_reset, ("reset-offsets",)),
+        "topic": ("reset-offsets", "delete-offsets"),
+        "group": ("describe", "delete", "reset-offsets", "delete-offsets"),
+        "all-groups": ("describe", "delete", "reset-offsets"),
+    }
+    parser.warn_without(options, needs)
+    if options.reset_offsets:
+        parser.warn_with(options, "from-file", "topic", "all-topics")
+        parser.warn_with(options, "all-topics", "topic")
+
+
 def check_describe(parser: ToolParser, options: Namespace) -> None:
     """Exit if --describe cannot be combined with the others."""
     if options.members + options.offsets + (options.state is not None) > 1:

@@ -8,10 +8,10 @@ import argparse
 import re
 import sys
 import warnings
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NoReturn
 
-from klamm.tools.command import ToolError
+from klamm.tools.command import ToolError, no_effect
 
 KAFKA_VERSION = "4.4.0"
 """The version of Apache Kafka whose tools these are like."""
@@ -42,7 +42,8 @@ class _Once(argparse.Action):
 
 
 class ToolParser(argparse.ArgumentParser):
-    """Options without subcommands, as `kafka-topics` has them. An option may be abbreviated."""
+    """Options without subcommands, as `kafka-topics` has them. An option may be abbreviated, and
+    may have one dash instead of two."""
 
     def __init__(self, name: str, description: str) -> None:
         super().__init__(
@@ -80,10 +81,50 @@ class ToolParser(argparse.ArgumentParser):
         arguments = list(arguments)
         if not arguments:
             self.fail(f"{self.description}")
-        options, unknown = self.parse_known_args(arguments)
-        if unknown:
-            self.error(f"{unknown[0].lstrip('-').partition('=')[0]} is not a recognized option")
+        words, others = self._sort_words(arguments)
+        options = self.parse_args(words)
+        for word in others:
+            # Not the value: it may be a part of a password.
+            name, equals, _ = word.partition("=")
+            no_effect(f"'{name}{equals and '=…'}'", "it is neither an option nor the value of one")
         return options
+
+    def _sort_words(self, arguments: Sequence[str]) -> tuple[list[str], list[str]]:
+        """The options as `--name` or `--name=value`, and the words that belong to no option.
+
+        argparse alone would refuse these words, options with one dash, and values that begin with a
+        dash. Kafka's parser accepts all of them.
+        """
+        words: list[str] = []
+        others: list[str] = []
+        left = list(arguments)
+        while left:
+            word = left.pop(0)
+            if word == "--":
+                return words, others + left
+            if not _is_option(word):
+                others.append(word)
+                continue
+            name, equals, value = word.removeprefix("-").removeprefix("-").partition("=")
+            option = self._find(name)
+            count = self._option_string_actions[option].nargs
+            if equals:
+                words.append(f"{option}={value}")
+            elif left and (count is None or (count == "?" and not _is_option(left[0]))):
+                words.append(f"{option}={left.pop(0)}")
+            else:
+                words.append(option)
+        return words, others
+
+    def _find(self, name: str) -> str:
+        """The option that a name or its abbreviation stands for. Exits if there is not just one."""
+        known = self._option_string_actions
+        if f"--{name}" in known:
+            return f"--{name}"
+        found = [option for option in known if option.startswith(f"--{name}")]
+        if len(found) != 1:
+            self.fail(f"{name} is not a recognized option")
+        return found[0]
 
     def error(self, message: str) -> NoReturn:
         """Called by argparse."""
@@ -111,6 +152,19 @@ class ToolParser(argparse.ArgumentParser):
             if is_set(options, used) and is_set(options, other):
                 self.fail(f'Option "[{used}]" can\'t be used with option "[{other}]"')
 
+    def warn_without(self, options: argparse.Namespace, needs: Mapping[str, Sequence[str]]) -> None:
+        """Say which options have no effect, because each needs one of some other options. Kafka's
+        tools ignore them, so they are no errors."""
+        for name, others in needs.items():
+            if is_set(options, name) and not any(is_set(options, other) for other in others):
+                no_effect(f"--{name}", f"it needs {' or '.join(f'--{other}' for other in others)}")
+
+    def warn_with(self, options: argparse.Namespace, used: str, *overridden: str) -> None:
+        """Say which of the `overridden` options have no effect, because `used` is set."""
+        for name in overridden:
+            if is_set(options, used) and is_set(options, name):
+                no_effect(f"--{name}", f"--{used} is set")
+
 
 class SubcommandParser(argparse.ArgumentParser):
     """Subcommands with options, as `kafka-transactions` has them. Python's argparse prints the same
@@ -122,7 +176,12 @@ class SubcommandParser(argparse.ArgumentParser):
 
 def is_set(options: argparse.Namespace, name: str) -> bool:
     """Whether the command line has this option: its name without the two dashes."""
-    return getattr(options, attribute(name)) not in (None, False)
+    value = getattr(options, attribute(name))
+    return value is not None and value is not False  # 0 is a value, although it equals False.
+
+
+def _is_option(word: str) -> bool:
+    return word.startswith("-") and word != "-" and not word[1:].isdecimal()
 
 
 def attribute(name: str) -> str:

@@ -21,6 +21,8 @@ LOG_DIR_TIMEOUT_MS = 10_000
 LOG_DIR_PAUSE_S = 0.1
 """The pause before another attempt to move a replica that is not there yet."""
 
+_THROTTLES = ("throttle", "replica-alter-log-dirs-throttle")
+
 _REQUIRED = {
     "generate": ("topics-to-move-json-file", "broker-list"),
     "execute": ("reassignment-json-file",),
@@ -98,13 +100,15 @@ def _parse(arguments: Sequence[str]) -> Namespace:
         "--throttle",
         type=int,
         metavar="BYTES",
-        help="Throttle replication between brokers to this many bytes per second.",
+        help="Throttle replication between brokers to this many bytes per second. It has no "
+        "effect on Klamm's brokers.",
     )
     add(
         "--replica-alter-log-dirs-throttle",
         type=int,
         metavar="BYTES",
-        help="Throttle moves between a broker's log directories to this many bytes per second.",
+        help="Throttle moves between a broker's log directories to this many bytes per second. "
+        "It has no effect on Klamm's brokers.",
     )
     add("--preserve-throttles", action="store_true", help="Do not remove the throttles.")
     add(
@@ -246,11 +250,15 @@ async def _limit(
     current: Mapping[TopicPartition, Sequence[int]],
 ) -> None:
     """Apply --throttle and --replica-alter-log-dirs-throttle."""
-    from klamm.admin import reassignments
+    from klamm.admin import configs, reassignments
     from klamm.admin.reassignments import Move
 
-    if options.throttle is None and options.replica_alter_log_dirs_throttle is None:
+    throttles = [name for name in _THROTTLES if is_set(options, name)]
+    if not throttles:
         return
+    if await configs.is_klamm(client):
+        for name in throttles:
+            command.no_effect(f"--{name}", "Klamm's brokers store the limit, but do not throttle")
     print(
         "Warning: You must run --verify periodically, until the reassignment completes, to ensure "
         "the throttle is removed."

@@ -23,12 +23,14 @@ They work with Klamm and with Apache Kafka. Options, output and exit status are 
 - after a usage error, they refer to `--help` instead of printing all options,
 - if a change was sent and its outcome is unknown, they say that it may have happened, and exit
   with 1,
+- they warn of an option or a word that has no effect, where Kafka's ignore it silently,
 - they cannot load Java classes, such as formatters and serializers of your own,
 - only `kafka-metadata-quorum` supports `--bootstrap-controller`, and only with Klamm's controllers,
   because it uses gRPC.
 
-`--bootstrap-server HOST:PORT,…` selects the cluster. `--command-config FILE` has the client
-configuration, for example for a [secure](../how-to/secure-a-cluster.md) cluster.
+`--bootstrap-server HOST:PORT,…` selects the cluster; `:9092` stands for `localhost:9092`.
+`--command-config FILE` has the client configuration, for example for a
+[secure](../how-to/secure-a-cluster.md) cluster.
 
 [`klamm`](command-line.md) has the commands that Kafka lacks.
 
@@ -56,14 +58,14 @@ def reference_markdown() -> str:
 
 
 def _section(tool: EntryPoint) -> str:
-    parser = _parser(tool)
+    parser = parser_of(tool)
     parts = [f"## `{tool.name}`", str(parser.description), _table(parser)]
     for name, subcommand in _subcommands(parser).items():
         parts += [f"### `{tool.name} {name}`", _table(subcommand)]
     return "\n\n".join(filter(None, parts)) + "\n"
 
 
-def _parser(tool: EntryPoint) -> ArgumentParser:
+def parser_of(tool: EntryPoint) -> ArgumentParser:
     """The parser of a tool: the one that has to print the help."""
     parsers: list[ArgumentParser] = []
     with (

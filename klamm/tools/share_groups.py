@@ -125,6 +125,7 @@ def _parse(parser: ToolParser, arguments: Sequence[str]) -> Namespace:
     if (options.reset_offsets or options.delete_offsets) and len(options.group) > 1:
         parser.fail("Found multiple arguments for option group, but you asked for only one")
     group_options.check_names(parser, options, "state", "state", STATES)
+    group_options.warn_of_ignored(parser, options, SCENARIOS)
     return options
 
 

@@ -31,6 +31,8 @@ INTERNAL = frozenset({"__consumer_offsets", "__transaction_state", "__share_grou
 
 REPLICATION_FACTOR_MAX = 32_767
 
+_PAGE = "partition-size-limit-per-response"
+
 _COLLISION = (
     "WARNING: Due to limitations in metric names, topics with a period ('.') or underscore ('_') "
     "could collide. To avoid issues it is best to use either, but not both."
@@ -88,7 +90,7 @@ def _parser() -> ToolParser:
     for state in STATES:
         add(f"--{state}", action="store_true", help=f"Describe only {state.replace('-', ' ')}.")
     add(
-        "--partition-size-limit-per-response",
+        f"--{_PAGE}",
         type=int,
         metavar="N",
         help="Describe at most this many partitions with one request.",
@@ -135,6 +137,12 @@ def _check_combinations(parser: ToolParser, options: Namespace) -> None:
         parser.forbid(options, "replica-assignment", "partitions", "replication-factor")
     for state in STATES:
         parser.forbid(options, state, *(set(STATES) - {state}), "topics-with-overrides")
+    parser.warn_without(options, dict.fromkeys(("topic-id", _PAGE), ("describe",)))
+    if options.describe:
+        parser.warn_with(options, "topic-id", "topic", "exclude-internal")
+        if is_set(options, _PAGE) and options.partition_size_limit_per_response < 1:
+            command.no_effect(f"--{_PAGE}", "it must be at least 1")
+            options.partition_size_limit_per_response = None
 
 
 async def _create(client: "KafkaClient", options: Namespace) -> None:

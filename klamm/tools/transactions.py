@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.tools import command
 from klamm.tools.command import ToolError
-from klamm.tools.options import KAFKA_VERSION, SubcommandParser
+from klamm.tools.options import KAFKA_VERSION, SubcommandParser, is_set
 from klamm.tools.output import table
 
 if TYPE_CHECKING:
@@ -139,7 +139,11 @@ def _check(options: Namespace) -> None:
             )
         if options.topic is None and options.partition is not None:
             raise ToolError("The --partition argument requires --topic to be provided")
-    if options.command == "abort" and options.start_offset is None:
+    if options.command == "abort" and options.start_offset is not None:
+        for name in ("producer-id", "producer-epoch", "coordinator-epoch"):
+            if is_set(options, name):
+                command.no_effect(f"--{name}", "--start-offset is set")
+    elif options.command == "abort":
         if options.producer_id is None:
             raise ToolError(
                 "The transaction to abort must be identified either with --start-offset (for "
@@ -147,7 +151,7 @@ def _check(options: Namespace) -> None:
                 "--coordinator-epoch (for older brokers)"
             )
         for name in ("producer-epoch", "coordinator-epoch"):
-            if getattr(options, name.replace("-", "_")) is None:
+            if not is_set(options, name):
                 raise ToolError(f"Missing required argument --{name}")
 
 

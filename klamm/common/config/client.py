@@ -1,8 +1,8 @@
-"""Reads the client configuration of Kafka's tools: --command-config. Pure."""
+"""Reads the client configuration of Kafka's tools: --bootstrap-server, --command-config. Pure."""
 
 from collections.abc import Iterable
 
-from klamm.common.config.listeners import SECURITY_PROTOCOLS, Listener
+from klamm.common.config.listeners import SECURITY_PROTOCOLS, Listener, parse_bootstrap_servers
 from klamm.common.config.security import LinkSecurity, login, tls_config
 from klamm.common.config.security_keys import MECHANISMS
 from klamm.common.config.settings import Problems, resolve
@@ -24,6 +24,14 @@ _OF_LIBRDKAFKA = {
     "sasl.password": _LOGIN,
 }
 """Keys of librdkafka, and the corresponding ones of Kafka."""
+
+
+def bootstrap_addresses(text: str) -> list[tuple[str, int]]:
+    """The hosts and ports in `bootstrap.servers`. Raises: StartError: It is invalid."""
+    try:
+        return parse_bootstrap_servers(text)
+    except ValueError as error:
+        raise StartError(f"Invalid url in bootstrap.servers: it {error}") from None
 
 
 def client_security(name: str, text: str) -> LinkSecurity:

@@ -66,6 +66,20 @@ def parse_addresses(texts: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(format_address(*parse_address(text)) for text in texts)
 
 
+def parse_bootstrap_servers(text: str) -> list[tuple[str, int]]:
+    """Parse the addresses that a command connects to, as Kafka parses `bootstrap.servers`:
+    `host:port,…`. A listener's name before an address (`INTERNAL://host:port`) is ignored, and
+    `:port` stands for this machine."""
+    addresses = []
+    for server in map(str.strip, text.split(",")):
+        if not server:
+            raise ValueError(f"must be HOST:PORT,… without an empty address, is {text!r}")
+        address = server.rpartition("://")[2]
+        is_local = address.startswith(":") and address[1:].isdecimal()
+        addresses.append(parse_address(f"localhost{address}" if is_local else address))
+    return addresses
+
+
 def parse_protocol_map(texts: tuple[str, ...]) -> dict[str, str]:
     """Parse `NAME:PROTOCOL,…`. Returns the protocol of each name, with names in upper case."""
     by_name: dict[str, str] = {}

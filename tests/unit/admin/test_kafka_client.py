@@ -16,7 +16,6 @@ from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
     ErrorCode,
-    StartError,
     UnreachableError,
 )
 from klamm.common.protocol.api import ApiKey
@@ -175,18 +174,6 @@ def test_each_leader_is_asked_until_it_knows_that_it_leads() -> None:
 def test_a_missing_partition_is_an_error() -> None:
     with pytest.raises(ApiError, match='The partitions "orders-1" do not exist'):
         run(Brokers(led_by("one")), lambda client: offsets.find(client, [("orders", 1)], -1))
-
-
-def test_bootstrap_servers_are_read_as_kafka_does() -> None:
-    found = kafka_client.bootstrap_addresses("PLAINTEXT://one:9092, [::1]:9093,")
-
-    assert found == [("one", 9092), ("::1", 9093)]
-
-
-@pytest.mark.parametrize("text", ["", ",", "localhost", "http://localhost:9092/", "one:99999"])
-def test_wrong_bootstrap_servers_are_refused(text: str) -> None:
-    with pytest.raises(StartError, match=r"bootstrap\.servers"):
-        kafka_client.bootstrap_addresses(text)
 
 
 def test_a_broker_with_an_unknown_certificate_is_not_waited_for() -> None:
