@@ -1,4 +1,4 @@
-"""The fixture `kafka`: a cluster of real nodes. pytest finds it once Klamm is installed.
+"""The fixtures `kafka`, `kafka_module` and `kafka_session`: clusters of real nodes.
 
     def test_orders_survive_a_dead_broker(kafka):
         kafka.create_topic("orders", partitions=3)
@@ -6,17 +6,22 @@
             place_order(kafka.bootstrap_servers, "three apples")
         assert kafka.records("orders") == ["three apples"]
 
-All tests of a process share a cluster; with pytest-xdist each worker has its own. Before each test
-all nodes are started, and what other tests have left is removed: see `Cluster.reset`. A test with a
-marker, such as `@pytest.mark.klamm(brokers=1, config={"num.partitions": "6"})`, gets a cluster of
-its own. If a test fails, the report shows what went wrong with the data, if that is certain, and
+A fixture holds a cluster until its scope ends. The cluster then stays for the next fixture, which
+resets it instead of starting another; with pytest-xdist each worker has its own clusters. Fixtures
+that one test uses together have the same cluster: that of the widest. With a marker, such as
+`@pytest.mark.klamm(brokers=1, config={"num.partitions": "6"})`, a test or a module gets a cluster
+of its own. If a test fails, the report shows what went wrong with the data, if that is certain, and
 what happened to the cluster during the test.
+
+`item.stash[CLUSTER]`, with the key from `klamm.sweep.plugin`, is the running cluster of a test. It
+is set before any fixture that depends on the cluster is set up: by the first `pytest_runtest_setup`
+hook if a wider fixture holds the cluster already, otherwise by one of the fixtures in `FIXTURES`.
 """
 
 import time
-from collections.abc import Generator, Iterator
-from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from collections.abc import Collection, Generator, Iterator
+from contextlib import closing, contextmanager
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import pytest
 
@@ -25,9 +30,31 @@ from klamm.sweep.plugin import CLUSTER
 if TYPE_CHECKING:  # The import takes half a second, which tests without `kafka` do not need.
     from klamm.testing import AsyncCluster, Cluster
 
+PORT_MAX = 65_535
 SIZES = ("controllers", "brokers")
+WIDE = ("kafka_session", "kafka_module")
+"""The fixtures whose cluster outlives a test, the widest first."""
+FIXTURES = (*WIDE, "kafka")
+
+
+class Held(NamedTuple):
+    """The cluster of a fixture in `WIDE`."""
+
+    cluster: "Cluster"
+    asked: dict[str, Any]
+    """The arguments of the marker with which the cluster was started."""
+
+
 SHARED = pytest.StashKey["Cluster"]()
+"""In the session's stash: a running cluster that no fixture holds."""
+HELD = pytest.StashKey[dict[str, Held]]()
+"""In the config's stash: the clusters of the fixtures in `WIDE` that are set up, by name."""
+HAS_STARTED = pytest.StashKey[bool]()
+"""In the config's stash, once a fixture has asked for a cluster."""
+TEST = pytest.StashKey[pytest.Item]()
+"""In the session's stash: the test that runs."""
 BEGAN_S = pytest.StashKey[float]()
+"""In the stash of a test: when it got its cluster, in seconds since the Unix epoch."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -44,34 +71,50 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "Topics that exist before each test: NAME:PARTITIONS:REPLICAS[:CLEANUP_POLICY],…",
         default="",
     )
+    port = "The port of the first broker, such as 9092. With 0, the cluster has any free ports."
+    parser.addini("klamm_port", port, default="0")
+    parser.getgroup("klamm").addoption("--klamm-port", metavar="PORT", help=port)
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.stash[HELD] = {}
     config.addinivalue_line(
         "markers",
         "klamm(controllers=3, brokers=3, config={}, topics='', secure=False): a cluster for this "
-        "test alone. klamm(sweep=True): find the faults that break it",
+        "test or module alone. klamm(sweep=True): find the faults that break it",
     )
+
+
+@pytest.fixture(scope="session")
+def kafka_session(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
+    """A Kafka cluster whose topics and groups remain until the last test has run."""
+    with _borrowed(request.session, {}) as cluster:
+        yield from _hold(request, Held(cluster, {}))
+
+
+@pytest.fixture(scope="module")
+def kafka_module(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
+    """A Kafka cluster whose topics and groups remain until the module's last test has run."""
+    asked = _asked(request.node)
+    tests = (item for item in request.session.items if request.node in item.listchain())
+    if any(set(WIDE) <= set(getattr(test, "fixturenames", ())) for test in tests):
+        request.getfixturevalue("kafka_session")
+        if held := request.config.stash[HELD].get("kafka_session"):  # A project may have its own.
+            yield from _hold(request, held)
+            return
+    with _borrowed(request.session, asked) as cluster:
+        yield from _hold(request, Held(cluster, asked))
 
 
 @pytest.fixture
 def kafka(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     """A Kafka cluster whose nodes can be killed: see `klamm.testing.Cluster`."""
-    markers = request.node.iter_markers("klamm")  # The closest one is the first.
-    marker = next((marker for marker in markers if set(marker.kwargs) != {"sweep"}), None)
-    if marker is not None:
-        asked = {name: value for name, value in marker.kwargs.items() if name != "sweep"}
-        with closing(_start_cluster(request.config, **asked)) as own:
-            request.node.stash[CLUSTER], request.node.stash[BEGAN_S] = own, time.time()
-            yield own
+    if held := _held_for(request.config, request.fixturenames):
+        yield held.cluster
         return
-    stash = request.session.stash
-    if SHARED not in stash:
-        stash[SHARED] = _start_cluster(request.config)
-    shared = stash[SHARED]
-    shared.reset()
-    request.node.stash[CLUSTER], request.node.stash[BEGAN_S] = shared, time.time()
-    yield shared
+    with _borrowed(request.session, _asked(request.node)) as cluster:
+        _note(request.node, cluster)
+        yield cluster
 
 
 @pytest.fixture
@@ -82,6 +125,36 @@ def async_kafka(kafka: "Cluster") -> "AsyncCluster":
     return AsyncCluster(kafka)
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    item.session.stash[TEST] = item
+    if held := _held_for(item.config, getattr(item, "fixturenames", ())):
+        _note(item, held.cluster)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_call(item: pytest.Item) -> None:
+    """A test in a cluster that outlives it leaves its data there, but no faults."""
+    if held := _held_for(item.config, getattr(item, "fixturenames", ())):
+        if _asked(item) not in ({}, held.asked):
+            _fail(
+                "pytest.mark.klamm asks for another cluster than kafka_session or kafka_module "
+                "holds for this test. Configure kafka_session in pytest.ini, and kafka_module "
+                "there or with the module's `pytestmark`."
+            )
+        item.addfinalizer(lambda: _end_faults(held.cluster))
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    has_workers = config.pluginmanager.has_plugin("dsession")  # Of pytest-xdist.
+    if config.getoption("klamm_port") and HAS_STARTED not in config.stash and not has_workers:
+        terminalreporter.write_line(
+            "--klamm-port had no effect, because no test uses a fixture of Klamm. "
+            "To start a cluster for all tests, add: -o usefixtures=kafka_session"
+        )
+
+
+@pytest.hookimpl(trylast=True)  # After Ctrl-C, pytest tears down the fixtures in this hook.
 def pytest_sessionfinish(session: pytest.Session) -> None:
     if SHARED in session.stash:
         session.stash[SHARED].close()
@@ -102,7 +175,88 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         report.sections.append(("what happened to the Kafka cluster", cluster.timeline(began_s)))
 
 
+def _asked(node: pytest.Item | pytest.Collector) -> dict[str, Any]:
+    """The arguments for the cluster in the closest marker that has any."""
+    for marker in node.iter_markers("klamm"):
+        if asked := {name: value for name, value in marker.kwargs.items() if name != "sweep"}:
+            return asked
+    return {}
+
+
+def _held_for(config: pytest.Config, fixtures: Collection[str]) -> Held | None:
+    """The cluster of the widest of these fixtures, if it outlives a test and is set up."""
+    held = config.stash[HELD]
+    return next((held[name] for name in WIDE if name in fixtures and name in held), None)
+
+
+def _note(item: pytest.Item, cluster: "Cluster") -> None:
+    item.stash[CLUSTER], item.stash[BEGAN_S] = cluster, time.time()
+
+
+def _end_faults(cluster: "Cluster") -> None:
+    """Also forget them, or the report of a later test would name them."""
+    cluster.heal()
+    cluster.harness.faults = [fault for fault in cluster.harness.faults if fault.outlives_clear]
+
+
+def _hold(request: pytest.FixtureRequest, held: Held) -> Iterator["Cluster"]:
+    """The body of a fixture in `WIDE`."""
+    name = str(request.fixturename)
+    request.config.stash[HELD][name] = held
+    _note(request.session.stash[TEST], held.cluster)
+    yield held.cluster
+    del request.config.stash[HELD][name]
+
+
+@contextmanager
+def _borrowed(session: pytest.Session, asked: dict[str, Any]) -> Iterator["Cluster"]:
+    """A cluster in its initial state, which no other fixture has during the block.
+
+    Args:
+        asked: The arguments of a marker. With any, the cluster is started and stopped here.
+    """
+    config, stash = session.config, session.stash
+    config.stash[HAS_STARTED] = True
+    if port := _port(config):
+        if holder := next(iter(config.stash[HELD]), None):
+            _fail(
+                f"Only one cluster can have port {port}, and {holder} holds it. "
+                f"Let this test use {holder}, too."
+            )
+        if asked and SHARED in stash:
+            stash[SHARED].close()
+            del stash[SHARED]
+    if asked:
+        with closing(_start_cluster(config, **asked)) as own:
+            yield own
+        return
+    if SHARED not in stash:
+        stash[SHARED] = _start_cluster(config)
+    cluster = stash[SHARED]
+    cluster.reset()
+    del stash[SHARED]
+    try:
+        yield cluster
+    finally:
+        if stash.setdefault(SHARED, cluster) is not cluster:
+            cluster.close()
+
+
+def _port(config: pytest.Config) -> int:
+    """The port of the first broker; 0 for any."""
+    text = config.getoption("klamm_port") or str(config.getini("klamm_port"))
+    if not text.isdecimal() or int(text) > PORT_MAX:
+        _fail(f"klamm_port and --klamm-port must be a number from 0 to {PORT_MAX}, not {text!r}.")
+    if int(text) and getattr(config, "workerinput", {}).get("workercount", 1) > 1:
+        _fail(
+            f"Each worker of pytest-xdist has its own cluster, and only one can have port {text}. "
+            "Run these tests with -n 0, or on free ports with --klamm-port 0."
+        )
+    return int(text)
+
+
 def _start_cluster(pytest_config: pytest.Config, **asked: Any) -> "Cluster":
+    from klamm.common.errors import StartError
     from klamm.sweep.cluster import notice_reads
     from klamm.testing import Cluster
 
@@ -112,12 +266,21 @@ def _start_cluster(pytest_config: pytest.Config, **asked: Any) -> "Cluster":
         int(asked.get(size, pytest_config.getini(f"klamm_{size}"))) for size in SIZES
     )
     keys = dict(text.split("=", 1) for text in pytest_config.getini("klamm_config"))
-    cluster = Cluster(
-        controllers=controllers,
-        brokers=brokers,
-        config={**keys, **asked.get("config", {})},
-        topics=asked.get("topics", pytest_config.getini("klamm_topics")),
-        secure=bool(asked.get("secure")),
-    ).start()
+    try:
+        cluster = Cluster(
+            controllers=controllers,
+            brokers=brokers,
+            config={**keys, **asked.get("config", {})},
+            topics=asked.get("topics", pytest_config.getini("klamm_topics")),
+            secure=bool(asked.get("secure")),
+            base_port=_port(pytest_config),
+        ).start()
+    except StartError as error:
+        _fail(str(error).replace("--base-port", "--klamm-port"))
     notice_reads(cluster)
     return cluster
+
+
+def _fail(message: str) -> NoReturn:
+    """End the test with a message, and without a traceback."""
+    raise pytest.fail.Exception(message, pytrace=False) from None

@@ -80,8 +80,8 @@ def choose_ports(base_port: int | None, nodes: int, locks: PortLocks) -> tuple[i
         return _free(2 * nodes, locks)
     raise StartError(
         f"Port {taken} is in use; with --base-port {base} the cluster needs {wanted[0]} to "
-        f"{wanted[nodes - 1]} and {wanted[nodes]} to {wanted[-1]}. Choose another base port, or 0 "
-        "for any free ports."
+        f"{wanted[nodes - 1]} and {wanted[nodes]} to {wanted[-1]}. Stop the process or container "
+        "that has the port, or choose another base port, or 0 for any free ports."
     )
 
 
