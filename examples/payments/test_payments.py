@@ -45,5 +45,5 @@ def test_a_payment_is_made_once_although_responses_are_lost(kafka: Cluster) -> N
     with serving(kafka):
         for fault in faults:
             fault.wait()
-        kafka.until(lambda: kafka.group("payments").lag == 0, "the payment")
+        kafka.wait_for_group("payments")
     assert kafka.records(DONE) == ["payment paid"]

@@ -43,6 +43,7 @@ from klamm.common.protocol.messages.offset_delete import (
 from klamm.common.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
 
 DEAD = "Dead"
+PREPARING_REBALANCE, COMPLETING_REBALANCE = "PreparingRebalance", "CompletingRebalance"
 
 VERSION_WITH_NAMES = 9
 """The last version of OffsetFetch and OffsetCommit that has topic names. Later ones have ids, which
@@ -64,6 +65,10 @@ class Member(NamedTuple):
     """None in the classic protocol."""
     is_upgraded: bool | None = None
     """Whether it uses the consumer protocol. None: the broker does not say."""
+    topics: tuple[str, ...] = ()
+    """The subscribed topics. Brokers leave them out while a classic group rebalances."""
+    pattern: str = ""
+    """A regular expression for more subscribed topics. Only in the consumer protocol."""
 
 
 class Group(NamedTuple):
@@ -196,13 +201,19 @@ def _member(row: consumer_group_describe.Member) -> Member:
         places(row.target_assignment),
         row.member_epoch,
         None if row.member_type < 0 else row.member_type == _UPGRADED,
+        tuple(row.subscribed_topic_names),
+        row.subscribed_topic_regex or "",
     )
 
 
 def _classic_member(row: describe_groups.DescribedGroupMember) -> Member:
     assigned = consumer_protocol.assignment(bytes(row.member_assignment))
     places = [(topic.topic, partition) for topic in assigned for partition in topic.partitions]
-    return Member(row.member_id, row.group_instance_id, row.client_id, row.client_host, places, [])
+    member = Member(
+        row.member_id, row.group_instance_id, row.client_id, row.client_host, places, []
+    )
+    subscription = consumer_protocol.subscription(bytes(row.member_metadata))
+    return member._replace(topics=tuple(subscription.topics if subscription else ()))
 
 
 async def fetch_offsets(client: KafkaClient, name: str) -> dict[Place, Committed]:
@@ -243,6 +254,47 @@ async def progress(
         )
         positions.append(position)
     return group, positions
+
+
+async def backlog(client: KafkaClient, name: str) -> tuple[Group, int]:
+    """A group, and the number of records that it has left to read in `topics_to_read`, and in other
+    partitions with a committed offset. Raises the errors of `progress`."""
+    group, positions = await progress(client, name)
+    topics = [topic for topic in (await client.metadata()).topics if not topic.is_internal]
+    wanted = topics_to_read(
+        group,
+        committed={position.topic for position in positions if position.committed is not None},
+        existing={str(topic.name) for topic in topics},
+    )
+    others = by_place(topic for topic in topics if topic.name in wanted).keys() - {
+        (position.topic, position.partition) for position in positions
+    }
+    starts = await offsets.find(client, others, Timestamp.EARLIEST)
+    ends = await offsets.find(client, others, Timestamp.LATEST)
+    unread = sum(ends[place] - starts[place] for place in others)
+    return group, unread + sum(position.unread for position in positions)
+
+
+def topics_to_read(group: Group, *, committed: set[str], existing: set[str]) -> set[str]:
+    """The existing topics that a group reads, or all of them if that is unknown.
+
+    It is unknown while a classic group rebalances, and for a group without members and offsets, as
+    between the first two JoinGroup requests of its first member.
+
+    Args:
+        committed: The topics in which the group has committed offsets.
+        existing: All topics except the internal ones.
+    """
+    if not group.members:
+        return committed & existing if committed else existing
+    if group.state in (PREPARING_REBALANCE, COMPLETING_REBALANCE):
+        return existing
+    names = {topic for member in group.members for topic in member.topics}
+    for pattern in {member.pattern for member in group.members} - {""}:
+        import re2  # Here, so that other commands start sooner.
+
+        names.update(filter(re2.compile(pattern).fullmatch, existing))
+    return names & existing
 
 
 async def commit(client: KafkaClient, name: str, to: Mapping[Place, int]) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from typing import NamedTuple, Self
 
 from klamm.admin import configs, groups
 from klamm.admin.kafka_client import CoordinatorType, KafkaClient
@@ -18,7 +19,7 @@ class Group:
     members: int
     """The number of members."""
     lag: int
-    """The number of records after the group's committed offsets, without deleted records."""
+    """The number of records that the group has left to read, without deleted records."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,16 +40,46 @@ class SharedRecord:
 async def group(harness: Harness, name: str) -> Group:
     """The consumer group with this id. The result has the group's `state` ("stable", "empty",
     "preparing_rebalancing", …), its number of `members`, and its `lag`: the number of records after
-    its committed offsets.
+    its committed offsets, and all records of its partitions without one.
+
+    While the members of a classic group are joining, and in a group that has neither members nor
+    offsets, brokers do not say which topics the group reads. Then all topics count, so that `lag`
+    is never 0 too early.
 
     Raises:
         ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
     """
-    described, positions = await _request(harness, lambda client: groups.progress(client, name))
-    lag = sum(position.unread for position in positions)
+    described, lag = await _request(harness, lambda client: groups.backlog(client, name))
     now = Group(groups.snake_case(described.state), len(described.members), lag)
     harness.groups[name] = f"group {name}: {now.state}, {now.members} members, lag {now.lag}"
     return now
+
+
+class GroupCondition(NamedTuple):
+    """What to wait for in a consumer group. Fields that are None do not matter."""
+
+    members: int | None = None
+    lag_max: int | None = None
+    state: str | None = None
+    """With `members`, the default is a state in which each member has its partitions."""
+
+    @classmethod
+    def of(cls, members: int | None, lag_max: int | None) -> Self:
+        """The condition for the arguments of `wait_for_group`."""
+        return cls(members, 0 if members is None and lag_max is None else lag_max)
+
+    def is_met_by(self, now: Group) -> bool:
+        if self.state is None and self.members is not None and now.state not in ("stable", "empty"):
+            return False
+        return (
+            self.state in (None, now.state)
+            and self.members in (None, now.members)
+            and (self.lag_max is None or now.lag <= self.lag_max)
+        )
+
+    def __str__(self) -> str:
+        given = self._asdict().items()
+        return ", ".join(f"{name}={value}" for name, value in given if value is not None)
 
 
 async def coordinator(harness: Harness, group: str) -> str:

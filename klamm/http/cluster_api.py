@@ -78,7 +78,8 @@ class GroupState(Model):
     state: str
     members: int
     lag: int
-    """The number of records after the group's committed offsets."""
+    """The number of records that the group has left to read. While it is unknown which topics a
+    group reads, as when its members are joining, all topics count."""
 
 
 class FaultState(Model):
@@ -136,9 +137,9 @@ class Condition(Model):
     group_state: str | None = None
     """stable, empty, preparing_rebalancing, …"""
     members: int | None = None
-    """The number of the group's members."""
+    """The group has this many members. Without `group_state`, each has also got its partitions."""
     lag_max: int | None = None
-    """The group's lag is at most this."""
+    """The group's lag is at most this. With 0, it has committed all records of its topics."""
     fault: int | None = None
     """The id of a fault."""
     hits: int = Field(1, ge=1)
@@ -432,9 +433,5 @@ async def _is_true(harness: Harness, condition: Condition, fault: AsyncRequestFa
             return False
     if condition.group is None:
         return True
-    group = await groups.group(harness, condition.group)
-    return (
-        condition.group_state in (None, group.state)
-        and condition.members in (None, group.members)
-        and (condition.lag_max is None or group.lag <= condition.lag_max)
-    )
+    wanted = groups.GroupCondition(condition.members, condition.lag_max, condition.group_state)
+    return wanted.is_met_by(await groups.group(harness, condition.group))

@@ -199,7 +199,7 @@ async def _lags(client: "KafkaClient") -> list[Json]:
     for listed in (await groups.list_groups(client))[:GROUPS_MAX]:
         with suppress(ApiError):  # The group may have been deleted.
             group, positions = await groups.progress(client, listed.group_id)
-            lag = sum(position.lag or 0 for position in positions)
+            lag = sum(position.unread for position in positions)
             found.append(_group(group, "consumer-groups", lag))
     for listed in (await share_groups.list_groups(client))[:GROUPS_MAX]:
         with suppress(ApiError):

@@ -97,6 +97,22 @@ class AsyncCluster(Addresses):
         """See `Cluster.until`. The condition may be a coroutine function."""
         await status.until(self.harness, condition, what, timeout)
 
+    async def wait_for_group(
+        self,
+        name: str,
+        *,
+        members: int | None = None,
+        lag_max: int | None = None,
+        timeout: float = TIMEOUT_S,
+    ) -> None:
+        """See `Cluster.wait_for_group`."""
+        wanted = groups.GroupCondition.of(members, lag_max)
+
+        async def is_met() -> bool:
+            return wanted.is_met_by(await self.group(name))
+
+        await self.until(is_met, f"group {name}: {wanted}", timeout)
+
     kill = _awaiting(nodes.kill)
     stop = _awaiting(nodes.stop)
     start_node = _awaiting(nodes.start_node)

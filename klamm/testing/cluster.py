@@ -292,6 +292,29 @@ class Cluster(Addresses):
                 raise status.timed_out(what, timeout, f"{why}\n{self.state()}")
             time.sleep(status.POLL_S)
 
+    def wait_for_group(
+        self,
+        name: str,
+        *,
+        members: int | None = None,
+        lag_max: int | None = None,
+        timeout: float = TIMEOUT_S,
+    ) -> None:
+        """Wait until a consumer group exists, and has committed all records of its topics. With
+        `members` or `lag_max`, wait for these conditions instead.
+
+        Args:
+            name: The group's id.
+            members: The group has this many members, and each has got its partitions.
+            lag_max: The group's `lag` is at most this.
+            timeout: How long to wait, in seconds.
+
+        Raises:
+            TimeoutError: The condition was not true in time. The message has the group's state.
+        """
+        wanted = groups.GroupCondition.of(members, lag_max)
+        self.until(lambda: wanted.is_met_by(self.group(name)), f"group {name}: {wanted}", timeout)
+
     kill = _blocking(nodes.kill)
     stop = _blocking(nodes.stop)
     start_node = _blocking(nodes.start_node)

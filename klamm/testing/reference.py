@@ -17,7 +17,8 @@ _HEAD = """\
 
 Everything that the pytest fixture `kafka` can do, and `klamm.testing.Cluster` without pytest. [Test
 your application with pytest](../how-to/test-with-pytest.md) has examples. `async_kafka` and
-`AsyncCluster` have the same methods for coroutines.
+`AsyncCluster` have the same methods for coroutines. `kafka_module` and `kafka_session` are
+the same as `kafka`, but their topics outlive a test.
 
 Nodes have the names `controller-1`, `controller-2`, …, `broker-1`, `broker-2`, …
 
@@ -52,7 +53,7 @@ SECTIONS = {
     "Groups": ("configure_group", "group", "share_group"),
     "Let time pass": ("advance",),
     "Who leads": ("leader", "active_controller", "coordinator"),
-    "Wait": ("until", "in_sync"),
+    "Wait": ("until", "wait_for_group", "in_sync"),
     "Addresses": ("bootstrap_servers", "client_settings", "brokers", "controllers", "nodes"),
     "What has happened": ("timeline", "state", "log"),
     "Without pytest": ("start", "close", "attach"),

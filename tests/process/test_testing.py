@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 import time
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -199,7 +200,7 @@ def test_tests_can_wait_for_groups(kafka: Cluster) -> None:
     assert len(consumer.consume(2, PROCESSES_S)) == 2
     assert (kafka.group("shop").members, kafka.group("shop").lag) == (1, 2)
     consumer.commit(asynchronous=False)
-    kafka.until(lambda: kafka.group("shop").lag == 0, "the shop to be done")
+    kafka.wait_for_group("shop")
     kafka.produce("orders", "four plums")
     assert kafka.group("shop").lag == 1
     everything = [TopicPartition("orders", number, OFFSET_END) for number in range(2)]
@@ -211,8 +212,32 @@ def test_tests_can_wait_for_groups(kafka: Cluster) -> None:
     kafka.until(lambda: kafka.group("shop").state == "empty", "it to leave")
     with pytest.raises(TimeoutError, match="group shop: empty, 0 members, lag 0"):
         kafka.until(lambda: kafka.group("shop").members, "the shop to be back", timeout=0.1)
-    with pytest.raises(TimeoutError, match=r"for the baker\. .*Group baker not found"):
-        kafka.until(lambda: kafka.group("baker").lag == 0, "the baker", timeout=0.1)
+    with pytest.raises(TimeoutError, match=r"baker: lag_max=0\. .*Group baker not found"):
+        kafka.wait_for_group("baker", timeout=0.1)
+
+
+@pytest.mark.parametrize("held", ["JoinGroup", "SyncGroup"])
+async def test_a_joining_group_has_a_lag(async_kafka: AsyncCluster, held: str) -> None:
+    await async_kafka.create_topic("orders", partitions=2)
+    await async_kafka.produce("orders", "three apples", "two pears")
+    # The first JoinGroup only gets a member id.
+    after = int(held == "JoinGroup")
+    joining = await async_kafka.fault(held, group="shop", then="request held", after=after)
+    keys = {**async_kafka.client_settings, "group.id": "shop", "auto.offset.reset": "earliest"}
+    with closing(Consumer(keys)) as consumer:
+        consumer.subscribe(["orders"])
+        await joining.wait()
+        with suppress(ApiError):  # A group without members need not exist.
+            assert (await async_kafka.group("shop")).lag == 2
+        with pytest.raises(TimeoutError, match="group shop: members=1"):
+            await async_kafka.wait_for_group("shop", members=1, timeout=0)
+        await joining.release()
+        await async_kafka.wait_for_group("shop", members=1)
+        await async_kafka.create_topic("bills")
+        await async_kafka.produce("bills", "not for the shop")
+        assert len(consumer.consume(2, PROCESSES_S)) == 2
+        consumer.commit()
+        await async_kafka.wait_for_group("shop")
 
 
 def test_the_coordinator_of_a_group_can_be_killed(kafka: Cluster) -> None:
