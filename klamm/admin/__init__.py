@@ -2,7 +2,7 @@
 this package.
 
     topics, groups, share_groups, offsets, records, transactions, configs, acls, users, quotas,
-    elections, reassignments, quorum          functions for one subject each
+    elections, reassignments, cluster, quorum    functions for one subject each
           │
     kafka_client    requests to any broker, to a leader, to a coordinator
           │

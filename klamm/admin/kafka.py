@@ -19,7 +19,7 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient
 
 from klamm.admin import reachable
-from klamm.admin.librdkafka import PARTITIONER, security_settings
+from klamm.admin.librdkafka import BATCH_BYTES, PARTITIONER, security_settings
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import (
     CommandError,
@@ -73,10 +73,11 @@ class Produced:
 
 class Producer(confluent_kafka.Producer):
     """The producer of `klamm produce`, the fixture, the REST API and the tour. It chooses the same
-    partition for a key as Java's producer, and waits while its queue is full."""
+    partition for a key as Java's producer, has batches of the same size, and waits while its queue
+    is full."""
 
     def __init__(self, config: dict[str, Any]) -> None:
-        super().__init__({"partitioner": PARTITIONER, **config})
+        super().__init__({"partitioner": PARTITIONER, "batch.size": BATCH_BYTES, **config})
 
     def send(self, topic: str, partition: int | None, **record: Any) -> None:
         """Queue a record. If the queue is full, wait until an earlier record is acknowledged or

@@ -1,77 +1,250 @@
 """Converts the configuration of Kafka's Java clients to that of librdkafka.
 
-Most keys have the same names.
+Most keys have the same names. The tables here have the differences in names, defaults and values
+between the clients of Apache Kafka 4.4 and librdkafka, from version 2.3 on. Two defaults of
+librdkafka are kept, because they only make it faster: the operating system sizes the buffers of
+sockets, and a consumer fetches ahead.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from klamm.common.config.client import security_of
+from klamm.common.config.durations import duration_ms
 from klamm.common.config.security import LinkSecurity
 from klamm.common.config.sources import Given
+from klamm.common.errors import StartError
+
+Warn = Callable[[str, str], None]
+"""Called with a setting that has no effect, and with the reason."""
 
 BYTES_A_KB = 1_024
 
 PARTITIONER = "murmur2_random"
 """Hashes keys as Java's producer does. librdkafka's default, CRC32, chooses other partitions."""
 
+BATCH_BYTES = 16_384
+"""Java's `batch.size`. With librdkafka's, 1 MB, a topic that has a lower `max.message.bytes`
+refuses whole batches of small records."""
+
+BY_DURATION = "by_duration:"
+
+_COMMON_DEFAULTS = {
+    "connections.max.idle.ms": "540000",
+    "reconnect.backoff.max.ms": "1000",
+    "reconnect.backoff.ms": "50",
+    "request.timeout.ms": "30000",
+    "socket.connection.setup.timeout.ms": "10000",
+    "socket.nagle.disable": "true",
+}
+_PRODUCER_DEFAULTS = {
+    **_COMMON_DEFAULTS,
+    "batch.size": str(BATCH_BYTES),
+    "buffer.memory": "33554432",
+    "delivery.timeout.ms": "120000",
+    "max.in.flight.requests.per.connection": "5",
+    "max.request.size": "1048576",
+    "partitioner": PARTITIONER,
+}
+_CONSUMER_DEFAULTS = {
+    "allow.auto.create.topics": "true",
+    "check.crcs": "true",
+    "isolation.level": "read_uncommitted",
+    # Java's consumer fetches as soon as there is room. librdkafka would pause for a second.
+    "fetch.queue.backoff.ms": "10",
+}
+"""Java's defaults, where librdkafka has others."""
+
 _RENAMED = {
     "buffer.memory": "queue.buffering.max.kbytes",
     "fetch.max.wait.ms": "fetch.wait.max.ms",
-    "max.block.ms": "topic.metadata.propagation.max.ms",
     "max.request.size": "message.max.bytes",
+    # librdkafka's key of this name only limits the age of its cache.
+    "metadata.max.age.ms": "topic.metadata.refresh.interval.ms",
     "receive.buffer.bytes": "socket.receive.buffer.bytes",
     "send.buffer.bytes": "socket.send.buffer.bytes",
 }
-_OF_SECURITY = ("security.protocol", "sasl.", "ssl.")
-_OVERRIDDEN = ("bootstrap.servers", "key.", "value.")
-"""Kafka's console tools set these themselves: the brokers, serializers and deserializers."""
-
-_PRODUCER_DEFAULTS = {
-    "delivery.timeout.ms": "120000",
-    "message.max.bytes": "1048576",
-    "partitioner": PARTITIONER,
+_RANGES = {
+    "batch.size": (1, 2**31 - 1),
+    "compression.level": (-1, 12),
+    "connections.max.idle.ms": (0, 2**31 - 1),
+    "fetch.max.bytes": (1_000, 2_147_483_135),
+    "fetch.wait.max.ms": (0, 300_000),
+    "linger.ms": (0, 900_000),
+    "max.partition.fetch.bytes": (1, 1_000_000_000),
+    "max.poll.interval.ms": (1, 86_400_000),
+    "message.max.bytes": (1_000, 1_000_000_000),
+    "queue.buffering.max.kbytes": (1, 2**31 - 1),
+    "request.timeout.ms": (1, 900_000),
+    "retry.backoff.max.ms": (1, 300_000),
+    "retry.backoff.ms": (1, 300_000),
+    "socket.connection.setup.timeout.ms": (1_000, 2**31 - 1),
+    "socket.receive.buffer.bytes": (0, 100_000_000),
+    "socket.send.buffer.bytes": (0, 100_000_000),
+    "socket.timeout.ms": (10, 300_000),
+    "topic.metadata.refresh.interval.ms": (100, 3_600_000),
 }
-"""The defaults of Java's producer."""
+"""librdkafka's limits, where Java allows more. The nearest value takes the place of another, such
+as 1 for `batch.size=0`, and 0 for the buffer size -1: both leave it to the operating system."""
+
+_IN_ANY_CASE = ("group.protocol", "metadata.recovery.strategy")
+_ASSIGNORS = {
+    "RangeAssignor": "range",
+    "RoundRobinAssignor": "roundrobin",
+    "CooperativeStickyAssignor": "cooperative-sticky",
+}
+_OF_SECURITY = ("security.protocol", "sasl.", "ssl.")
+_SERIALIZERS = ("key.serializer", "value.serializer", "key.deserializer", "value.deserializer")
+_OF_BYTES = (
+    "StringSerializer",
+    "StringDeserializer",
+    "ByteArraySerializer",
+    "ByteArrayDeserializer",
+)
+_OF_CALLER = (
+    "bootstrap.servers",
+    "exclude.internal.topics",
+    "max.block.ms",
+    "partitioner.class",
+    "partitioner.ignore.keys",
+)
+"""Keys that are left out, because the commands implement them."""
+
+_TRANSACTION_TIMEOUT_MS = "60000"
+_MESSAGE_BYTES = 1_000_000
+"""librdkafka's default of `message.max.bytes`, which must not exceed `fetch.max.bytes`."""
 
 
-def producer_settings(given: Iterable[Given]) -> dict[str, Any]:
+def producer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
     """Convert a configuration for `KafkaProducer`. As there, the producer is idempotent unless
     other settings exclude that.
 
     Raises:
-        StartError: A security setting is invalid, or a certificate cannot be read.
+        StartError: A value is invalid, or a certificate cannot be read.
     """
-    settings = _convert(given)
-    memory = settings.get("queue.buffering.max.kbytes")
-    if memory is not None and memory.isdecimal():
-        settings["queue.buffering.max.kbytes"] = max(int(memory) // BYTES_A_KB, 1)
-    is_idempotent = settings.get("acks", "all") in ("all", "-1") and settings.get("retries") != "0"
-    return {**_PRODUCER_DEFAULTS, "enable.idempotence": is_idempotent, **settings}
+    properties, security = _split(given, warn)
+    return {**producer_settings_of(properties, warn), **security}
 
 
-def consumer_settings(given: Iterable[Given]) -> dict[str, Any]:
-    """Convert a configuration for `KafkaConsumer`. Raises the errors of `producer_settings`."""
-    return {"allow.auto.create.topics": True, **share_consumer_settings(given)}
+def producer_settings_of(properties: Mapping[str, str], warn: Warn | None = None) -> dict[str, Any]:
+    """The same for properties that are not about the connection. Raises: StartError."""
+    every = {**_PRODUCER_DEFAULTS, **properties}
+    is_idempotent = every.get("acks", "all") in ("all", "-1") and every.get("retries") != "0"
+    every.setdefault("enable.idempotence", str(is_idempotent).lower())
+    every["buffer.memory"] = str(_number(every, "buffer.memory") // BYTES_A_KB)
+    every.setdefault("socket.timeout.ms", every["request.timeout.ms"])
+    for codec in ("gzip", "lz4", "zstd"):
+        level = every.pop(f"compression.{codec}.level", None)
+        if level is not None and every.get("compression.type") == codec:
+            every["compression.level"] = level
+        elif level is not None and warn is not None:
+            warn(f"compression.{codec}.level", f"compression.type is not {codec}")
+    if "transactional.id" in every:
+        # librdkafka refuses timeouts that are longer than that of the transaction.
+        every.setdefault("transaction.timeout.ms", _TRANSACTION_TIMEOUT_MS)
+        for key in ("delivery.timeout.ms", "socket.timeout.ms"):
+            every[key] = str(min(_number(every, key), _number(every, "transaction.timeout.ms")))
+    return _convert(every)
 
 
-def share_consumer_settings(given: Iterable[Given]) -> dict[str, Any]:
+def consumer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
+    """Convert a configuration for `KafkaConsumer`. For `auto.offset.reset=by_duration:…` the result
+    has `earliest`, and the caller must seek: see `reset_duration_ms`.
+
+    Raises the errors of `producer_settings`.
+    """
+    every = {**_CONSUMER_DEFAULTS, **share_consumer_settings(given, warn)}
+    if every.get("group.protocol", "classic") == "classic":
+        every.pop("group.protocol", None)  # Old versions of librdkafka lack the key.
+        key = "partition.assignment.strategy"
+        every[key] = _assignors(every.get(key, "RangeAssignor"), warn)
+    if every.pop("max.poll.records", None) is not None:
+        warn("max.poll.records", "librdkafka, which this command uses, lacks it")
+    reset = every.get("auto.offset.reset", "latest")
+    if reset_duration_ms(reset) is not None:
+        reset = "earliest"
+    every["auto.offset.reset"] = "error" if reset == "none" else reset
+    every.setdefault("fetch.error.backoff.ms", every.get("retry.backoff.ms", "100"))
+    return every
+
+
+def share_consumer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
     """The same for `KafkaShareConsumer`. librdkafka's cannot create topics."""
-    settings = _convert(given)
-    if "request.timeout.ms" in settings:
-        settings["socket.timeout.ms"] = settings.pop("request.timeout.ms")
-    if "group.protocol" in settings:
-        settings["group.protocol"] = settings["group.protocol"].lower()
+    properties, security = _split(given, warn)
+    every = {**_COMMON_DEFAULTS, **properties}
+    every["socket.timeout.ms"] = every.pop("request.timeout.ms")
+    if "fetch.max.bytes" in every:
+        limit = min(_number(every, "fetch.max.bytes"), _MESSAGE_BYTES)
+        every.setdefault("message.max.bytes", str(limit))
+    return {**_convert(every), **security}
+
+
+def reset_duration_ms(reset: str) -> int | None:
+    """The duration in a value of `auto.offset.reset` such as `by_duration:PT1H` (KIP-1106); None
+    for other values.
+
+    Raises:
+        StartError: The duration is invalid.
+    """
+    if not reset.startswith(BY_DURATION):
+        return None
+    try:
+        length_ms = duration_ms(reset.removeprefix(BY_DURATION))
+    except ValueError:
+        length_ms = -1
+    if length_ms < 0:
+        raise StartError(f"auto.offset.reset must be like {BY_DURATION}PT1H30M, is {reset}")
+    return length_ms
+
+
+def _assignors(classes: str, warn: Warn) -> str:
+    """librdkafka's names for a list of Java's assignors. Its own names are accepted, too."""
+    names: list[str] = []
+    for text in map(str.strip, classes.split(",")):
+        name = _ASSIGNORS.get(text.rpartition(".")[2], text)
+        if name not in _ASSIGNORS.values():
+            raise StartError(
+                f"partition.assignment.strategy must have only {', '.join(_ASSIGNORS)}, has {text}"
+            )
+        if names and name != names[0] and "cooperative-sticky" in (name, names[0]):
+            warn(text, "librdkafka cannot combine cooperative assignors with others")
+        else:
+            names.append(name)
+    return ",".join(names)
+
+
+def _split(given: Iterable[Given], warn: Warn) -> tuple[dict[str, str], dict[str, str]]:
+    """The properties to convert, and librdkafka's settings for security."""
+    rows = list(given)
+    of_security = [row for row in rows if row.key.startswith(_OF_SECURITY)]
+    properties = {
+        row.key: row.text.strip()
+        for row in rows
+        if row not in of_security and row.key not in _OF_CALLER
+    }
+    for key in _SERIALIZERS:
+        if not properties.pop(key, _OF_BYTES[0]).endswith(_OF_BYTES):
+            warn(key, "this command passes bytes to and from its client")
+    return properties, security_settings(security_of("--command-config", of_security))
+
+
+def _convert(properties: Mapping[str, str]) -> dict[str, str]:
+    settings = {}
+    for key, text in properties.items():
+        name = _RENAMED.get(key, key)
+        if name in _RANGES:
+            least, most = _RANGES[name]
+            settings[name] = str(min(max(_number(properties, key), least), most))
+        else:
+            settings[name] = text.lower() if name in _IN_ANY_CASE else text
     return settings
 
 
-def _convert(given: Iterable[Given]) -> dict[str, Any]:
-    rows = [row for row in given if not row.key.startswith(_OVERRIDDEN)]
-    of_security = [row for row in rows if row.key.startswith(_OF_SECURITY)]
-    return {
-        **security_settings(security_of("--command-config", of_security)),
-        **{_RENAMED.get(row.key, row.key): row.text for row in rows if row not in of_security},
-    }
+def _number(properties: Mapping[str, str], key: str) -> int:
+    try:
+        return int(properties[key])
+    except ValueError:
+        raise StartError(f"{key} must be a whole number, is {properties[key]!r}") from None
 
 
 def security_settings(security: LinkSecurity) -> dict[str, str]:

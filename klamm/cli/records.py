@@ -61,15 +61,11 @@ def produce(
     servers, _, security = connection.kafka()
 
     from klamm.admin import kafka
+    from klamm.admin.librdkafka import producer_settings_of
 
-    more = {
-        "acks": acks,
-        "compression.type": compression,
-        "message.timeout.ms": connection.timeout_ms,
-        "linger.ms": 5,
-        "enable.idempotence": acks in {"all", "-1"},
-    }
-    config = kafka.client_config(servers, security, **more)
+    timeout_ms = str(connection.timeout_ms)
+    properties = {"acks": acks, "compression.type": compression, "delivery.timeout.ms": timeout_ms}
+    config = kafka.client_config(servers, security, **producer_settings_of(properties))
     lines = _records(sys.stdin.buffer, key_separator)
     produced = kafka.produce(config, topic, lines, partition, connection.timeout_s + 1)
     if format_ is Output.JSON:

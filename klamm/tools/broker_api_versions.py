@@ -26,11 +26,12 @@ def run(arguments: Sequence[str]) -> int:
     parser.add_connection()
     options = parser.parse(arguments)
     parser.require(options, "bootstrap-server")
-    command.request(options, _print)
+    command.request(options, print_versions)
     return 0
 
 
-async def _print(client: "KafkaClient") -> None:
+async def print_versions(client: "KafkaClient") -> None:
+    """Print the versions of each broker, or why it does not tell them."""
     import asyncio
 
     from klamm.admin.kafka_client import check

@@ -5,7 +5,7 @@ most of them; the old names still work, with a warning.
 """
 
 from argparse import Namespace
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from klamm.common.config.properties import read_properties
@@ -49,10 +49,20 @@ def client_properties(options: Namespace) -> list[Given]:
     return [*of_file, *(Given(key, value, "--command-property") for key, value in single.items())]
 
 
-def tool_properties(path: str | None, pairs: Iterable[str] | None) -> dict[str, str]:
-    """Those of a file, then the single ones. Raises: ToolError: The file cannot be read."""
+def tool_properties(
+    path: str | None, pairs: Iterable[str] | None, known: Sequence[str]
+) -> dict[str, str]:
+    """The properties of a file, then the single ones. Warns of those that are not `known`.
+
+    Raises:
+        ToolError: The file cannot be read.
+    """
     rows = () if path is None else read_properties(command.read_text(path))
-    return {**{row.key: row.value for row in rows}, **_pairs(pairs)}
+    properties = {**{row.key: row.value for row in rows}, **_pairs(pairs)}
+    for key in properties:
+        if key not in known:
+            command.no_effect(key, f"it is none of {', '.join(known)}")
+    return properties
 
 
 def _pairs(texts: Iterable[str] | None) -> dict[str, str]:

@@ -15,6 +15,9 @@ Client = TypeVar("Client")
 
 _UNKNOWN = re.compile('No such configuration property: "(.+)"')
 
+TOO_LARGE = "org.apache.kafka.common.errors.RecordTooLargeException"
+NO_METRICS = "this command uses librdkafka, which lacks the metrics of Java's clients"
+
 FAILURES_BEFORE_WARNING = 3
 """The first failure need not mean anything: `localhost` may also be an address of IPv6, at which no
 broker listens."""

@@ -14,6 +14,7 @@ from klamm.common.errors import CommitUnknownError, KlammError
 
 if TYPE_CHECKING:
     from klamm.admin.kafka_client import KafkaClient
+    from klamm.admin.quorum import Client
     from klamm.common.config.security import LinkSecurity
 
 Answer = TypeVar("Answer")
@@ -101,6 +102,22 @@ def request(
         # Not left to the tool: it would say that the change has failed, and some exit with 0.
         say(f"Error: {error.with_advice()}")
         sys.exit(FAILED)
+
+
+def request_quorum(
+    options: argparse.Namespace, work: "Callable[[Client], Awaitable[Answer]]"
+) -> Answer:
+    """As `request`, but with a client of Klamm's controllers if --bootstrap-controller is set."""
+    if options.bootstrap_controller is None:
+        return request(options, work)
+
+    from klamm.admin.quorum_by_grpc import GrpcQuorumClient  # gRPC is slow to import.
+
+    timeout_s, security = client_config(options.command_config)
+    try:
+        return GrpcQuorumClient.run(options.bootstrap_controller, timeout_s, security, work)
+    except CommitUnknownError as error:
+        raise ToolError(f"Error: {error.with_advice()}") from error
 
 
 def client_config(path: str | None) -> "tuple[float, LinkSecurity]":

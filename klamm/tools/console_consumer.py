@@ -1,10 +1,9 @@
 """`kafka-console-consumer`: print the records of topics."""
 
 import random
-import re
 import sys
 from argparse import Namespace
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from confluent_kafka import (
     OFFSET_BEGINNING,
@@ -21,15 +20,12 @@ from klamm.tools import client_options, command, consuming
 from klamm.tools.command import ToolError
 from klamm.tools.consuming import Consuming
 from klamm.tools.options import ToolParser, is_set
+from klamm.tools.subscription import REFRESH_MS, Subscription
 
 BATCH_MAX = 1_000
 """Records between two writes to standard output."""
-REFRESH_MS = 1_000
-"""The time between two searches for new topics. Users start consumers before there is a topic."""
 OWN_GROUPS = 100_000
 """The number of group ids for consumers without --group."""
-
-INTERNAL = ("__consumer_offsets", "__transaction_state", "__share_group_state")
 
 _CONFIG = "consumer.config"
 """The old name of --command-config."""
@@ -44,7 +40,7 @@ def run(arguments: Sequence[str]) -> int:
     options = _parse(parser, arguments)
     given = _client_properties(parser, options)
     text_of = consuming.printed(options)
-    settings = consumer_settings(given)
+    settings = consumer_settings(given, command.no_effect)
     if options.partition is None and settings.get("group.protocol", "classic") == "classic":
         command.say(
             "The consumer rebalance protocol (KIP-848) is production-ready! Set group.protocol="
@@ -53,7 +49,9 @@ def run(arguments: Sequence[str]) -> int:
         )
     with command.Signals() as signals:
         own = {"enable.auto.offset.store": False, "topic.metadata.refresh.interval.ms": REFRESH_MS}
-        _Consuming(Consumer, {**settings, **own}, options, text_of, signals).run()
+        consumer = _Consuming(Consumer, {**own, **settings}, options, text_of, signals)
+        consumer.properties = {row.key: row.text for row in given}
+        consumer.run()
     return 0
 
 
@@ -134,41 +132,20 @@ def _client_properties(parser: ToolParser, options: Namespace) -> list[Given]:
 class _Consuming(Consuming[Consumer]):
     """Commits only records that it has printed."""
 
-    _refreshed_ms = 0
-    _topics: Sequence[str] = ()
-    """Those that --include has found."""
+    properties: Mapping[str, str]
+    """As for Java's consumer."""
 
     def start(self) -> None:
-        options = self.options
+        options, topic = self.options, self.options.topic
         if options.partition is not None:
-            start = TopicPartition(options.topic, options.partition, int(options.offset))
-            self.client.assign([start])
-        elif options.topic is not None:
-            self.client.subscribe([options.topic])
+            self.client.assign([TopicPartition(topic, options.partition, int(options.offset))])
+            topic = None
+        self._subscription = Subscription(
+            self.client, self.properties, topic=topic, include=options.include
+        )
 
     def poll(self, most: int) -> list[Message]:
-        self._refresh()
-        first = self.client.poll(consuming.POLL_S)
-        if first is None:
-            return []
-        more = min(most, BATCH_MAX) - 1
-        return [first, *(self.client.consume(more, 0) if more else ())]
-
-    def _refresh(self) -> None:
-        """Subscribe to new topics of --include. librdkafka's own expressions differ from Java's."""
-        now_ms = self.clock.monotonic_ms()
-        if self.options.include is None or now_ms < self._refreshed_ms + REFRESH_MS:
-            return
-        self._refreshed_ms = now_ms
-        pattern = re.compile(self.options.include)
-        try:
-            names = self.client.list_topics(timeout=consuming.POLL_S).topics
-        except KafkaException:
-            return  # `Errors` logs the reason.
-        topics = sorted(name for name in names if name not in INTERNAL and pattern.fullmatch(name))
-        if topics != self._topics:
-            self._topics = topics
-            self.client.subscribe(topics)
+        return self._subscription.poll(min(most, BATCH_MAX))
 
     def show(self, messages: Iterable[Message]) -> None:
         last: dict[tuple[str | None, int | None], Message] = {}

@@ -1,30 +1,18 @@
 """`kafka-console-producer`: produce each line of standard input as a record."""
 
 import sys
-import threading
-import time
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
-from typing import Any, Self
 
-from confluent_kafka import KafkaError, KafkaException, Message, Producer
-
-from klamm.admin.librdkafka import producer_settings
 from klamm.common.config.sources import Given
-from klamm.tools import client_options, clients, command, lines
+from klamm.tools import client_options, command, lines
 from klamm.tools.client_options import Renamed
 from klamm.tools.command import ToolError
-from klamm.tools.lines import Record
 from klamm.tools.options import ToolParser, attribute, is_set
+from klamm.tools.sending import Sending
 
 LINE_READER = "LineMessageReader"
 """The one of Kafka's Java classes that `lines` replaces."""
-
-POLL_S = 0.2
-SILENCE_S = 2.0
-"""How long to wait for the next acknowledgement after Ctrl-C."""
-FULL_PAUSE_S = 0.01
-"""How long to wait when librdkafka's queue is full."""
 
 _RENAMED = (
     Renamed("producer-property", "command-property"),
@@ -63,10 +51,17 @@ def main() -> None:
 def run(arguments: Sequence[str]) -> int:
     options = _parse(arguments)
     reader = lines.LineReader(
-        client_options.tool_properties(options.reader_config, options.reader_property)
+        client_options.tool_properties(
+            options.reader_config, options.reader_property, lines.PROPERTIES
+        )
     )
-    settings = producer_settings(_client_properties(options))
-    with command.Signals() as signals, _Sending(settings, options, signals) as sending:
+    given, servers = _client_properties(options), options.bootstrap_server
+    with (
+        command.Signals() as signals,
+        Sending(given, servers, options.topic, signals, is_synchronous=options.sync) as sending,
+    ):
+        if not options.sync:
+            sending.log_in_background()
         for record in reader.records(lines.split_lines(_input())):
             sending.send(record)
     return 0
@@ -92,11 +87,7 @@ def _parser() -> ToolParser:
         kind = str if name == "request-required-acks" else int
         add(f"--{name}", type=kind, metavar="N", help=text)
     parser.add_properties("command-property", "A property of the producer.")
-    parser.add_properties(
-        "reader-property",
-        "parse.key, key.separator, parse.headers, headers.delimiter, headers.separator, "
-        "headers.key.separator, null.marker, ignore.error.",
-    )
+    parser.add_properties("reader-property", f"{', '.join(lines.PROPERTIES)}.")
     add("--reader-config", metavar="FILE", help="A file with properties for --reader-property.")
     add("--line-reader", metavar="CLASS", default=LINE_READER, help=f"Only {LINE_READER}.")
     parser.add_properties("producer-property", "The old name of --command-property.")
@@ -120,6 +111,8 @@ def _parse(arguments: Sequence[str]) -> Namespace:
             "Warning: --max-partition-memory-bytes is deprecated and will be removed in Apache "
             "Kafka 5.0. Use --batch-size instead."
         )
+    parser.warn_with(options, "max-partition-memory-bytes", "batch-size")
+    parser.warn_with(options, "sync", "timeout")
     if not (options.bootstrap_server or "").strip():
         parser.fail("Error while validating the bootstrap address")
     if options.line_reader.rpartition(".")[2] != LINE_READER:
@@ -137,12 +130,13 @@ def _client_properties(options: Namespace) -> list[Given]:
         for name, (key, _) in _CLIENT_OPTIONS.items()
         if getattr(options, attribute(name)) is not None
     ]
-    codec = Given("compression.type", options.compression_codec or "none", "--compression-codec")
+    if options.compression_codec is not None:
+        codec = options.compression_codec or "gzip"
+        of_options.append(Given("compression.type", codec, "--compression-codec"))
     return [
         Given("client.id", "console-producer", ""),
         *client_options.client_properties(options),
         *of_options,
-        codec,
     ]
 
 
@@ -157,93 +151,3 @@ def _input() -> Iterator[bytes]:
         if not line:
             return
         yield line
-
-
-class _Sending:
-    """A producer. Logs errors also while this process waits for input, and sends what is left at
-    the end."""
-
-    def __init__(
-        self, settings: dict[str, Any], options: Namespace, signals: command.Signals
-    ) -> None:
-        """Raises: ToolError: librdkafka refuses a setting."""
-        self._signals = signals
-        self._topic = options.topic
-        self._is_synchronous = options.sync
-        self._failure: str | None = None
-        """Of the last record that could not be sent."""
-        self._errors = clients.Errors()
-        own = {"on_delivery": self._on_delivery, "delivery.report.only.error": True}
-        self._producer: Producer = clients.create(
-            Producer, {**settings, **own}, options.bootstrap_server, self._errors
-        )
-        self._is_done = threading.Event()
-        self._callbacks = threading.Thread(target=self._serve_callbacks, daemon=True)
-
-    def __enter__(self) -> Self:
-        if not self._is_synchronous:
-            self._callbacks.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        try:
-            self._flush()
-        finally:
-            self._is_done.set()
-            if not self._is_synchronous:
-                self._callbacks.join()
-        self._errors.check()
-
-    def _flush(self) -> None:
-        """Wait for the results of all records. After Ctrl-C, only as long as there are some: the
-        brokers may have gone."""
-        with self._signals.postponed():
-            before, pauses = len(self._producer), 0
-            while left := self._producer.flush(POLL_S):
-                has_ended = self._signals.status is not None
-                pauses = pauses + 1 if has_ended and left >= before else 0
-                before = left
-                if pauses * POLL_S >= SILENCE_S:
-                    command.log("ERROR", f"{left} records have not been acknowledged")
-                    return
-
-    def send(self, record: Record) -> None:
-        """Send a record. Logs an error, except that with --sync it raises ToolError."""
-        while True:
-            self._errors.check()
-            try:
-                self._producer.produce(
-                    self._topic, record.value, record.key, headers=record.headers
-                )
-            except BufferError:  # librdkafka's queue is full.
-                time.sleep(FULL_PAUSE_S)
-                continue
-            except KafkaException as error:
-                self._fail(error.args[0], record.key, record.value)
-            break
-        if self._is_synchronous:
-            self._flush()
-            if self._failure is not None:
-                raise ToolError(self._failure)
-
-    def _serve_callbacks(self) -> None:
-        while not self._is_done.is_set():
-            self._producer.poll(POLL_S)
-
-    def _on_delivery(self, error: KafkaError | None, message: Message) -> None:
-        if error is not None:
-            self._fail(error, message.key(), message.value())
-
-    def _fail(self, error: KafkaError, key: bytes | None, value: bytes | None) -> None:
-        self._failure = clients.text_of(error)
-        if not self._is_synchronous:
-            command.log(
-                "ERROR",
-                f"Error when sending message to topic {self._topic} with key: {_size(key)}, value: "
-                f"{_size(value)} with error:",
-            )
-            command.say(self._failure)
-
-
-def _size(part: bytes | None) -> str:
-    return "null" if part is None else f"{len(part)} bytes"

@@ -12,6 +12,7 @@ from klamm.tools import client_options, command, consuming
 from klamm.tools.command import ToolError
 from klamm.tools.consuming import Consuming
 from klamm.tools.options import ToolParser
+from klamm.tools.subscription import POLL_S
 
 NAME = "console-share-consumer"
 """The default of the group's id and the client's."""
@@ -37,7 +38,7 @@ def run(arguments: Sequence[str]) -> int:
     text_of = consuming.printed(options)
     settings = {
         "client.id": NAME,
-        **share_consumer_settings(given),
+        **share_consumer_settings(given, command.no_effect),
         "group.id": NAME if group is None else group,
         "share.acknowledgement.mode": "explicit",
     }
@@ -98,7 +99,7 @@ class _Consuming(Consuming["confluent_kafka.ShareConsumer"]):
         self.client.subscribe([self.options.topic])
 
     def poll(self, most: int) -> list[Message]:
-        return list(self.client.poll(consuming.POLL_S))[:most]
+        return list(self.client.poll(POLL_S))[:most]
 
     def show(self, messages: Iterable[Message]) -> None:
         done = []

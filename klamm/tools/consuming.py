@@ -14,13 +14,10 @@ from klamm.tools import client_options, clients, command
 from klamm.tools.client_options import Renamed
 from klamm.tools.command import ToolError
 from klamm.tools.options import ToolParser, attribute
-from klamm.tools.record_format import formatter
+from klamm.tools.record_format import FORMATTERS, PROPERTIES, formatter
 
 if TYPE_CHECKING:  # Old versions of confluent-kafka do not have it.
     from confluent_kafka import ShareConsumer
-
-POLL_S = 0.1
-"""Python sees Ctrl-C only between two calls of librdkafka."""
 
 Client = TypeVar("Client", Consumer, "ShareConsumer")
 
@@ -39,12 +36,7 @@ def add_options(parser: ToolParser, config: str) -> None:
     `renamed`."""
     add = parser.add_argument
     parser.add_properties("command-property", "A property of the consumer.")
-    parser.add_properties(
-        "formatter-property",
-        "print.timestamp, print.partition, print.offset, print.delivery, print.headers, print.key, "
-        "print.value, key.separator, line.separator, headers.separator, null.literal, "
-        "key.deserializer, value.deserializer, headers.deserializer.",
-    )
+    parser.add_properties("formatter-property", f"{', '.join(PROPERTIES)}.")
     add(
         "--formatter-config",
         metavar="FILE",
@@ -64,7 +56,7 @@ def add_options(parser: ToolParser, config: str) -> None:
         "--formatter",
         metavar="CLASS",
         default="DefaultMessageFormatter",
-        help="DefaultMessageFormatter or NoOpMessageFormatter.",
+        help=f"{', '.join(FORMATTERS)}.",
     )
     add(
         "--enable-systest-events",
@@ -84,12 +76,16 @@ def add_options(parser: ToolParser, config: str) -> None:
 def printed(options: Namespace) -> Callable[[Message], bytes]:
     """The function that formats records as the options say. Raises the errors of `formatter`."""
     properties = client_options.tool_properties(
-        options.formatter_config, options.formatter_property
+        options.formatter_config, options.formatter_property, PROPERTIES
     )
     for side in ("key", "value"):
         if name := getattr(options, f"{side}_deserializer"):
             properties.setdefault(f"{side}.deserializer", name)
-    return formatter(options.formatter, properties)
+    text_of = formatter(options.formatter, properties)
+    if not options.formatter.endswith(FORMATTERS[:2]):
+        for key in properties:
+            command.no_effect(key, f"{options.formatter} has no properties")
+    return text_of
 
 
 def group_id(
@@ -136,7 +132,7 @@ class Consuming(ABC, Generic[Client]):
 
     @abstractmethod
     def poll(self, most: int) -> list[Message]:
-        """At most this number of records and errors; none if none come within POLL_S."""
+        """At most this number of records and errors; none if none come soon."""
 
     @abstractmethod
     def show(self, messages: Iterable[Message]) -> None:
@@ -170,22 +166,27 @@ class Consuming(ABC, Generic[Client]):
         while limit is None or limit < 0 or self.clock.monotonic_ms() - began_ms <= limit:
             try:
                 with self._signals.postponed():
-                    messages = self.poll(most)
+                    records = records_of(self.poll(most))
                 self._errors.check()
             except KafkaException as error:  # The group is of another kind, for instance.
                 return _stop(clients.text_of(error.args[0]))
             except ToolError as error:
                 return _stop(str(error))
-            records = []
-            for message in messages:
-                failure = message.error()
-                if failure is None:
-                    records.append(message)
-                elif not _may_pass(failure):
-                    return _stop(clients.text_of(failure))
             if records:
                 return records
         return _stop("org.apache.kafka.common.errors.TimeoutException")
+
+
+def records_of(messages: Iterable[Message]) -> list[Message]:
+    """The messages that are records. Raises: ToolError: Another one ends the consumer."""
+    records = []
+    for message in messages:
+        failure = message.error()
+        if failure is None:
+            records.append(message)
+        elif not _may_pass(failure):
+            raise ToolError(clients.text_of(failure))
+    return records
 
 
 def _stop(reason: str) -> list[Message]:

@@ -12,6 +12,17 @@ from klamm.tools.command import ToolError
 _EXCEPTION = "org.apache.kafka.common.KafkaException: "
 """Kafka's tool prints it before these messages."""
 
+PROPERTIES = (
+    "parse.key",
+    "key.separator",
+    "parse.headers",
+    "headers.delimiter",
+    "headers.separator",
+    "headers.key.separator",
+    "null.marker",
+    "ignore.error",
+)
+
 Headers = list[tuple[str, str | bytes | None]]
 
 
@@ -31,9 +42,7 @@ class LineReader:
     def __init__(self, properties: Mapping[str, str]) -> None:
         """
         Args:
-            properties: parse.key, key.separator, parse.headers, headers.delimiter,
-                headers.separator (a regular expression), headers.key.separator, null.marker,
-                ignore.error.
+            properties: See PROPERTIES. headers.separator is a regular expression.
         """
         self._parses_key = is_true(properties.get("parse.key"))
         self._parses_headers = is_true(properties.get("parse.headers"))

@@ -2,12 +2,11 @@
 
 import json
 from argparse import Namespace
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from klamm.common.clock import SystemClock
-from klamm.common.errors import CommitUnknownError
 from klamm.tools import command
 from klamm.tools.command import ToolError
 from klamm.tools.options import SubcommandParser
@@ -19,8 +18,6 @@ if TYPE_CHECKING:
     from klamm.admin.quorum import Client, Quorum
     from klamm.common.protocol.messages.add_raft_voter import Listener
     from klamm.common.protocol.messages.describe_quorum import ReplicaState
-
-Answer = TypeVar("Answer")
 
 COLUMNS = (
     "NodeId",
@@ -92,23 +89,6 @@ def _parser() -> SubcommandParser:
     return parser
 
 
-def _request(options: Namespace, work: "Callable[[Client], Awaitable[Answer]]") -> Answer:
-    """Call `work` with a client of the brokers or controllers that the options select.
-
-    Raises the errors of `command.request`.
-    """
-    if options.bootstrap_controller is None:
-        return command.request(options, work)
-
-    from klamm.admin.quorum_by_grpc import GrpcQuorumClient  # gRPC is slow to import.
-
-    timeout_s, security = command.client_config(options.command_config)
-    try:
-        return GrpcQuorumClient.run(options.bootstrap_controller, timeout_s, security, work)
-    except CommitUnknownError as error:
-        raise ToolError(f"Error: {error.with_advice()}") from error
-
-
 def _describe(options: Namespace) -> None:
     from klamm.admin.quorum import describe
 
@@ -122,7 +102,7 @@ def _describe(options: Namespace) -> None:
         )
     if options.status and options.human_readable:
         raise ToolError("The option --human-readable is only supported along with --replication")
-    quorum = _request(options, describe)
+    quorum = command.request_quorum(options, describe)
     if options.status:
         print(status(quorum))
     else:
@@ -220,7 +200,7 @@ def _add(options: Namespace) -> None:
         async def add(client: "Client") -> None:
             await add_voter(client, node_id, directory_id, listeners)
 
-        _request(options, add)
+        command.request_quorum(options, add)
     done = "DRY RUN of adding" if options.dry_run else "Added"
     print(
         f"{done} controller {node_id} with directory id {format_uuid(directory_id)} and endpoints: "
@@ -303,7 +283,7 @@ def _remove(options: Namespace) -> None:
         async def remove(client: "Client") -> None:
             await remove_voter(client, node_id, directory_id)
 
-        _request(options, remove)
+        command.request_quorum(options, remove)
     done = "DRY RUN of removing" if options.dry_run else "Removed"
     print(f"{done} KRaft controller {node_id} with directory id {text}")
 

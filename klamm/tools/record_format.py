@@ -9,8 +9,22 @@ from confluent_kafka import Message
 from klamm.tools.command import ToolError
 from klamm.tools.lines import is_true
 
-FORMATTERS = ("DefaultMessageFormatter", "NoOpMessageFormatter")
-"""Those of Kafka's Java classes that this module replaces."""
+FORMATTERS = (
+    "DefaultMessageFormatter",
+    "LoggingMessageFormatter",
+    "NoOpMessageFormatter",
+    "OffsetsMessageFormatter",
+)
+"""Those of Kafka's Java classes that this module replaces. The first two print the same."""
+
+_PRINTED = ("timestamp", "partition", "offset", "delivery", "epoch", "headers", "key", "value")
+PROPERTIES = (
+    *(f"print.{name}" for name in _PRINTED),
+    *(f"{name}.separator" for name in ("key", "line", "headers")),
+    "null.literal",
+    *(f"{name}.deserializer" for name in ("key", "value", "headers")),
+)
+"""Those of the first two formatters; the others have none."""
 
 _DESERIALIZERS = "org.apache.kafka.common.serialization."
 _EXCEPTION = "org.apache.kafka.common.errors.SerializationException: "
@@ -27,7 +41,7 @@ def formatter(class_name: str, properties: Mapping[str, str]) -> Column:
 
     Args:
         class_name: The name of the Java class.
-        properties: print.…, ….separator, null.literal, ….deserializer.
+        properties: See PROPERTIES.
 
     Raises:
         ToolError: It is another Java class.
@@ -35,6 +49,10 @@ def formatter(class_name: str, properties: Mapping[str, str]) -> Column:
     name = class_name.rpartition(".")[2]
     if name not in FORMATTERS:
         raise _unsupported(class_name)
+    if name == "OffsetsMessageFormatter":
+        from klamm.tools.offsets_format import line_of
+
+        return line_of
     columns = [] if name == "NoOpMessageFormatter" else _columns(properties)
     if not columns:
         return lambda _message: b""
@@ -83,7 +101,8 @@ def _columns(properties: Mapping[str, str]) -> list[Column]:
 
 def _delivery(message: Message) -> bytes:
     """How often the record was delivered, which only members of share groups know."""
-    return f"Delivery:{message.delivery_count() or 'NOT_PRESENT'}".encode()
+    is_known = hasattr(message, "delivery_count")  # Old versions of confluent-kafka lack it.
+    return f"Delivery:{(is_known and message.delivery_count()) or 'NOT_PRESENT'}".encode()
 
 
 def _timestamp(message: Message) -> bytes:

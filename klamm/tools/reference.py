@@ -25,12 +25,22 @@ They work with Klamm and with Apache Kafka. Options, output and exit status are 
   with 1,
 - they warn of an option or a word that has no effect, where Kafka's ignore it silently,
 - they cannot load Java classes, such as formatters and serializers of your own,
-- only `kafka-metadata-quorum` supports `--bootstrap-controller`, and only with Klamm's controllers,
-  because it uses gRPC.
+- only `kafka-metadata-quorum` and `kafka-cluster` support `--bootstrap-controller`, and only with
+  Klamm's controllers, because they use gRPC.
 
 `--bootstrap-server HOST:PORT,…` selects the cluster; `:9092` stands for `localhost:9092`.
 `--command-config FILE` has the client configuration, for example for a
 [secure](../how-to/secure-a-cluster.md) cluster.
+
+The commands that produce and consume use librdkafka. They take the properties of Kafka's Java
+clients, with the defaults of these clients, and warn of those that librdkafka lacks. What differs:
+
+- A batch that is too large for a topic is not split: keep `batch.size`, 16384 by default, below the
+  topic's `max.message.bytes`.
+- A number beyond librdkafka's limits is replaced by the limit.
+- `kafka-console-producer` has the defaults of Java's producer for `retries`, `request.timeout.ms`
+  and `linger.ms`. Kafka's command sets them to 3, 1500 and 1000.
+- Python limits the performance tests: compare their results only with each other.
 
 [`klamm`](command-line.md) has the commands that Kafka lacks.
 

@@ -17,6 +17,7 @@ from pydantic import Field, ValidationError, field_validator
 
 from klamm.admin import records, topics
 from klamm.admin.kafka import POLL_S, Producer, client_config, failure
+from klamm.admin.librdkafka import producer_settings_of
 from klamm.admin.offsets import Timestamp
 from klamm.admin.records import Positions, StoredRecord
 from klamm.http.rest.cluster import (
@@ -183,8 +184,16 @@ def _objects(text: str) -> list[object]:
 
 @cache
 def _producer(brokers: Brokers) -> Producer:
-    limits = {"delivery.timeout.ms": round(TIMEOUT_S * 1_000), "message.max.bytes": BODY_BYTES_MAX}
-    return Producer(client_config(brokers.servers, brokers.security, **limits))
+    properties = {
+        "delivery.timeout.ms": str(round(TIMEOUT_S * 1_000)),
+        "max.request.size": str(BODY_BYTES_MAX),
+        # The producer outlives topics, and an idempotent one can fail for good if a topic is
+        # created again. One request at a time keeps the order of records.
+        "enable.idempotence": "false",
+        "max.in.flight.requests.per.connection": "1",
+    }
+    settings = producer_settings_of(properties)
+    return Producer(client_config(brokers.servers, brokers.security, **settings))
 
 
 class _Sending:

@@ -1,11 +1,21 @@
 """The configuration of Kafka's Java clients works with librdkafka."""
 
+from collections.abc import Callable
+from typing import Any
+
 import pytest
 from confluent_kafka import Consumer, Producer
 
 from klamm.admin.librdkafka import consumer_settings, producer_settings
 from klamm.common.config.sources import from_file
-from klamm.tools import clients
+from klamm.common.errors import StartError
+from klamm.tools import clients, command
+from klamm.tools.command import ToolError
+from klamm.tools.lines import Record
+from klamm.tools.sending import BY_KEY, Partitioner
+
+STRATEGY = "partition.assignment.strategy=org.apache.kafka.clients.consumer."
+CLASS = "partitioner.class"
 
 PRODUCER = """
 bootstrap.servers=elsewhere:9092
@@ -50,27 +60,103 @@ session.timeout.ms=45000
 """
 
 
-def test_every_common_key_is_used(capsys: pytest.CaptureFixture[str]) -> None:
-    errors = clients.Errors()
-
-    of_producer = producer_settings(from_file("producer.properties", PRODUCER))
-    clients.create(Producer, of_producer, "127.0.0.1:1", errors)
-    of_consumer = consumer_settings(from_file("consumer.properties", CONSUMER))
-    clients.create(Consumer, of_consumer, "127.0.0.1:1", errors).close()
-
-    assert capsys.readouterr().err == ""
-    assert of_producer["sasl.username"] == "alice"
-
-
-def test_a_key_that_librdkafka_lacks_is_named(capsys: pytest.CaptureFixture[str]) -> None:
-    settings = producer_settings(from_file("x", "interceptor.classes=com.example.Mine"))
-
+def producer(text: str) -> dict[str, Any]:
+    """The settings for these properties, which librdkafka has accepted."""
+    settings = producer_settings(from_file("x", text), command.no_effect)
     clients.create(Producer, settings, "127.0.0.1:1", clients.Errors())
+    return settings
 
-    assert "WARN interceptor.classes has no effect" in capsys.readouterr().err
+
+def consumer(text: str) -> dict[str, Any]:
+    """The same for a consumer."""
+    settings = consumer_settings(from_file("x", f"group.id=g\n{text}"), command.no_effect)
+    clients.create(Consumer, settings, "127.0.0.1:1", clients.Errors()).close()
+    return settings
 
 
-@pytest.mark.parametrize("other", ["acks=1", "retries=0"])
-def test_the_producer_is_idempotent_unless_that_is_excluded(other: str) -> None:
-    assert producer_settings([])["enable.idempotence"] is True
-    assert producer_settings(from_file("x", other))["enable.idempotence"] is False
+def test_every_common_key_is_used(capsys: pytest.CaptureFixture[str]) -> None:
+    assert producer(PRODUCER)["sasl.username"] == "alice"
+    consumer(CONSUMER)
+    assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize(
+    ("create", "properties", "key", "expected"),
+    [
+        (producer, "", "batch.size", "16384"),
+        (producer, "", "queue.buffering.max.kbytes", "32768"),
+        (producer, "", "enable.idempotence", "true"),
+        (producer, "acks=1", "enable.idempotence", "false"),
+        (producer, "retries=0", "enable.idempotence", "false"),
+        (producer, "acks=1", "max.in.flight.requests.per.connection", "5"),
+        (producer, "batch.size=0", "batch.size", "1"),
+        (producer, "retry.backoff.ms=0", "retry.backoff.ms", "1"),
+        (producer, "send.buffer.bytes=-1", "socket.send.buffer.bytes", "0"),
+        (producer, "connections.max.idle.ms=-1", "connections.max.idle.ms", "0"),
+        (producer, "metadata.max.age.ms=5000", "topic.metadata.refresh.interval.ms", "5000"),
+        (producer, "request.timeout.ms=1500", "socket.timeout.ms", "1500"),
+        (producer, "compression.type=gzip\ncompression.gzip.level=9", "compression.level", "9"),
+        (producer, "transactional.id=a", "delivery.timeout.ms", "60000"),
+        (consumer, "", "isolation.level", "read_uncommitted"),
+        (consumer, "", "check.crcs", "true"),
+        (consumer, "", "partition.assignment.strategy", "range"),
+        (consumer, "auto.offset.reset=none", "auto.offset.reset", "error"),
+        (consumer, "auto.offset.reset=by_duration:PT1H", "auto.offset.reset", "earliest"),
+        (consumer, "fetch.max.bytes=5000", "fetch.max.bytes", "5000"),
+        (consumer, f"{STRATEGY}RoundRobinAssignor", STRATEGY.partition("=")[0], "roundrobin"),
+    ],
+)
+def test_defaults_and_values_are_those_of_java(
+    create: Callable[[str], dict[str, Any]],
+    properties: str,
+    key: str,
+    expected: str,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert create(properties)[key] == expected
+    assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize(
+    ("create", "properties", "name"),
+    [
+        (producer, "interceptor.classes=com.example.Mine", "interceptor.classes"),
+        (producer, "value.serializer=com.example.Mine", "value.serializer"),
+        (producer, "compression.zstd.level=5", "compression.zstd.level"),
+        (consumer, "max.poll.records=1", "max.poll.records"),
+        (consumer, f"{STRATEGY}RangeAssignor,a.CooperativeStickyAssignor", "StickyAssignor"),
+    ],
+)
+def test_what_has_no_effect_is_named(
+    create: Callable[[str], object], properties: str, name: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    create(properties)
+    assert f"{name} has no effect" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("properties", "why"),
+    [
+        (f"{STRATEGY}StickyAssignor", "must have only RangeAssignor"),
+        ("auto.offset.reset=by_duration:-PT1H", "must be like by_duration:PT1H30M"),
+        ("fetch.max.wait.ms=soon", "fetch.max.wait.ms must be a whole number"),
+    ],
+)
+def test_wrong_values_are_refused(properties: str, why: str) -> None:
+    with pytest.raises(StartError, match=why):
+        consumer(properties)
+
+
+def _partitions(properties: dict[str, str], key: bytes | None) -> list[int]:
+    partitioner = Partitioner({"batch.size": "1000", **properties})
+    available = iter(([0], [1], [2])).__next__ if not properties.get(CLASS) else lambda: [0, 2]
+    return [partitioner.choose(Record(key, b"x" * 500, []), available) for _ in range(5)]
+
+
+def test_partitions_are_chosen_as_by_java() -> None:
+    assert _partitions({}, None) == [0, 0, 1, 1, 2]
+    assert _partitions({}, b"") == [BY_KEY] * 5
+    assert _partitions({"partitioner.ignore.keys": "true"}, b"k") == [0, 0, 1, 1, 2]
+    assert _partitions({CLASS: "a.RoundRobinPartitioner"}, b"k") == [0, 2, 0, 2, 0]
+    with pytest.raises(ToolError, match="cannot load Java classes"):
+        Partitioner({CLASS: "com.example.Mine"})
