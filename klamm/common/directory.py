@@ -2,7 +2,7 @@
 
     DIR/.lock             locked with flock until the process ends
     DIR/meta.properties   version=1, cluster.id, node.id, directory.id: as in Kafka, with a checksum
-                          (`kafka-storage format` may add initial.controllers)
+                          (`kafka-storage format` may add initial.controllers, initial.users)
 
 An empty directory is formatted as soon as the cluster's id is known. A directory of another cluster
 or node is refused and not changed. `directory.id` is a random id from the formatting, by which the
@@ -11,10 +11,12 @@ quorum recognises that a node has a new disk (KIP-853).
 
 import fcntl
 import os
+from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from urllib.parse import quote, unquote
 from uuid import UUID
 
 from klamm.common.config.listeners import QuorumVoter, parse_voters
@@ -28,6 +30,7 @@ from klamm.common.log.checkpoint import (
 )
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
 from klamm.common.log.files import Files, SystemFiles
+from klamm.common.metadata.access import ScramCredential, ScramMechanism, ScramUser
 
 META_PROPERTIES = "meta.properties"
 LOCK = ".lock"
@@ -39,12 +42,15 @@ byte may be damaged."""
 _NODE_ID_DIGITS_MAX = 10
 _KEYS = ("version", "cluster.id", "node.id", "directory.id")
 _INITIAL_CONTROLLERS = "initial.controllers"
+_INITIAL_USERS = "initial.users"
 QUORUM_BOUNDS = "quorum-bounds"
 """A file that a controller with a new disk writes first: see controller/first_start.py."""
 _IGNORED = frozenset(
     {LOCK, META_PROPERTIES + TMP_SUFFIX, QUORUM_BOUNDS, QUORUM_BOUNDS + TMP_SUFFIX, "lost+found"}
 )
 """Files in a directory that still counts as empty."""
+
+InitialUsers = tuple[tuple[ScramUser, ScramCredential], ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,12 +63,17 @@ class MetaProperties:
     initial_controllers: tuple[QuorumVoter, ...] | None = None
     """The first voters of a dynamic quorum (KIP-853); empty for a controller that joins one. None:
     the configuration decides."""
+    initial_users: InitialUsers = ()
+    """Written to the metadata if this controller is the first active one of a new cluster."""
 
     def encode(self) -> bytes:
         values = (_VERSION, self.cluster_id, str(self.node_id), format_uuid(self.directory_id))
         text = "".join(f"{key}={value}\n" for key, value in zip(_KEYS, values, strict=True))
         if self.initial_controllers is not None:
             text += f"{_INITIAL_CONTROLLERS}={','.join(map(str, self.initial_controllers))}\n"
+        if self.initial_users:
+            users = (_encode_user(user, credential) for user, credential in self.initial_users)
+            text += f"{_INITIAL_USERS}={','.join(users)}\n"
         return encode_lines(text.encode())
 
 
@@ -75,6 +86,7 @@ class DataDirectory:
         self.node_id = meta.node_id
         self.directory_id = meta.directory_id
         self.initial_controllers = meta.initial_controllers
+        self.initial_users = meta.initial_users
         self._lock_fd = lock_fd
         self._files = files
 
@@ -88,6 +100,7 @@ class DataDirectory:
         *,
         files: Files | None = None,
         initial_controllers: tuple[QuorumVoter, ...] | None = None,
+        initial_users: InitialUsers = (),
     ) -> "DataDirectory":
         """Lock the directory and check its owner. Format it if it is new.
 
@@ -98,6 +111,7 @@ class DataDirectory:
             new_directory_id: For an empty directory; None stands for a random one.
             files: The file system.
             initial_controllers: For an empty directory; see `MetaProperties`.
+            initial_users: The same.
 
         Raises:
             StartError: The directory cannot be used.
@@ -119,6 +133,7 @@ class DataDirectory:
                 node_id,
                 new_directory_id or random_uuid(),
                 initial_controllers,
+                initial_users,
             )
         except BaseException:
             os.close(lock_fd)
@@ -218,11 +233,14 @@ def identify(
     node_id: NodeId,
     new_directory_id: UUID,
     initial_controllers: tuple[QuorumVoter, ...] | None = None,
+    initial_users: InitialUsers = (),
 ) -> MetaProperties:
     """The directory's meta.properties, which is written if the directory is new. See
     `DataDirectory.open`."""
     known = _load(files, path, cluster_id, node_id)
-    return known or _format(files, path, cluster_id, node_id, new_directory_id, initial_controllers)
+    return known or _format(
+        files, path, cluster_id, node_id, new_directory_id, initial_controllers, initial_users
+    )
 
 
 def _load(
@@ -263,6 +281,7 @@ def _format(
     node_id: NodeId,
     directory_id: UUID,
     initial_controllers: tuple[QuorumVoter, ...] | None = None,
+    initial_users: InitialUsers = (),
 ) -> MetaProperties:
     if cluster_id is None:
         raise StartError(
@@ -274,6 +293,7 @@ def _format(
         node_id=node_id,
         directory_id=DirectoryId(directory_id),
         initial_controllers=initial_controllers,
+        initial_users=initial_users,
     )
     _write(files, path, meta)
     return meta
@@ -332,6 +352,7 @@ def parse_meta(meta_path: Path, data: bytes) -> MetaProperties:
         node_id=NodeId(int(number)),
         directory_id=DirectoryId(directory_id),
         initial_controllers=_parse_controllers(meta_path, values.get(_INITIAL_CONTROLLERS)),
+        initial_users=_parse_users(meta_path, values.get(_INITIAL_USERS, "")),
     )
 
 
@@ -342,6 +363,29 @@ def _parse_controllers(meta_path: Path, text: str | None) -> tuple[QuorumVoter, 
         return parse_voters(tuple(filter(None, text.split(","))))
     except ValueError as error:
         raise _damaged(meta_path, f"{_INITIAL_CONTROLLERS} {error}") from error
+
+
+def _encode_user(user: ScramUser, credential: ScramCredential) -> str:
+    """NAME:MECHANISM:ITERATIONS:SALT:STORED_KEY:SERVER_KEY"""
+    name, mechanism = user
+    keys = credential.salt, credential.stored_key, credential.server_key
+    texts = (b64encode(key).decode() for key in keys)
+    return ":".join(
+        (quote(name, safe=""), str(mechanism.value), str(credential.iterations), *texts)
+    )
+
+
+def _parse_users(meta_path: Path, text: str) -> InitialUsers:
+    users = []
+    try:
+        for part in filter(None, text.split(",")):
+            name, mechanism, iterations, *keys = part.split(":")
+            salt, stored_key, server_key = map(b64decode, keys)
+            credential = ScramCredential(salt, stored_key, server_key, int(iterations))
+            users.append(((unquote(name), ScramMechanism(int(mechanism))), credential))
+    except ValueError as error:
+        raise _damaged(meta_path, f"{_INITIAL_USERS}: {error}") from error
+    return tuple(users)
 
 
 def _check_owner(path: Path, meta: MetaProperties, cluster_id: str | None, node_id: NodeId) -> None:

@@ -14,6 +14,7 @@ Each tool is one module, which calls the functions of `klamm.admin`: `kafka-get-
     group_options       the options that kafka-consumer-groups and kafka-share-groups share
     reset_offsets       --reset-offsets of kafka-consumer-groups
     reassignment_files  the JSON files of kafka-reassign-partitions
+    initial_users       the values of kafka-storage format --add-scram
     clients             creates librdkafka's clients for the console tools
     client_options      the console tools' options for properties
     lines               converts the console producer's input to records

@@ -1,10 +1,11 @@
 """`kafka-storage`: formats the data directories of a node, and shows how they are formatted.
 
-Kafka's options that would write something else than `meta.properties` are refused: users, and
-other levels of features than those of this version.
+A new cluster always has the features of this version of Klamm. So options that ask for another
+release of Kafka, or for features that Klamm does not have levels for, cause a warning.
 """
 
 import argparse
+import re
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -13,14 +14,24 @@ from klamm.common.config.controller import controller_listeners
 from klamm.common.config.listeners import QuorumVoter, parse_voters
 from klamm.common.config.load import META_PROPERTIES, read_file
 from klamm.common.config.settings import Problems, Settings, resolve
-from klamm.common.directory import DataDirectory, parse_meta
+from klamm.common.directory import DataDirectory, InitialUsers, parse_meta
 from klamm.common.ids import parse_uuid, random_cluster_id
 from klamm.common.metadata.features import KNOWN, METADATA_VERSION, METADATA_VERSION_LEVEL, RELEASES
-from klamm.tools import command
+from klamm.tools import command, initial_users
 from klamm.tools.command import ToolError
-from klamm.tools.options import SubcommandParser
+from klamm.tools.options import SubcommandParser, attribute
 
 RELEASE = RELEASES[METADATA_VERSION_LEVEL]
+
+_KAFKAS_RELEASE = re.compile(r"(3\.[3-9]|4\.\d+)(\.\d+|-IV\d+)?")
+_KAFKAS_FEATURES = (
+    "eligible.leader.replicas.version",
+    "group.version",
+    "kraft.version",
+    "share.version",
+    "streams.version",
+)
+"""Features that have levels in Kafka, but not in Klamm."""
 
 
 def main() -> None:
@@ -49,12 +60,25 @@ def _parser() -> SubcommandParser:
         "--ignore-formatted", "-g", action="store_true", help="Skip formatted directories."
     )
     format_.add_argument(
-        "--release-version", "-r", help=f"The release. Only {RELEASE} is supported."
+        "--release-version", "-r", help=f"A release of Kafka. Others than {RELEASE} have no effect."
     )
     format_.add_argument(
-        "--feature", "-f", action="append", default=[], help="The level of a feature: NAME=LEVEL."
+        "--feature",
+        "-f",
+        action="append",
+        default=[],
+        help="The level of a feature: NAME=LEVEL. Features that only Kafka has levels for have no "
+        "effect.",
     )
-    format_.add_argument("--add-scram", "-S", action="append", help="Not supported.")
+    format_.add_argument(
+        "--add-scram",
+        "-S",
+        action="append",
+        default=[],
+        metavar="USER",
+        help="A user of the new cluster: SCRAM-SHA-256=[name=alice,password=secret], or the same "
+        "with SCRAM-SHA-512. Format all initial controllers with the same users. Can be repeated.",
+    )
     quorum = format_.add_mutually_exclusive_group()
     quorum.add_argument(
         "--standalone",
@@ -107,26 +131,43 @@ def _settings(options: argparse.Namespace) -> Settings:
 
 
 def _format(options: argparse.Namespace) -> int:
-    if options.add_scram:
-        raise ToolError(
-            "--add-scram is not supported: add users with kafka-configs when the cluster runs."
-        )
-    _check_release(options.release_version)
-    for feature in options.feature:
-        name, level = _feature(feature)
-        if KNOWN[name] != level:
-            raise ToolError(f"A new cluster has {name}={KNOWN[name]}: `klamm features` changes it.")
+    users = initial_users.parse(options.add_scram)
+    _check_features(options)
     settings = _settings(options)
     voters = _initial_controllers(options, settings)
+    if "controller" not in settings.members("process.roles"):
+        for name in ("add-scram", "standalone", "initial-controllers"):
+            if getattr(options, attribute(name)):
+                command.no_effect(f"--{name}", "process.roles does not have controller")
+    elif users and voters == ():
+        command.no_effect("--add-scram", "this controller joins a cluster that has its users")
     status = _format_directories(
-        settings, options.cluster_id, voters, skip=options.ignore_formatted
+        settings, options.cluster_id, voters, users, skip=options.ignore_formatted
     )
-    if options.initial_controllers:
+    if options.initial_controllers and voters:
         command.say(
             "The directory ids of --initial-controllers are not used: each directory gets a random "
             "one, so that a wiped disk cannot be taken for the old one."
         )
     return status
+
+
+def _check_features(options: argparse.Namespace) -> None:
+    """Warn of what has no effect. Raises: ToolError: A release or a feature is unknown."""
+    release = options.release_version
+    has_always = f"a new cluster has {METADATA_VERSION} {RELEASE}"
+    if release is not None and release != RELEASE and _KAFKAS_RELEASE.fullmatch(release):
+        command.no_effect(f"--release-version {release}", has_always)
+    else:
+        _check_release(release)
+    for text in options.feature:
+        name, _, number = text.partition("=")
+        if name in _KAFKAS_FEATURES and number.isdecimal():
+            command.no_effect(f"--feature {text}", "Klamm has no levels for this feature")
+        elif name == METADATA_VERSION and number.isdecimal() and int(number) != KNOWN[name]:
+            command.no_effect(f"--feature {text}", has_always)
+        elif _feature(text)[1] != KNOWN[name]:
+            raise ToolError(f"A new cluster has {name}={KNOWN[name]}: `klamm features` changes it.")
 
 
 def _initial_controllers(
@@ -184,7 +225,12 @@ def _parse_controllers(text: str) -> tuple[QuorumVoter, ...]:
 
 
 def _format_directories(
-    settings: Settings, cluster_id: str, voters: tuple[QuorumVoter, ...] | None, *, skip: bool
+    settings: Settings,
+    cluster_id: str,
+    voters: tuple[QuorumVoter, ...] | None,
+    users: InitialUsers,
+    *,
+    skip: bool,
 ) -> int:
     if not node.CLUSTER_ID.fullmatch(cluster_id):
         raise ToolError(
@@ -199,8 +245,10 @@ def _format_directories(
             "this directory and format the others."
         )
     for role, path in directories.items():
-        initial = voters if role == "controller" else None
-        DataDirectory.open(path, cluster_id, node_id, initial_controllers=initial).close()
+        first_voters, first_users = (voters, users) if role == "controller" else (None, ())
+        DataDirectory.open(
+            path, cluster_id, node_id, initial_controllers=first_voters, initial_users=first_users
+        ).close()
         if path not in formatted:
             print(f"Formatting metadata directory {path} with {METADATA_VERSION} {RELEASE}.")
     if len(formatted) == len(directories):

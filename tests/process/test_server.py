@@ -103,6 +103,32 @@ def test_one_node_is_a_cluster_and_keeps_its_data(server: Server) -> None:
         assert not server.nodes()
 
 
+def test_a_user_of_kafka_storage_is_the_first_to_log_in(server: Server) -> None:
+    login = 'org.apache.kafka.common.security.scram.ScramLoginModule required username="ada" '
+    with server.file.open("a") as file:
+        file.write(
+            "listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT\n"
+            "sasl.enabled.mechanisms=SCRAM-SHA-512\n"
+            "sasl.mechanism.inter.broker.protocol=SCRAM-SHA-512\n"
+            f'listener.name.plaintext.scram-sha-512.sasl.jaas.config={login}password="books";\n'
+        )
+    user = "SCRAM-SHA-512=[name=ada,password=books]"
+    assert storage.run(["format", "-t", "one", "-c", str(server.file), "--add-scram", user]) == 0
+    server.start()
+    producer = Producer(
+        {
+            "bootstrap.servers": server.kafka,
+            "security.protocol": "SASL_PLAINTEXT",
+            "sasl.mechanism": "SCRAM-SHA-512",
+            "sasl.username": "ada",
+            "sasl.password": "books",
+            "reconnect.backoff.max.ms": 200,
+            "log_level": 0,
+        }
+    )
+    assert producer.list_topics(timeout=PROCESSES_S).cluster_id == "one"
+
+
 def test_a_formatted_node_starts_with_kafkas_own_file(server: Server) -> None:
     """It has neither a cluster id nor voters."""
     lines = server.file.read_text().splitlines()
