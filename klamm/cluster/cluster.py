@@ -83,7 +83,8 @@ class LocalCluster:
         self._lock, self._lock_inode = lock, os.fstat(lock).st_ino
         self._port_locks = port_locks
         self._command = command
-        self._topics = topics
+        self.initial_topics = topics
+        """The topics that `start` creates; see `parse_topics`."""
         self._can_cut = can_cut
         assert layout.faults_socket is not None, "`open` has chosen it"
         self.faults = FaultService(
@@ -206,7 +207,7 @@ class LocalCluster:
             await self._name_controllers()
         try:
             for node in self.nodes.values():
-                await node.start({variable_of_key(initial_topics.KEY): self._topics})
+                await node.start({variable_of_key(initial_topics.KEY): self.initial_topics})
             async with asyncio.TaskGroup() as waits:
                 for node in self.nodes.values():
                     waits.create_task(self._wait_ready(node, timeout_s, on_ready))

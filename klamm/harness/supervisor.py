@@ -42,7 +42,7 @@ class Supervisor:
     def __init__(self, cluster: LocalCluster) -> None:
         """Create the supervisor in the event loop that will run the cluster."""
         self.cluster = cluster
-        self.harness = Harness(cluster, asyncio.get_running_loop())
+        self.harness = Harness(cluster, asyncio.get_running_loop(), cluster.initial_topics)
         self._stopping = asyncio.Event()
         self._socket_path = socket_path(cluster.layout.directory, "control.sock")
 
