@@ -4,9 +4,11 @@ All functions raise the errors of `KafkaClient.any`. ApiError also stands for a 
 broker's message.
 """
 
+import asyncio
+import time
 from collections.abc import Iterable, Mapping, Sequence
 
-from klamm.admin.kafka_client import KafkaClient, check
+from klamm.admin.kafka_client import RETRY_PAUSE_S, KafkaClient, check
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.create_partitions import (
@@ -28,6 +30,7 @@ from klamm.common.protocol.messages.describe_topic_partitions import (
     DescribeTopicPartitionsResponseTopic,
     TopicRequest,
 )
+from klamm.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 
 Topic = DescribeTopicPartitionsResponseTopic
 Partition = DescribeTopicPartitionsResponsePartition
@@ -38,6 +41,9 @@ BROKERS_DEFAULT = -1
 TIMEOUT_MS = 30_000
 """How long a broker may take for a change."""
 
+CREATION_S = 3.0
+"""How long to wait for a topic that brokers may create by themselves."""
+
 PARTITIONS_A_RESPONSE = 2_000
 
 
@@ -45,6 +51,26 @@ async def names(client: KafkaClient) -> list[str]:
     """The names of all topics, in alphabetical order."""
     answer = await client.metadata()
     return sorted(topic.name for topic in answer.topics if topic.name is not None)
+
+
+async def partitions_for_producer(client: KafkaClient, topic: str) -> list[int]:
+    """The numbers of a topic's partitions. As for a producer, a missing topic is created if the
+    brokers have `auto.create.topics.enable`.
+
+    Raises:
+        ApiError: UNKNOWN_TOPIC_OR_PARTITION, if the topic is still missing after CREATION_S.
+    """
+    named = [MetadataRequestTopic(name=topic)]
+    request = MetadataRequest(topics=named, allow_auto_topic_creation=True)
+    end_s = time.monotonic() + CREATION_S
+    while True:
+        (found,) = (await client.any(ApiKey.METADATA, request)).topics
+        # Apache Kafka has the first of these errors also while it creates the topic.
+        coming = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.LEADER_NOT_AVAILABLE
+        if found.error_code not in coming or time.monotonic() >= end_s:
+            check(found)
+            return sorted(row.partition_index for row in found.partitions)
+        await asyncio.sleep(RETRY_PAUSE_S)
 
 
 async def describe(

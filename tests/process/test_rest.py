@@ -21,7 +21,7 @@ def rest(tmp_path_factory: pytest.TempPathFactory) -> Iterator[httpx.Client]:
     directory = str(tmp_path_factory.mktemp("rest"))
     status, said, complaint = klamm(
         *("up", "--detach", "--http-listen", "127.0.0.1:0", "--controllers", "1"),
-        *("--brokers", "1", "--dir", directory, "--base-port", "0"),
+        *("--brokers", "1", "--dir", directory, "--base-port", "0", "--topics", "first:2:1"),
     )
     assert status == 0, complaint
     address = said.split()[-1]
@@ -47,6 +47,75 @@ def produce(rest: httpx.Client, topic: str, *records: object) -> list[dict[str, 
     answer = rest.post(f"/topics/{topic}/records", content=body)
     assert answer.status_code == 200, answer.text
     return [json.loads(line) for line in answer.text.splitlines()]
+
+
+def follow_links(rest: httpx.Client, start: str) -> set[str]:
+    """Get all that the links of a resource lead to, and so on, but each kind of link only once.
+    Checks that `self` names the resource itself. Returns the kinds of the resources."""
+
+    def links(value: object, owner: str = "", field: str = "") -> Iterator[tuple[str, str, str]]:
+        if isinstance(value, list):
+            for row in value:
+                yield from links(row, owner, field)
+        elif isinstance(value, dict):
+            for name, inner in value.items():
+                if name in ("self", "related", "next") and inner is not None:
+                    yield owner, f"{field}.{name}", inner
+                yield from links(inner, value.get("kind", owner), name)
+
+    waiting, followed = [("", "", start)], set()
+    while waiting:
+        owner, field, address = waiting.pop()
+        if (owner, field) not in followed:
+            followed.add((owner, field))
+            answer = rest.get(address)
+            assert answer.status_code == 200, f"{field} of {owner}: {address}"
+            assert field != "metadata.self" or answer.json()["kind"] == owner, address
+            waiting += links(answer.json())
+    return {owner for owner, _ in followed}
+
+
+def test_every_link_leads_somewhere(rest: httpx.Client) -> None:
+    """The tests of groups follow the links of members."""
+    create(rest, "linked")
+    rest.put("/consumer-groups/linked/lags/linked/partitions/0", json={"current_offset": 0})
+    assert rest.put("/broker-configs/max.connections", json={"value": "100000"}).is_success
+    kinds = follow_links(rest, str(rest.base_url.join("/v3/clusters")))
+    assert {"KafkaBroker", "KafkaPartition", "KafkaConsumerLag", "KafkaClusterConfig"} <= kinds
+
+
+def test_records_are_produced_as_with_version_2(rest: httpx.Client) -> None:
+    def post(path: str, kind: str, *records: object) -> httpx.Response:
+        headers = {"content-type": f"application/vnd.kafka.{kind}.v2+json; charset=utf-8"}
+        address = rest.base_url.join(f"/topics/{path}")
+        return rest.post(address, json={"records": records}, headers=headers)
+
+    stored = {"partition": 0, "offset": 0, "error_code": None, "error": None}
+    assert post("second", "json", {"key": "ada", "value": {"a": 1}}).json() == {
+        "offsets": [stored],
+        "key_schema_id": None,
+        "value_schema_id": None,
+    }
+    large = {"value": "AAAA" * 400_000}
+    offsets = post("second/partitions/0", "binary", large, {"value": "S2Fma2E="}).json()["offsets"]
+    assert [(row["error_code"], row["offset"]) for row in offsets] == [(50002, None), (None, 1)]
+    for answer, code in (
+        (post("second/partitions/7", "json", {"value": 1}), 40402),
+        (post("second", "binary", {"value": "AAAA"}, {"value": "no base64!"}), 40002),
+        (post("second", "json"), 422),
+        (post("second", "avro", {"value": 1}), 415),
+    ):
+        assert answer.json()["error_code"] == code
+    rows = rest.get("/topics/second/records").json()["data"]
+    assert [row["value"]["data"] for row in rows] == ['{"a":1}', "Kafka"]
+    assert (rows[0]["key"]["data"], rows[1]["key"]) == ('"ada"', None)
+    assert "second" in rest.get(rest.base_url.join("/topics")).json()
+
+
+def test_small_records_fit_into_a_topic_with_a_low_limit(rest: httpx.Client) -> None:
+    create(rest, "low", configs=[{"name": "max.message.bytes", "value": "20000"}])
+    receipts = produce(rest, "low", *[{"value": {"type": "STRING", "data": "x" * 1_000}}] * 300)
+    assert [row.get("offset") for row in receipts] == list(range(300))
 
 
 def test_a_topic_from_creation_to_deletion(rest: httpx.Client) -> None:
@@ -151,6 +220,7 @@ def test_a_group_is_seen_and_moved(rest: httpx.Client) -> None:
     assert member["assignments"] == [{"topic_name": "work", "partition_id": 0}]
     (lag,) = rest.get("/consumer-groups/crew/lags").json()["data"]
     assert (lag["current_offset"], lag["lag"]) == (1, 0)
+    assert "KafkaConsumer" in follow_links(rest, "/consumer-groups/crew")
     consumer.close()
     position = "/consumer-groups/crew/lags/work/partitions/0"
     assert rest.put(position, json={"current_offset": 0}).status_code == 204
@@ -174,6 +244,7 @@ def test_a_share_group_is_seen_and_deleted(rest: httpx.Client) -> None:
     assert (group["consumer_count"], group["partition_count"]) == (1, 1)
     (member,) = rest.get("/share-groups/workers/consumers").json()["data"]
     assert member["assignments"] == [{"topic_name": "jobs", "partition_id": 0}]
+    assert "KafkaShareGroupConsumer" in follow_links(rest, "/share-groups")
     assert rest.delete("/share-groups/workers").status_code == 400
     consumer.close()
     start = "/share-groups/workers/lags/jobs/partitions/0"
@@ -250,3 +321,10 @@ def test_a_fault_with_a_lone_surrogate_is_refused_and_not_set(rest: httpx.Client
     assert "client_id: must have no lone surrogate" in refused.text
     assert rest.get(faults).json() == []
     assert rest.get(cluster).status_code == 200
+
+
+def test_a_reset_creates_the_initial_topics_again(rest: httpx.Client) -> None:
+    produce(rest, "first", {"value": {"type": "STRING", "data": "a"}})
+    assert rest.post(rest.base_url.join("/api/reset")).is_success
+    assert rest.get("/topics/first").json()["partitions_count"] == 2
+    assert rest.get("/topics/first/records").json()["data"] == []

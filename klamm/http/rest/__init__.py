@@ -8,7 +8,8 @@
     configs        configs of topics and brokers     │
     groups         consumer groups                   ├─▶ klamm.admin
     share_groups   share groups                      │
-    records        reads and produces records        ╯
+    records        reads and produces records        │
+    version_2      produces records as version 2     ╯
 
 Confluent's API cannot read records, delete consumer groups, change their offsets, or tell the lags
 of share groups: these routes are Klamm's own, and so is `-` in place of the cluster's id. There are
@@ -19,8 +20,8 @@ Source: https://docs.confluent.io/platform/current/kafka-rest/api.html
 
 from fastapi import APIRouter
 
-from klamm.http.rest import cluster, configs, groups, records, share_groups, topics
+from klamm.http.rest import cluster, configs, groups, records, share_groups, topics, version_2
 
 routes = APIRouter(tags=["REST"])
-for part in (cluster, configs, groups, share_groups, records, topics):
+for part in (cluster, configs, groups, share_groups, records, topics, version_2):
     routes.include_router(part.routes)

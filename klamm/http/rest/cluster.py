@@ -1,7 +1,8 @@
 """The cluster of a request, the form of all answers, and errors."""
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
-from dataclasses import dataclass
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, NamedTuple
 from urllib.parse import quote
 
@@ -113,7 +114,7 @@ class Cluster:
 
     def resource(self, kind: str, path: tuple[object, ...], **fields: Any) -> Json:
         """A resource with its address. `path` has kinds and names: ("topics", "orders")."""
-        names = [f"{of_kind}={name}" for of_kind, name in zip(path[::2], path[1::2], strict=True)]
+        names = [f"{of_kind}={name}" for of_kind, name in zip(path[::2], path[1::2], strict=False)]
         crn = "/".join([f"kafka={self.id}", *(name.replace("s=", "=", 1) for name in names)])
         metadata = {"self": self._url(path), "resource_name": f"crn:///{crn}"}
         return {"kind": kind, "metadata": metadata, "cluster_id": self.id, **fields}
@@ -163,13 +164,23 @@ async def _connect(request: Request, cluster_id: str = THIS) -> AsyncIterator[Cl
 Here = Annotated[Cluster, Depends(_connect)]
 """The parameter of a route that gets the cluster of the request."""
 
+
+async def _connect_without_id(request: Request) -> AsyncIterator[Cluster]:
+    async with asynccontextmanager(_connect)(request) as cluster:
+        yield cluster
+
+
+This = Annotated[Cluster, Depends(_connect_without_id)]
+"""The same for a path without the cluster's id."""
+
 routes = APIRouter(prefix=PREFIX, route_class=RestRoute)
 
 
 @routes.get("")
-async def list_clusters(cluster: Here) -> Json:
+async def list_clusters(cluster: This) -> Json:
     """List the clusters. The list has only this cluster."""
-    return cluster.collection("KafkaCluster", (), [_cluster(cluster)])
+    parent = replace(cluster, root=cluster.root.rpartition("/")[0])
+    return parent.collection("KafkaCluster", (), [_cluster(cluster)])
 
 
 @routes.get("/{cluster_id}")
@@ -181,7 +192,26 @@ async def describe_cluster(cluster: Here) -> Json:
 @routes.get("/{cluster_id}/brokers")
 async def list_brokers(cluster: Here) -> Json:
     """List the brokers with their addresses."""
-    rows = (
+    return cluster.collection("KafkaBroker", ("brokers",), _brokers(cluster))
+
+
+@routes.get("/{cluster_id}/brokers/{broker_id}")
+async def describe_broker(cluster: Here, broker_id: int) -> Json:
+    """Describe a broker."""
+    return one_of(_brokers(cluster), broker_id=broker_id)
+
+
+def one_of(rows: Iterable[Json], **wanted: object) -> Json:
+    """The resource with these fields. Raises: HTTPException: There is none."""
+    for row in rows:
+        if all(row[name] == value for name, value in wanted.items()):
+            return row
+    fields = " and ".join(f"{name} {value!r}" for name, value in wanted.items())
+    raise HTTPException(404, f"there is nothing with {fields}")
+
+
+def _brokers(cluster: Cluster) -> list[Json]:
+    return [
         cluster.resource(
             "KafkaBroker",
             ("brokers", broker.broker_id),
@@ -192,8 +222,7 @@ async def list_brokers(cluster: Here) -> Json:
             configs=cluster.related("brokers", broker.broker_id, "configs"),
         )
         for broker in cluster.described.brokers
-    )
-    return cluster.collection("KafkaBroker", ("brokers",), rows)
+    ]
 
 
 def _cluster(cluster: Cluster) -> Json:

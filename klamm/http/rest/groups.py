@@ -9,7 +9,7 @@ from pydantic import Field
 from klamm.admin import groups
 from klamm.admin.groups import Position
 from klamm.http.paths import GroupId
-from klamm.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute
+from klamm.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute, one_of
 
 GROUPS = "consumer-groups"
 
@@ -70,6 +70,12 @@ async def list_consumers(cluster: Here, group: GroupId) -> Json:
     return cluster.collection("KafkaConsumer", (GROUPS, group, "consumers"), rows)
 
 
+@routes.get("/{group}/consumers/{consumer}")
+async def describe_consumer(cluster: Here, group: GroupId, consumer: GroupId) -> Json:
+    """Describe a member of a consumer group."""
+    return one_of((await list_consumers(cluster, group))["data"], consumer_id=consumer)
+
+
 @routes.get("/{group}/lag-summary")
 async def summarize_lag(cluster: Here, group: GroupId) -> Json:
     """The group's total lag, and the partition with the highest lag."""
@@ -78,7 +84,7 @@ async def summarize_lag(cluster: Here, group: GroupId) -> Json:
     member = None if most is None else most.member
     return cluster.resource(
         "KafkaConsumerGroupLagSummary",
-        (GROUPS, group),
+        (GROUPS, group, "lag-summary"),
         consumer_group_id=group,
         max_lag_consumer_id=member and member.id,
         max_lag_instance_id=member and member.instance_id,
@@ -96,6 +102,13 @@ async def list_lags(cluster: Here, group: GroupId) -> Json:
     _, positions = await groups.progress(cluster.client, group, waits=False)
     rows = (_lag(cluster, group, position) for position in positions)
     return cluster.collection("KafkaConsumerLag", (GROUPS, group, "lags"), rows)
+
+
+@routes.get("/{group}/lags/{topic}/partitions/{partition}")
+async def describe_lag(cluster: Here, group: GroupId, topic: str, partition: int) -> Json:
+    """The group's committed offset and lag in one partition."""
+    rows = (await list_lags(cluster, group))["data"]
+    return one_of(rows, topic_name=topic, partition_id=partition)
 
 
 @routes.put("/{group}/lags/{topic}/partitions/{partition}", status_code=204)

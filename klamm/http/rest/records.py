@@ -139,11 +139,10 @@ async def produce_records(cluster: Here, topic: str, request: Request) -> Respon
     """Produce one record, or several as a sequence of JSON objects. The response has one JSON
     object for each record, with an `error_code` that is 200 if the record is stored."""
     await topics.describe(cluster.client, [topic])  # librdkafka would look for it for a while.
-    producer = _producer(request.app.state.brokers)
-    body = await _body(request)
+    body = await read_body(request)
 
     def answers() -> str:
-        results = _Sending(producer, topic).send(_objects(body))
+        results = send(request.app.state.brokers, topic, _objects(body))
         rows = (
             _receipt(cluster, topic, *result) if isinstance(result, tuple) else _refusal(result)
             for result in results
@@ -153,7 +152,8 @@ async def produce_records(cluster: Here, topic: str, request: Request) -> Respon
     return Response(await asyncio.to_thread(answers), media_type="application/json")
 
 
-async def _body(request: Request) -> str:
+async def read_body(request: Request) -> str:
+    """Raises: HTTPException: The body is too large. ValueError: It is not UTF-8."""
     data = bytearray()
     async for chunk in request.stream():
         data += chunk
@@ -180,6 +180,11 @@ def _objects(text: str) -> list[object]:
     if not values:
         raise ValueError("the body has no record")
     return values
+
+
+def send(brokers: Brokers, topic: str, rows: Sequence[object]) -> list[Result]:
+    """Produce records, each a NewRecord or its JSON, and block until all have a result."""
+    return _Sending(_producer(brokers), topic).send(rows)
 
 
 @cache
@@ -233,8 +238,8 @@ class _Sending:
         self._producer.send(
             self._topic,
             record.partition_id,
-            value=_encode(record.value),
-            key=_encode(record.key),
+            value=encode(record.value),
+            key=encode(record.key),
             on_delivery=on_delivery,
             timestamp=round(record.timestamp.timestamp() * 1_000) if record.timestamp else 0,
             headers=[(header.name, _from_base64(header.value)) for header in record.headers],
@@ -251,7 +256,8 @@ def _refusal(error: Exception) -> Json:
     return {"error_code": code, "message": why}
 
 
-def _encode(data: Data | None) -> bytes | None:
+def encode(data: Data | None) -> bytes | None:
+    """The bytes of a key or a value. Raises: ValueError: The data does not match its type."""
     if data is None or data.data is None:
         return None
     if data.type == "JSON":

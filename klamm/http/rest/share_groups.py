@@ -10,7 +10,7 @@ from klamm.admin.groups import Group
 from klamm.admin.offsets import Timestamp
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.http.paths import GroupId
-from klamm.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute
+from klamm.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute, one_of
 
 GROUPS = "share-groups"
 
@@ -68,6 +68,12 @@ async def list_share_group_consumers(cluster: Here, group: GroupId) -> Json:
     return cluster.collection("KafkaShareGroupConsumer", (GROUPS, group, "consumers"), rows)
 
 
+@routes.get("/{group}/consumers/{consumer}")
+async def describe_share_group_consumer(cluster: Here, group: GroupId, consumer: GroupId) -> Json:
+    """Describe a member of a share group."""
+    return one_of((await list_share_group_consumers(cluster, group))["data"], consumer_id=consumer)
+
+
 @routes.get("/{group}/lags")
 async def list_share_group_lags(cluster: Here, group: GroupId) -> Json:
     """The share group's progress in each partition. All records before `start_offset` are finished,
@@ -88,6 +94,15 @@ async def list_share_group_lags(cluster: Here, group: GroupId) -> Json:
         for (topic, partition), start in starts.items()
     )
     return cluster.collection("KafkaShareGroupLag", (GROUPS, group, "lags"), rows)
+
+
+@routes.get("/{group}/lags/{topic}/partitions/{partition}")
+async def describe_share_group_lag(
+    cluster: Here, group: GroupId, topic: str, partition: int
+) -> Json:
+    """The share group's progress in one partition."""
+    rows = (await list_share_group_lags(cluster, group))["data"]
+    return one_of(rows, topic_name=topic, partition_id=partition)
 
 
 @routes.put("/{group}/lags/{topic}/partitions/{partition}", status_code=204)

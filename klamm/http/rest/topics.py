@@ -4,7 +4,7 @@ from fastapi import APIRouter
 
 from klamm.admin import topics
 from klamm.admin.topics import BROKERS_DEFAULT, Partition, Topic
-from klamm.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute
+from klamm.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute, one_of
 
 
 class ConfigValue(Body):
@@ -77,6 +77,12 @@ async def list_partitions(cluster: Here, topic: str) -> Json:
     found = await _find(cluster, topic)
     rows = (_partition(cluster, topic, partition) for partition in found.partitions)
     return cluster.collection("KafkaPartition", ("topics", topic, "partitions"), rows)
+
+
+@routes.get("/{topic}/partitions/{partition}")
+async def describe_partition(cluster: Here, topic: str, partition: int) -> Json:
+    """Describe a partition."""
+    return one_of((await list_partitions(cluster, topic))["data"], partition_id=partition)
 
 
 async def _find(cluster: Cluster, name: str) -> Topic:
