@@ -1,10 +1,10 @@
-"""Creates topics when clients request their metadata (auto.create.topics.enable).
+"""Creates topics when clients request their metadata (auto.create.topics.enable), and the internal
+topics when clients need a coordinator.
 
-    Metadata(orders) ─▶ not in the image ─▶ CreateTopics at the controller ─▶ in the image: answer
-                                                     └─ slow, or failed: LEADER_NOT_AVAILABLE,
-                                                        and the client retries
+    Metadata(orders) ─▶ not in the image ─▶ UNKNOWN_TOPIC_OR_PARTITION at once; the client retries
+                                └─▶ CreateTopics at the controller
 
-While a topic is being created, further requests wait for the same creation.
+As in Kafka, only the broker's log says why a topic was not created.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from broker.api.context import BrokerServices, RequestContext
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from klamm.common.config.broker import BrokerConfig
-from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.ids import Offset
 from klamm.common.protocol.api import ApiKey
 from klamm.common.security.principals import ANONYMOUS
@@ -30,52 +30,32 @@ CREATIONS_MAX = 100
 CREATE_TIMEOUT_MS = 10_000
 
 ANSWER_WAIT_MS = 500
-"""How long a client waits for its topic. Short, because clients retry by themselves."""
-
-_PASSING = frozenset(
-    {
-        ErrorCode.NONE,
-        ErrorCode.TOPIC_ALREADY_EXISTS,
-        ErrorCode.NOT_CONTROLLER,
-        ErrorCode.REQUEST_TIMED_OUT,
-        # More brokers may register soon, while a cluster starts.
-        ErrorCode.INVALID_REPLICATION_FACTOR,
-        ErrorCode.THROTTLING_QUOTA_EXCEEDED,
-    }
-)
-"""After these errors, clients retry."""
+"""How long a client waits for an internal topic. Short, because clients retry by themselves."""
 
 
-async def create(
-    services: BrokerServices, names: list[str], context: RequestContext | None = None
-) -> dict[str, ErrorCode]:
-    """Create topics, and wait for a short time.
+def begin(services: BrokerServices, names: list[str], context: RequestContext | None) -> None:
+    """Create topics in the background, except those that are being created already.
 
     Args:
         context: Of the client whose quota the creation counts for; None: no quota applies.
-
-    Returns:
-        For each name, the error for the client if the topic is not in the image after this.
     """
-    codes = dict.fromkeys(names, ErrorCode.LEADER_NOT_AVAILABLE)
     creations = services.creations
     for name in names:
         if name not in creations and len(creations) < CREATIONS_MAX:
             task = asyncio.create_task(_create(services, name, context), name=f"create {name}")
             creations[name] = task
             task.add_done_callback(partial(_on_ended, creations, name))
-    waited = {name: creations[name] for name in names if name in creations}
-    if waited:
-        await asyncio.wait(waited.values(), timeout=ANSWER_WAIT_MS / 1_000)
-    for name, task in waited.items():
-        if task.done() and not task.cancelled() and task.result() not in _PASSING:
-            codes[name] = task.result()
-    return codes
 
 
-def _on_ended(
-    creations: dict[str, "asyncio.Task[ErrorCode]"], name: str, _: "asyncio.Task[ErrorCode]"
-) -> None:
+async def internal_topic(services: BrokerServices, name: str) -> None:
+    """Create an internal topic if it is missing, and wait a short time for it."""
+    if services.image.topics.named(name) is None:
+        begin(services, [name], None)
+        if creation := services.creations.get(name):
+            await asyncio.wait([creation], timeout=ANSWER_WAIT_MS / 1_000)
+
+
+def _on_ended(creations: dict[str, "asyncio.Task[None]"], name: str, _: object) -> None:
     del creations[name]
 
 
@@ -111,7 +91,7 @@ def _topic(config: BrokerConfig, name: str) -> pb.NewTopic:
     )
 
 
-async def _create(services: BrokerServices, name: str, context: RequestContext | None) -> ErrorCode:
+async def _create(services: BrokerServices, name: str, context: RequestContext | None) -> None:
     config = services.config
     request = pb.CreateTopicsRequest(
         topics=[_topic(config, name)],
@@ -130,8 +110,7 @@ async def _create(services: BrokerServices, name: str, context: RequestContext |
             await services.metadata.wait_for(end, CREATE_TIMEOUT_MS)
     except (KlammError, TimeoutError) as error:
         log.warning("topic not created", topic=name, reason=error)
-        return error.code if isinstance(error, ApiError) else ErrorCode.REQUEST_TIMED_OUT
+        return
     code = ErrorCode(result.error_code)
     if code not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
         log.warning("topic not created", topic=name, error=code.name, reason=result.error_message)
-    return code

@@ -42,7 +42,7 @@ def handle(
 async def _create_first(
     topic: str, services: BrokerServices, context: RequestContext, request: FindCoordinatorRequest
 ) -> FindCoordinatorResponse:
-    await auto_create.create(services, [topic])
+    await auto_create.internal_topic(services, topic)
     return _answer(services, context, request)
 
 

@@ -8,9 +8,9 @@ from uuid import UUID
 
 import pytest
 
-from broker.api import auto_create, metadata
+from broker.api import metadata
 from broker.api.context import Encoded, RequestContext
-from klamm.common.errors import ApiError, ErrorCode, UnreachableError
+from klamm.common.errors import ApiError, ErrorCode, KlammError, UnreachableError
 from klamm.common.ids import NO_NODE, NodeId, Offset, TopicId
 from klamm.common.metadata.records import (
     BrokerRegistrationChangeRecord,
@@ -274,9 +274,10 @@ class TestChanges:
 
 
 class TestAutoCreation:
-    async def test_a_missing_topic_is_created_and_returned(self, client: Client) -> None:
-        response = await client.ask(by_name("new", create=True))
-        assert [(topic.name, topic.error_code) for topic in response.topics] == [("new", 0)]
+    async def test_a_missing_topic_is_created_after_the_response(self, client: Client) -> None:
+        assert (await first_row(client)).error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        await creations(client)
+        assert (await first_row(client)).error_code == ErrorCode.NONE
         (request,) = client.broker.controllers.asked
         assert (request.topics[0].num_partitions, request.topics[0].replication_factor) == (1, 1)
 
@@ -285,6 +286,7 @@ class TestAutoCreation:
         self, client: Client, version: int
     ) -> None:
         assert names(await client.ask(by_name("new"), version)) == ["new"]
+        await creations(client)
         assert client.broker.controllers.asked
 
     async def test_no_topic_is_created_if_the_client_does_not_allow_it(
@@ -292,6 +294,7 @@ class TestAutoCreation:
     ) -> None:
         response = await client.ask(by_name("new", create=False))
         assert response.topics[0].error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        await creations(client)
         assert not client.broker.controllers.asked
 
     async def test_no_topic_is_created_if_the_broker_does_not_allow_it(
@@ -307,38 +310,30 @@ class TestAutoCreation:
     ) -> None:
         response = await client.ask(by_name(name, create=True))
         assert response.topics[0].error_code != ErrorCode.NONE
+        await creations(client)
         assert not client.broker.controllers.asked
 
-    async def test_two_concurrent_requests_create_the_topic_once(self, client: Client) -> None:
+    async def test_a_topic_is_created_once_while_clients_retry(self, client: Client) -> None:
         client.broker.controllers.gate = asyncio.Event()
-        both = [asyncio.create_task(client.ask(by_name("new", create=True))) for _ in range(2)]
+        await first_row(client)
         while not client.broker.controllers.asked:
             await asyncio.sleep(0)
+        assert (await first_row(client)).error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         client.broker.controllers.gate.set()
-        for response in await asyncio.gather(*both):
-            assert response.topics[0].error_code == ErrorCode.NONE
+        await creations(client)
         assert len(client.broker.controllers.asked) == 1
 
-    async def test_a_slow_creation_returns_a_retriable_error(
-        self, client: Client, monkeypatch: pytest.MonkeyPatch
+    @pytest.mark.parametrize(
+        "failure", [UnreachableError("none"), ApiError(ErrorCode.POLICY_VIOLATION, "no")]
+    )
+    async def test_a_failed_creation_is_tried_again_at_the_next_request(
+        self, client: Client, failure: KlammError
     ) -> None:
-        monkeypatch.setattr(auto_create, "ANSWER_WAIT_MS", 10)
-        client.broker.controllers.gate = asyncio.Event()
-        row = await first_row(client)
-        assert row.error_code == ErrorCode.LEADER_NOT_AVAILABLE
-        client.broker.controllers.gate.set()
+        for now in (failure, None):
+            client.broker.controllers.failure = now
+            assert (await first_row(client)).error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            await creations(client)
         assert (await first_row(client)).error_code == ErrorCode.NONE
-
-    async def test_a_creation_without_controllers_returns_a_retriable_error(
-        self, client: Client
-    ) -> None:
-        client.broker.controllers.failure = UnreachableError("none")
-        assert (await first_row(client)).error_code == ErrorCode.LEADER_NOT_AVAILABLE
-
-    async def test_a_refused_creation_returns_its_error(self, client: Client) -> None:
-        client.broker.controllers.failure = ApiError(ErrorCode.POLICY_VIOLATION, "no")
-        code = (await first_row(client)).error_code
-        assert code == ErrorCode.POLICY_VIOLATION
 
 
 async def test_a_response_with_many_unknown_topics_has_the_known_ones_too(
@@ -353,6 +348,10 @@ async def test_a_response_with_many_unknown_topics_has_the_known_ones_too(
         ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
         ErrorCode.NONE,
     ]
+
+
+async def creations(client: Client) -> None:
+    await asyncio.gather(*client.broker.services.creations.values())
 
 
 async def first_row(client: Client) -> MetadataResponseTopic:

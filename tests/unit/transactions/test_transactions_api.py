@@ -637,3 +637,11 @@ async def test_clients_may_not_write_to_internal_topics(one: OneBroker) -> None:
     assert await add(one, mine, 0, topic=OFFSETS_TOPIC) is ALL, (
         "the topic with the group's offsets must be allowed"
     )
+
+
+async def test_offsets_can_be_added_before_there_is_any_group(tmp_path: Path) -> None:
+    new = OneBroker(tmp_path)
+    async with new.serving():
+        await ask(new, ApiKey.FIND_COORDINATOR, FindCoordinatorRequest(key=ID, key_type=1), 1)
+        await loaded(new)
+        await add_offsets(new, await begin(new))
