@@ -3,13 +3,12 @@
 All batches are verified. The first damaged batch and everything after it are ignored.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, MutableSequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from uuid import UUID
 
-from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 
 from controller.quorum.control_records import describe_batches
@@ -297,17 +296,13 @@ def _format_fields(message: Message) -> str:
     """Format the fields that are set, for example `topic(topic_id=…, name=orders)`."""
     shown: list[str] = []
     for field, value in message.ListFields():
-        values = list(value) if field.is_repeated and not _is_map(field) else [value]
+        values = list(value) if isinstance(value, MutableSequence) else [value]
         for entry in values:
             if isinstance(entry, Message):
                 shown.append(f"{field.name}({_format_fields(entry)})")
             else:
                 shown.append(f"{field.name}={_format_scalar(entry)}")
     return ", ".join(shown)
-
-
-def _is_map(field: FieldDescriptor) -> bool:
-    return field.message_type is not None and field.message_type.GetOptions().map_entry
 
 
 def _format_scalar(value: object) -> object:

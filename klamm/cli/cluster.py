@@ -30,8 +30,9 @@ NODE_COMMANDS = {
 
 def _node_names(context: typer.Context, incomplete: str) -> list[str]:
     """For the shell's completion. Returns nothing if there is no cluster."""
+    given = context.params.get("directory")  # With old versions of typer, this is still a str.
     try:
-        where = target.find_to_change(context.params.get("directory"))
+        where = target.find_to_change(given and Path(given))
         names = [node.name for node in cluster_file.read(where).nodes]
     except (KlammError, typer.BadParameter):
         return []

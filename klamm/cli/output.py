@@ -1,7 +1,7 @@
 """Writes results to standard output, as a table or JSON."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import MutableSequence, Sequence
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
@@ -63,7 +63,7 @@ def message_json(message: "Message") -> dict[str, Any]:
         value = getattr(message, field.name)
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
             shown[field.name] = {key: _value_json(inner, field) for key, inner in value.items()}
-        elif field.is_repeated:
+        elif isinstance(value, MutableSequence):  # `is_repeated` needs protobuf 6.
             shown[field.name] = [_value_json(inner, field) for inner in value]
         else:
             shown[field.name] = _value_json(value, field)

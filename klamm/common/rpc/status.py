@@ -58,7 +58,8 @@ REQUEST_TOO_LARGE = (
     "SERVER: Received message larger than max",
 )
 """Messages of grpcio for RESOURCE_EXHAUSTED if the request is too large, so that no handler has
-run. For a response that is too large, CLIENT and SERVER are exchanged."""
+run. For a response that is too large, CLIENT and SERVER are exchanged. Old versions such as 1.62
+name neither, so with them the error is indefinite."""
 
 
 class BadRequestError(DefiniteError):

@@ -1,6 +1,8 @@
 """Calls of gRPC whose requests and responses are bytes. A channel makes them if it gets no
 serializers, but then mypy cannot tell the types."""
 
+from __future__ import annotations  # The classes of grpcio 1.62 are not generic.
+
 from grpc import aio
 
 
