@@ -1,6 +1,7 @@
 version: v2
 modules:
   - path: .
+    excludes: [standard] # Their names are gRPC's.
 lint:
   use: [STANDARD, COMMENTS]
   except:

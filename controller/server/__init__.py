@@ -7,7 +7,8 @@
     liveness_service    the stream on whose connection a broker is pinged
     metadata_service    queries: topics, brokers, ACLs …; with `watch`, `backup` and `listings`
 
-    grpc_server         serves the services on a port, with health checks and reflection
+    grpc_server         serves the services on a port
+    standard_services   health checks and reflection
     interceptor         runs before every call: authorization, invalid requests
     call_authorizer     authenticates callers, and checks ACLs
     validation          checks requests against limits

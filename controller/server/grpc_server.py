@@ -1,18 +1,17 @@
 """The gRPC server of a node, with the health and reflection services.
 
 `grpc.health.v1` has a status for each service. It is NOT_SERVING until the owner of the service
-changes it. Reflection is available as v1 and v1alpha, which have the same messages
-(https://github.com/grpc/grpc-proto/blob/master/grpc/reflection/v1/reflection.proto).
+changes it.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import grpc
 import grpc.aio
-from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
 from controller.server.interceptor import CallInterceptor
+from controller.server.standard_services import HEALTH, Health, reflection_handlers
 from klamm.common.config.listeners import format_address
 from klamm.common.errors import StartError
 from klamm.common.net import descriptors
@@ -23,8 +22,6 @@ STOP_GRACE_MS = 500
 
 _CALL_COROUTINES = frozenset({"_schedule_rpc_coro", "_handle_exceptions"})
 """Names of the coroutines that grpc.aio runs for each call."""
-
-_REFLECTION = "grpc.reflection.v1.ServerReflection"
 
 AddService = Callable[[grpc.aio.Server], None]
 
@@ -71,9 +68,8 @@ class GrpcServer:
                 self.port = self._server.add_secure_port(address, credentials)
         except RuntimeError as error:
             raise StartError(f"Cannot listen on {address}: the port is in use.") from error
-        self._health = health.aio.HealthServicer()
-        health_pb2_grpc.add_HealthServicer_to_server(self._health, self._server)
-        self._services: list[str] = [health.SERVICE_NAME]
+        self._health = Health()
+        self._services: list[str] = []
 
     def add(self, name: str, register: AddService) -> None:
         """Add a service before `start`. Its health status is NOT_SERVING."""
@@ -81,19 +77,19 @@ class GrpcServer:
         self._services.append(name)
 
     async def start(self) -> None:
-        _add_reflection(self._server, self._services)
-        for name in ("", *self._services[1:]):
+        reflection = reflection_handlers((HEALTH, *self._services))
+        self._server.add_generic_rpc_handlers((self._health.handler(), *reflection))
+        for name in ("", *self._services):
             await self.set_serving(name, serving=False)
         await self._server.start()
 
     async def set_serving(self, service: str, *, serving: bool) -> None:
         """Set the status of a service in `grpc.health.v1`; "" stands for the whole process."""
-        answer = health_pb2.HealthCheckResponse
-        await self._health.set(service, answer.SERVING if serving else answer.NOT_SERVING)
+        self._health.set(service, serving=serving)
 
     async def stop(self, grace_ms: int = STOP_GRACE_MS) -> None:
         """Refuse new calls, and cancel running ones after `grace_ms`."""
-        await self._health.enter_graceful_shutdown()
+        self._health.end()
         await self._server.stop(grace_ms / 1_000)
         await _wait_for_handlers()
 
@@ -111,19 +107,3 @@ async def _wait_for_handlers() -> None:
 
 def _coroutine_name(task: "asyncio.Task[object]") -> str:
     return str(getattr(task.get_coro(), "__name__", ""))
-
-
-def _add_reflection(server: grpc.aio.Server, services: Sequence[str]) -> None:
-    from grpc_reflection.v1alpha import reflection, reflection_pb2
-
-    names = (*services, _REFLECTION, reflection.SERVICE_NAME)
-    servicer = reflection.aio.ReflectionServicer(names)
-    reflection.enable_server_reflection(names, server)
-    handler = grpc.stream_stream_rpc_method_handler(
-        servicer.ServerReflectionInfo,
-        request_deserializer=reflection_pb2.ServerReflectionRequest.FromString,
-        response_serializer=reflection_pb2.ServerReflectionResponse.SerializeToString,
-    )
-    server.add_generic_rpc_handlers(
-        (grpc.method_handlers_generic_handler(_REFLECTION, {"ServerReflectionInfo": handler}),)
-    )

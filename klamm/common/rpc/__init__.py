@@ -4,6 +4,7 @@
     transport    plain text or TLS         certificates, renewed while the node runs
     liveness     frequent pings            tells a lost machine from a busy one
     status       KlammError ⇄ google.rpc.Status, definite or indefinite
+    standard     the messages of google.rpc.Status, health checks and reflection
     stream       a bidirectional stream that raises KlammError
 
 The library is grpcio (`grpc.aio`). A gRPC status is for a call as a whole. The result for a single

@@ -14,12 +14,10 @@ Source: https://google.aip.dev/193
 """
 
 from collections.abc import Mapping
-from typing import NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 import grpc
 import grpc.aio
-from google.rpc import error_details_pb2, status_pb2
-from grpc_status import rpc_status
 
 from klamm.common.errors import (
     ApiError,
@@ -33,11 +31,19 @@ from klamm.common.errors import (
     UnreachableError,
 )
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset
+from klamm.common.rpc.standard import message_class
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")
 
 DOMAIN = "klamm"
+
+DETAILS_KEY = "grpc-status-details-bin"
+"""The trailer with the serialized status."""
+
+_Status = message_class("google.rpc.Status")
+_ErrorInfo = message_class("google.rpc.ErrorInfo")
+_BadRequest = message_class("google.rpc.BadRequest")
 
 VIOLATIONS_MAX = 100
 """Limit for the field violations in a response. A request may have thousands of invalid entries."""
@@ -113,8 +119,8 @@ _CODES: Mapping[ErrorCode, grpc.StatusCode] = {
 """The gRPC codes of Kafka errors. All others are FAILED_PRECONDITION."""
 
 
-def to_status(error: KlammError, leader_address: str = "") -> status_pb2.Status:
-    """The status of a call that failed with `error`.
+def to_status(error: KlammError, leader_address: str = "") -> Any:
+    """The `google.rpc.Status` of a call that failed with `error`.
 
     Args:
         error: Why it failed.
@@ -155,8 +161,9 @@ async def abort(
     leader_address: str = "",
 ) -> NoReturn:
     """End the call with the status of `error`. It always raises."""
-    wire = rpc_status.to_status(to_status(error, leader_address))
-    await context.abort(wire.code, wire.details, wire.trailing_metadata)
+    status = to_status(error, leader_address)
+    code = next(code for code in grpc.StatusCode if code.value[0] == status.code)
+    await context.abort(code, status.message, ((DETAILS_KEY, status.SerializeToString()),))
     raise AssertionError("abort does not return")
 
 
@@ -165,13 +172,13 @@ def from_call(error: grpc.aio.AioRpcError) -> KlammError:
     status = _details(error)
     if status is None:
         return _of_transport(error)
-    info = error_details_pb2.ErrorInfo()
+    info = _ErrorInfo()
     violations: dict[str, str] = {}
     for detail in status.details:
-        if detail.Is(error_details_pb2.ErrorInfo.DESCRIPTOR):
+        if detail.Is(_ErrorInfo.DESCRIPTOR):
             detail.Unpack(info)
-        elif detail.Is(error_details_pb2.BadRequest.DESCRIPTOR):
-            bad = error_details_pb2.BadRequest()
+        elif detail.Is(_BadRequest.DESCRIPTOR):
+            bad = _BadRequest()
             detail.Unpack(bad)
             violations = {
                 field_violation.field: field_violation.description
@@ -226,34 +233,29 @@ def _of_transport(error: grpc.aio.AioRpcError) -> KlammError:
     return ConnectionLostError(message)
 
 
-def _bad_request(error: BadRequestError) -> status_pb2.Status:
+def _bad_request(error: BadRequestError) -> Any:
     status = _status(grpc.StatusCode.INVALID_ARGUMENT, error, "BAD_REQUEST")
     listed = list(error.violations.items())[:VIOLATIONS_MAX]
     status.details.add().Pack(
-        error_details_pb2.BadRequest(
-            field_violations=[
-                error_details_pb2.BadRequest.FieldViolation(field=field, description=why)
-                for field, why in listed
-            ]
+        _BadRequest(
+            field_violations=[{"field": field, "description": why} for field, why in listed]
         )
     )
     status.message = "; ".join(f"{field}: {why}" for field, why in listed[:3])
     return status
 
 
-def _status(
-    code: grpc.StatusCode, error: KlammError, reason: str, **metadata: str
-) -> status_pb2.Status:
-    status = status_pb2.Status(code=code.value[0], message=str(error))
-    info = error_details_pb2.ErrorInfo(reason=reason, domain=DOMAIN, metadata=metadata)
+def _status(code: grpc.StatusCode, error: KlammError, reason: str, **metadata: str) -> Any:
+    status = _Status(code=code.value[0], message=str(error))
+    info = _ErrorInfo(reason=reason, domain=DOMAIN, metadata=metadata)
     status.details.add().Pack(info)
     return status
 
 
-def _details(error: grpc.aio.AioRpcError) -> status_pb2.Status | None:
+def _details(error: grpc.aio.AioRpcError) -> Any | None:
     for key, value in error.trailing_metadata() or ():
-        if key == "grpc-status-details-bin" and isinstance(value, bytes):
-            return status_pb2.Status.FromString(value)
+        if key == DETAILS_KEY and isinstance(value, bytes):
+            return _Status.FromString(value)
     return None
 
 

@@ -101,6 +101,23 @@ async def test_each_service_has_its_own_health_which_is_not_serving_at_first() -
     await server.stop(grace_ms=0)
 
 
+async def test_health_can_be_watched_until_the_server_stops() -> None:
+    server = await started()
+    statuses = health_pb2.HealthCheckResponse
+    async with open_channel(f"127.0.0.1:{server.port}") as channel:
+        stub: Any = health_pb2_grpc.HealthStub(channel)
+        unknown = stub.Watch(health_pb2.HealthCheckRequest(service="no.such.Service"))
+        assert (await unknown.read()).status == statuses.SERVICE_UNKNOWN
+        watch = stub.Watch(health_pb2.HealthCheckRequest(service=METADATA))
+        assert (await watch.read()).status == statuses.NOT_SERVING
+        await server.set_serving("", serving=True)
+        await server.set_serving(METADATA, serving=True)
+        assert (await watch.read()).status == statuses.SERVING
+        stopping = asyncio.create_task(server.stop())
+        assert (await watch.read()).status == statuses.NOT_SERVING
+    await stopping
+
+
 @pytest.mark.parametrize("version", ["v1", "v1alpha"])
 async def test_reflection_lists_the_services(version: str) -> None:
     server = await started()
@@ -116,10 +133,11 @@ async def test_reflection_lists_the_services(version: str) -> None:
         assert isinstance(answer, reflection_pb2.ServerReflectionResponse)
         names = {response.name for response in answer.list_services_response.service}
         assert {METADATA, "grpc.health.v1.Health"} <= names
-        await call.write(reflection_pb2.ServerReflectionRequest(file_containing_symbol=METADATA))
-        answer = await call.read()
-        assert isinstance(answer, reflection_pb2.ServerReflectionResponse)
-        assert answer.file_descriptor_response.file_descriptor_proto
+        for symbol in (*names, f"{METADATA}.Watch", "google.rpc.ErrorInfo", "no.such.Service"):
+            await call.write(reflection_pb2.ServerReflectionRequest(file_containing_symbol=symbol))
+            answer = await call.read()
+            assert isinstance(answer, reflection_pb2.ServerReflectionResponse)
+            assert answer.HasField("error_response") == symbol.startswith("no."), symbol
         call.cancel()
     await server.stop(grace_ms=0)
 
