@@ -55,6 +55,28 @@ def _parser() -> SubcommandParser:
     info.set_defaults(run=_info)
     format_ = tools.add_parser("format", parents=[config], help="Format the directories of a node.")
     format_.set_defaults(run=_format)
+    _add_format_options(format_)
+
+    versions = tools.add_parser("version-mapping", help="Show the features of a release.")
+    versions.set_defaults(run=_version_mapping)
+    versions.add_argument(
+        "--release-version", "-r", help=f"The release. Only {RELEASE} is supported."
+    )
+    dependencies = tools.add_parser("feature-dependencies", help="Show what features depend on.")
+    dependencies.set_defaults(run=_feature_dependencies)
+    dependencies.add_argument(
+        "--feature",
+        "-f",
+        action="append",
+        required=True,
+        help="The level of a feature: NAME=LEVEL. Can be repeated.",
+    )
+    random = tools.add_parser("random-uuid", help="Print a new cluster id.")
+    random.set_defaults(run=_random_uuid)
+    return parser
+
+
+def _add_format_options(format_: argparse.ArgumentParser) -> None:
     format_.add_argument("--cluster-id", "-t", required=True, help="The cluster's id.")
     format_.add_argument(
         "--ignore-formatted", "-g", action="store_true", help="Skip formatted directories."
@@ -99,24 +121,6 @@ def _parser() -> SubcommandParser:
         help="All initial controllers of a new cluster. The directory ids in this list are "
         "ignored: each directory gets a random id.",
     )
-
-    versions = tools.add_parser("version-mapping", help="Show the features of a release.")
-    versions.set_defaults(run=_version_mapping)
-    versions.add_argument(
-        "--release-version", "-r", help=f"The release. Only {RELEASE} is supported."
-    )
-    dependencies = tools.add_parser("feature-dependencies", help="Show what features depend on.")
-    dependencies.set_defaults(run=_feature_dependencies)
-    dependencies.add_argument(
-        "--feature",
-        "-f",
-        action="append",
-        required=True,
-        help="The level of a feature: NAME=LEVEL. Can be repeated.",
-    )
-    random = tools.add_parser("random-uuid", help="Print a new cluster id.")
-    random.set_defaults(run=_random_uuid)
-    return parser
 
 
 def _settings(options: argparse.Namespace) -> Settings:

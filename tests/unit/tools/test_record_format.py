@@ -56,3 +56,23 @@ def test_other_java_classes_are_named() -> None:
         formatter("DefaultMessageFormatter", {"value.deserializer": "com.example.Avro"})
     with pytest.raises(ToolError, match=r"com\.example\.Formatter is not supported"):
         formatter("com.example.Formatter", {})
+
+
+def test_a_commit_of_apache_kafka_4_is_formatted() -> None:
+    """Its values are flexible, and have the topic's id as a tagged field."""
+    key = b"\0\1" + b"\0\1g" + b"\0\1t" + struct.pack(">i", 2)
+    value = struct.pack(">hqi", 4, 7, 3) + b"\2m" + struct.pack(">q", 9) + b"\1\0\x10" + b"\1" * 16
+
+    def line(key: bytes, value: bytes | None) -> bytes:
+        message = Mock(Message, key=Mock(return_value=key), value=Mock(return_value=value))
+        return formatter("OffsetsMessageFormatter", {})(message)
+
+    head = b'{"key":{"type":1,"data":{"group":"g","topic":"t","partition":2}},"value":'
+    assert line(key, value) == head + (
+        b'{"version":4,"data":{"offset":7,"leaderEpoch":3,"metadata":"m","commitTimestamp":9,'
+        b'"topicId":"AQEBAQEBAQEBAQEBAQEBAQ"}}}\n'
+    )
+    assert line(key, None) == head + b"null}\n"
+    assert line(b"\0\2\0\1g", b"members") == b""
+    with pytest.raises(ToolError, match="Could not read record"):
+        line(key, value[:9])
