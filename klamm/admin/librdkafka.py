@@ -110,6 +110,7 @@ _OF_CALLER = (
 )
 """Keys that are left out, because the commands implement them."""
 
+_SESSION_TIMEOUT_MS = "45000"
 _TRANSACTION_TIMEOUT_MS = "60000"
 _MESSAGE_BYTES = 1_000_000
 """librdkafka's default of `message.max.bytes`, which must not exceed `fetch.max.bytes`."""
@@ -158,6 +159,11 @@ def consumer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
         every.pop("group.protocol", None)  # Old versions of librdkafka lack the key.
         key = "partition.assignment.strategy"
         every[key] = _assignors(every.get(key, "RangeAssignor"), warn)
+        session = {"session.timeout.ms": _SESSION_TIMEOUT_MS, **every}
+        key = "max.poll.interval.ms"
+        if key in every and _number(every, key) < _number(session, "session.timeout.ms"):
+            warn(key, "librdkafka needs at least session.timeout.ms")
+            every[key] = session["session.timeout.ms"]
     if every.pop("max.poll.records", None) is not None:
         warn("max.poll.records", "librdkafka, which this command uses, lacks it")
     reset = every.get("auto.offset.reset", "latest")

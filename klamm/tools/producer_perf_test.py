@@ -240,7 +240,6 @@ class _Test:
 
     def __init__(self, options: Namespace, sending: Sending, *, is_transactional: bool) -> None:
         self._options, self._sending, self._is_transactional = options, sending, is_transactional
-        self._timeout_s = sending.block_ms / 1_000
         self._transaction_s: float | None = None
         """When the open transaction began."""
         self._all = self._window = Stats(0)
@@ -250,7 +249,7 @@ class _Test:
         """Raises: KafkaException: A transaction has failed. And the errors of `Sending.send`."""
         options, sending = self._options, self._sending
         if self._is_transactional:
-            sending.producer.init_transactions(self._timeout_s)
+            sending.wait_for(sending.producer.init_transactions)
         if options.warmup_records > 0:
             print(
                 f"Warmup first {options.warmup_records} records. Steady state results will print "
@@ -285,7 +284,7 @@ class _Test:
 
     def _commit(self) -> None:
         self._sending.flush()
-        self._sending.producer.commit_transaction(self._timeout_s)
+        self._sending.wait_for(self._sending.producer.commit_transaction)
         self._transaction_s = None
 
     def _counter(self, steady: Stats | None) -> Callable[[Message], None]:

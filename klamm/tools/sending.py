@@ -12,7 +12,7 @@ from typing import Self
 
 from confluent_kafka import KafkaError, KafkaException, Message, Producer
 
-from klamm.admin.librdkafka import BATCH_BYTES, producer_settings
+from klamm.admin.librdkafka import BATCH_BYTES, BYTES_A_KB, producer_settings
 from klamm.common.config.sources import Given
 from klamm.tools import clients, command
 from klamm.tools.command import ToolError
@@ -23,8 +23,9 @@ SILENCE_S = 2.0
 """How long to wait for the next acknowledgement after Ctrl-C."""
 PAUSE_S = 0.01
 """How long to wait when librdkafka's queue is full, or the topic has no leader yet."""
-METADATA_S = 2.0
-"""The timeout of one request for metadata. Python sees Ctrl-C only after it."""
+CALL_S = 2.0
+"""The timeout of one call that waits for metadata or a coordinator. Python sees Ctrl-C only
+after it."""
 REFRESH_S = 5.0
 """How long the list of partitions with leaders is used."""
 
@@ -103,7 +104,8 @@ class Sending:
         block_ms = properties.get("max.block.ms", BLOCK_MS).strip()
         if not block_ms.isdecimal():
             raise ToolError(f"max.block.ms must be a number of at least 0, is {block_ms!r}")
-        self.block_ms = int(block_ms)
+        self._block_ms = int(block_ms)
+        self._memory_bytes = int(settings["queue.buffering.max.kbytes"]) * BYTES_A_KB
         self._partitioner = Partitioner(properties)
         self._signals, self._topic, self._is_synchronous = signals, topic, is_synchronous
         self._failure: str | None = None
@@ -149,6 +151,27 @@ class Sending:
                     command.log("ERROR", f"{left} records have not been acknowledged")
                     return
 
+    def wait_for(self, call: Callable[[float], object]) -> None:
+        """Wait `max.block.ms` for a method of `producer` about transactions, which takes a timeout
+        and continues when it is called again. Raises: ToolError: It fails."""
+        end_s = time.monotonic() + self._block_ms / 1_000
+        while True:
+            try:
+                with self._signals.postponed():
+                    call(CALL_S)
+            except KafkaException as error:
+                self.poll(PAUSE_S)
+                self._errors.check()
+                if not error.args[0].retriable():
+                    raise ToolError(clients.text_of(error.args[0])) from error
+                if time.monotonic() >= end_s:
+                    raise ToolError(
+                        f"The transaction coordinator has not responded within {self._block_ms} ms "
+                        "(max.block.ms)."
+                    ) from error
+            else:
+                return
+
     def send(self, record: Record, on_success: Callable[[Message], None] | None = None) -> None:
         """Send a record, and call `on_success` when it is acknowledged.
 
@@ -189,7 +212,7 @@ class Sending:
                     on_delivery=on_delivery,
                 )
             except BufferError:
-                if not len(self.producer):
+                if len(record.value or b"") > self._memory_bytes:
                     return f"{clients.TOO_LARGE}: The record is larger than buffer.memory."
                 self.poll(PAUSE_S)
             except KafkaException as error:
@@ -199,9 +222,9 @@ class Sending:
 
     def _wait_for_topic(self) -> str | None:
         """Wait until the topic's partitions are known. Otherwise returns the error."""
-        end_s = time.monotonic() + self.block_ms / 1_000
+        end_s = time.monotonic() + self._block_ms / 1_000
         while (left_s := end_s - time.monotonic()) > 0:
-            error = self._refresh(min(left_s, METADATA_S))
+            error = self._refresh(min(left_s, CALL_S))
             if self._partitions:
                 return None
             if error is not None and error.code() > 0 and error.code() not in _NOT_YET:
@@ -210,12 +233,12 @@ class Sending:
             self._errors.check()
         return (
             f"org.apache.kafka.common.errors.TimeoutException: Topic {self._topic} not present in "
-            f"metadata after {self.block_ms} ms."
+            f"metadata after {self._block_ms} ms."
         )
 
     def _available(self) -> list[int]:
         if time.monotonic() >= self._refreshed_s + REFRESH_S:
-            self._refresh(METADATA_S)
+            self._refresh(CALL_S)
         return self._partitions
 
     def _refresh(self, timeout_s: float) -> KafkaError | None:

@@ -55,6 +55,14 @@ def test_a_producer_waits_for_a_topic_as_long_as_it_is_told(run: Run) -> None:
     assert "Topic t not present in metadata after 50 ms." in run(line, "a", status=1)
 
 
+def test_a_producer_with_little_memory_loses_only_what_never_fits(kafka: Cluster, run: Run) -> None:
+    kafka.create_topic("tight")
+    lines = "\n".join(["x" * 2_000, *["x" * 1_000] * 20])
+    said = run("console-producer --topic tight --max-memory-bytes 1024 --timeout 0", lines)
+    assert said.count("larger than buffer.memory") == 1
+    assert run("get-offsets --topic tight") == "tight:0:20\n"
+
+
 def test_a_consumer_sees_open_transactions_by_default(kafka: Cluster, run: Run) -> None:
     kafka.create_topic("open")
     producer = Producer({**kafka.client_settings, "transactional.id": "till"})
@@ -87,7 +95,10 @@ def test_commits_are_formatted(kafka: Cluster, run: Run) -> None:
     kafka.create_topic("done")
     run("consumer-groups --group g --topic done --reset-offsets --to-offset 0 --execute")
     formatter = "--formatter org.apache.kafka.tools.consumer.OffsetsMessageFormatter"
-    said = run(f"{READ} --topic __consumer_offsets --from-beginning --max-messages 1 {formatter}")
+    ends = [line.split(":")[1:] for line in run("get-offsets --topic __consumer_offsets").split()]
+    ((partition, count),) = (row for row in ends if row[1] != "0")
+    place = f"--topic __consumer_offsets --partition {partition} --offset 0"
+    said = run(f"{READ} {place} --max-messages {count} {formatter}")
     row = json.loads(said.splitlines()[0])
     assert row["key"] == {"type": 1, "data": {"group": "g", "topic": "done", "partition": 0}}
     assert list(row["value"]["data"]) == ["offset", "leaderEpoch", "metadata", "commitTimestamp"]

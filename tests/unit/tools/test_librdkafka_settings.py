@@ -123,6 +123,7 @@ def test_defaults_and_values_are_those_of_java(
         (producer, "interceptor.classes=com.example.Mine", "interceptor.classes"),
         (producer, "value.serializer=com.example.Mine", "value.serializer"),
         (producer, "compression.zstd.level=5", "compression.zstd.level"),
+        (consumer, "max.poll.interval.ms=10000", "max.poll.interval.ms"),
         (consumer, "max.poll.records=1", "max.poll.records"),
         (consumer, f"{STRATEGY}RangeAssignor,a.CooperativeStickyAssignor", "StickyAssignor"),
     ],
