@@ -11,6 +11,7 @@
                         Klamm and Apache Kafka, with the same clients
     in_tests.py         a cluster within tests, compared with the one of Testcontainers
     security.py         the cost of TLS and ACLs
+    yardstick/          which bugs of public projects the sweep finds
 
 Results are medians and ratios from one machine in one run. No test depends on them.
 """

@@ -1,0 +1,17 @@
+ORDERS = {"ann": ["apple", "pear", "plum"], "max": ["fig", "lime", "kiwi"]}
+LABELS = {"APPLE", "PEAR", "PLUM", "FIG", "LIME", "KIWI"}
+
+
+def place_orders(kafka):
+    for topic in ("orders", "labels"):
+        kafka.create_topic(topic, partitions=2)
+    for customer, items in ORDERS.items():
+        kafka.produce("orders", *items, key=customer)
+
+
+def test_each_order_gets_a_label(kafka, start_app):
+    place_orders(kafka)
+    app = start_app()
+    kafka.until(lambda: set(kafka.records("labels")) >= LABELS, "all labels", timeout=15)
+    kafka.until(lambda: all(label in app.output for label in LABELS), "all notices", timeout=15)
+    assert app.is_running, app.output
