@@ -21,16 +21,16 @@ TLS_VERSIONS = ("TLSv1.2", "TLSv1.3")
 _node = Definer(Scope.NODE)
 _broker = Definer(Scope.BROKER)
 
-_TYPE = "Klamm detects PEM and PKCS#12 itself. JKS has to be converted: keytool -importkeystore."
+_TYPE = "Klamm detects PEM, PKCS#12 and JKS itself."
 
 _MATERIAL = (
     _node.text(
         "ssl.keystore.location",
         None,
-        "The file with this node's private key and certificates, as PEM or PKCS#12. When the file "
-        "changes, new connections use the new certificate.",
+        "The file with this node's private key and certificates, as PEM, PKCS#12 or JKS. When the "
+        "file changes, new connections use the new certificate.",
     ),
-    _node.password("ssl.keystore.password", "The password of a PKCS#12 keystore."),
+    _node.password("ssl.keystore.password", "The password of a PKCS#12 or JKS keystore."),
     _node.password("ssl.key.password", "The password of an encrypted private key in a PEM file."),
     _node.password("ssl.keystore.key", "The private key as PEM, in place of a file."),
     _node.text(
@@ -39,10 +39,10 @@ _MATERIAL = (
     _node.text(
         "ssl.truststore.location",
         None,
-        "The file with the trusted certificate authorities, as PEM or PKCS#12. Unset: the "
+        "The file with the trusted certificate authorities, as PEM, PKCS#12 or JKS. Unset: the "
         "authorities that the operating system trusts.",
     ),
-    _node.password("ssl.truststore.password", "The password of a PKCS#12 truststore."),
+    _node.password("ssl.truststore.password", "The password of a PKCS#12 or JKS truststore."),
     _node.text(
         "ssl.truststore.certificates",
         None,

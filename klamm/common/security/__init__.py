@@ -2,6 +2,7 @@
 
 acls        decides by ACLs whether a user may do something
 tls         certificates and keys for TLS, reloaded when their files change
+jks         Java's key stores of type JKS
 handshake   explains why a TLS connection to a gRPC server fails
 scram       SCRAM: passwords that are never sent
 tokens      OAUTHBEARER: tokens that an issuer has signed

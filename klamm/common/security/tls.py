@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from klamm.common.config.security import TlsConfig
 from klamm.common.errors import StartError
+from klamm.common.security import jks
 from klamm.common.telemetry.logs import logger
 
 if TYPE_CHECKING:
@@ -30,7 +31,6 @@ CHECK_INTERVAL_S = 2.0
 FILE_BYTES_MAX = 8 * 1024 * 1024
 """Size limit for a file. All public certificate authorities together take 250 KB."""
 
-_JKS_MAGIC = b"\xfe\xed\xfe\xed"
 _VERSIONS = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 _CLIENT_AUTH = {
     "none": ssl.CERT_NONE,
@@ -107,7 +107,7 @@ def _use(context: ssl.SSLContext, config: TlsConfig, material: Material) -> None
             with NamedTemporaryFile(prefix="klamm-tls-") as file:
                 file.write(material.key + b"\n" + material.certificates)
                 file.flush()
-                context.load_cert_chain(file.name)
+                _load_chain(context, config, file.name)
         if material.authorities:
             context.load_verify_locations(cadata=material.authorities.decode("ascii"))
     except (ssl.SSLError, ValueError) as error:
@@ -117,6 +117,25 @@ def _use(context: ssl.SSLContext, config: TlsConfig, material: Material) -> None
             f"The private key of {config.listener} needs a temporary file, which cannot be "
             f"written: {error.strerror}. Set TMPDIR to a directory where it can."
         ) from error
+
+
+def _load_chain(context: ssl.SSLContext, config: TlsConfig, path: str) -> None:
+    """Raises: SSLError."""
+    try:
+        context.load_cert_chain(path)
+    except ssl.SSLError as error:
+        # Like Java, show a certificate that was signed with SHA-1: clients decide whether they
+        # accept it. But the security level also applies to the certificates that a node verifies.
+        verifies = context.protocol == ssl.PROTOCOL_TLS_CLIENT or config.client_auth != "none"
+        if error.reason != "CA_MD_TOO_WEAK" or verifies:
+            raise
+        _log.warning(
+            "the certificate has a weak signature, which some clients refuse: sign it with SHA-256",
+            listener=config.listener,
+        )
+        ciphers = (cipher["name"] for cipher in context.get_ciphers())
+        context.set_ciphers(":".join((*ciphers, "@SECLEVEL=0")))
+        context.load_cert_chain(path)
 
 
 async def keep(context: ServerContext, config: TlsConfig) -> None:
@@ -177,7 +196,7 @@ def _identity(config: TlsConfig) -> tuple[bytes, bytes]:
         else:
             pem = _read(config, "keystore", config.keystore_location)
         if not _is_pem(pem):
-            return _from_pkcs12(config, pem)
+            return _from_store(config, pem)
         password = config.key_password.encode() or None
         key = serialization.load_pem_private_key(pem, password)
         return _key_pem(key), _certificates_pem(pem)
@@ -194,27 +213,24 @@ def _authorities(config: TlsConfig) -> bytes:
         data = _read(config, "truststore", config.truststore_location)
         if _is_pem(data):
             return _certificates_pem(data)
-        return _pkcs12(config, "truststore", config.truststore_password, data)[1]
+        return _store(config, "truststore", config.truststore_password, data)[1]
     except ValueError as error:
         raise _unusable(config, "truststore", "certificates", error) from error
 
 
-def _from_pkcs12(config: TlsConfig, data: bytes) -> tuple[bytes, bytes]:
-    key, certificates = _pkcs12(config, "keystore", config.keystore_password, data)
+def _from_store(config: TlsConfig, data: bytes) -> tuple[bytes, bytes]:
+    key, certificates = _store(config, "keystore", config.keystore_password, data)
     if not key:
         raise ValueError("it has no private key")
     return key, certificates
 
 
-def _pkcs12(config: TlsConfig, store: str, password: str, data: bytes) -> tuple[bytes, bytes]:
+def _store(config: TlsConfig, store: str, password: str, data: bytes) -> tuple[bytes, bytes]:
     from cryptography.hazmat.primitives.serialization import Encoding, pkcs12
 
-    if data.startswith(_JKS_MAGIC):
-        raise StartError(
-            f"ssl.{store}.location of {config.listener}: a file of type JKS, which only Java "
-            "can read. Convert it: keytool -importkeystore -srckeystore OLD -destkeystore NEW "
-            "-deststoretype pkcs12"
-        )
+    if data.startswith(jks.MAGIC):
+        key_password = config.key_password or password if store == "keystore" else None
+        return _jks(data, password, key_password)
     found = pkcs12.load_pkcs12(data, password.encode() or None)
     own = [found.cert] if found.cert is not None else []
     chain = [
@@ -222,6 +238,23 @@ def _pkcs12(config: TlsConfig, store: str, password: str, data: bytes) -> tuple[
         for additional_cert in (*own, *found.additional_certs)
     ]
     return b"" if found.key is None else _key_pem(found.key), b"".join(chain)
+
+
+def _jks(data: bytes, password: str, key_password: str | None) -> tuple[bytes, bytes]:
+    """The first private key and its chain; without `key_password`, the trusted certificates."""
+    from cryptography.hazmat.primitives.serialization import load_der_private_key
+
+    entries = jks.read(data, password)
+    if key_password is None:
+        key, chain = b"", [entry.chain[0] for entry in entries if entry.chain]
+        if not chain:
+            raise ValueError("it has no certificate")
+    elif (own := next((entry for entry in entries if entry.protected_key), None)) is not None:
+        key = _key_pem(load_der_private_key(jks.private_key(own, key_password), None))
+        chain = list(own.chain)
+    else:
+        key, chain = b"", []
+    return key, "".join(map(ssl.DER_cert_to_PEM_cert, chain)).encode()
 
 
 def _key_pem(key: "PrivateKeyTypes") -> bytes:
@@ -275,6 +308,11 @@ def _set_versions(context: ssl.SSLContext, config: TlsConfig) -> None:
 
 def _unusable(config: TlsConfig, store: str, what: str, error: Exception) -> StartError:
     where = getattr(config, f"{store}_location") or "the configuration"
+    if getattr(error, "reason", None) in ("CA_MD_TOO_WEAK", "EE_KEY_TOO_SMALL", "CA_KEY_TOO_SMALL"):
+        return StartError(
+            f"ssl.{store} of {config.listener}: OpenSSL finds the certificate in {where} too weak. "
+            "Create one with RSA of 2,048 bits or with EC, and sign it with SHA-256."
+        )
     return StartError(
         f"ssl.{store} of {config.listener}: {what} cannot be read from {where}: {error}. "
         "Is the password right?"

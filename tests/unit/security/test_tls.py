@@ -109,11 +109,53 @@ async def test_keystores_in_each_format(authority: Authority, tmp_path: Path, fo
         await greeted(server, client, "elsewhere")
 
 
+JKS = Path(__file__).with_name("keytool.jks")
+"""Made by Java's keytool: a key for localhost, whose certificate has a signature with SHA-1, and
+the certificate of its authority."""
+JKS_KEYS = {
+    "keystore_location": JKS,
+    "keystore_password": "store-secret",
+    "key_password": "key-secret",
+    "truststore_location": JKS,
+}
+
+
+async def test_a_listener_serves_with_a_jks_file_of_keytool() -> None:
+    made = config(**JKS_KEYS)
+    material = tls.load(made)
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.set_ciphers("DEFAULT:@SECLEVEL=0")
+    client.load_verify_locations(cadata=material.authorities.decode())
+    assert await greeted(tls.server_context(made, material), client) == ""
+
+
+@pytest.mark.parametrize(
+    ("keys", "said"),
+    [
+        ({"keystore_password": "wrong"}, "the store's password is wrong"),
+        ({"key_password": "wrong"}, "the private key's password is wrong"),
+        ({"client_auth": "required"}, "too weak. Create one"),
+    ],
+)
+def test_a_jks_file_is_refused(keys: dict[str, str], said: str) -> None:
+    made = config(**JKS_KEYS | keys)
+    with pytest.raises(StartError, match=said):
+        tls.server_context(made, tls.load(made))
+
+
+def test_a_truncated_jks_file_is_refused(tmp_path: Path) -> None:
+    data = JKS.read_bytes()
+    for length in range(4, len(data), 37):
+        made = config(keystore_location=written(tmp_path / "store", data[:length]))
+        with pytest.raises(StartError, match="ends too early"):
+            tls.load(made)
+
+
 def test_the_error_for_an_invalid_file_names_it(tmp_path: Path) -> None:
     for data, said in (
         (b"", r"ssl\.keystore of SSL: a private key and its certificates cannot be read"),
         (b"-----BEGIN nonsense", "cannot be read from .*store"),
-        (b"\xfe\xed\xfe\xed\0\0\0\2", "type JKS, which only Java can read. Convert it: keytool"),
+        (b"\xfe\xed\xfe\xed\0\0\0\2", "JKS file ends too early"),
     ):
         file = written(tmp_path / "store", data)
         with pytest.raises(StartError, match=said):
