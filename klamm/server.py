@@ -16,7 +16,7 @@ import os
 import signal
 import sys
 from asyncio.subprocess import Process
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from pathlib import Path
 
 from klamm import run_node
@@ -25,7 +25,9 @@ from klamm.common.config.controller import ControllerConfig
 from klamm.common.config.load import META_PROPERTIES, gather, parse_arguments
 from klamm.common.config.node import data_directories
 from klamm.common.config.settings import Problems, resolve
+from klamm.common.config.sources import Given
 from klamm.common.errors import StartError
+from klamm.common.node import while_running
 
 BOTH = ("controller", "broker")
 """In the order in which they start. They stop in reverse order, so that the broker can do a
@@ -43,17 +45,41 @@ def main(argv: Sequence[str]) -> int:
         roles = resolve(given, Problems()).members("process.roles")
         if len(roles) == 1:
             os.execv(sys.executable, run_node.command(*roles, *argv))  # noqa: S606
-        if set(roles) != set(BOTH):
-            raise StartError("process.roles must be broker, controller, or broker,controller.")
-        ControllerConfig.from_sources(given)
-        overrides = _overrides(BrokerConfig.from_sources(given))
+        by_role = commands(given, argv)
     except StartError as error:
         print(f"klamm server: {error}", file=sys.stderr)  # noqa: T201 - for who started it
         return 1
-    commands = [
-        run_node.command(role, *argv, "--end-with-stdin", *overrides[role]) for role in BOTH
-    ]
-    return asyncio.run(_run(commands))
+
+    async def serve() -> int:
+        return await run(by_role, stop_on_signals(), os.environ)
+
+    return asyncio.run(serve())
+
+
+def commands(given: Sequence[Given], argv: Sequence[str] = ()) -> dict[str, Sequence[str]]:
+    """The command of each role's process, in the order in which they start.
+
+    Args:
+        given: All settings that the processes will find.
+        argv: Their command line.
+
+    Raises:
+        StartError: The configuration is invalid.
+    """
+    roles = resolve(given, Problems()).members("process.roles")
+    if not roles:
+        raise StartError("process.roles must be broker, controller, or broker,controller.")
+    overrides: dict[str, list[str]] = {role: [] for role in BOTH if role in roles}
+    if "controller" in roles:
+        ControllerConfig.from_sources(given)
+    if "broker" in roles:
+        config = BrokerConfig.from_sources(given)
+        if "controller" in roles:
+            overrides |= _overrides(config)
+    return {
+        role: run_node.command(role, *argv, "--end-with-stdin", *own)
+        for role, own in overrides.items()
+    }
 
 
 def _overrides(config: BrokerConfig) -> dict[str, list[str]]:
@@ -74,24 +100,53 @@ def _overrides(config: BrokerConfig) -> dict[str, list[str]]:
     }
 
 
-async def _run(commands: Sequence[Sequence[str]]) -> int:
+def stop_on_signals() -> asyncio.Event:
+    """An event that SIGTERM and SIGINT set. Needs a running event loop."""
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    # The processes get sessions of their own, so that Ctrl-C reaches only this one, which stops
-    # them in order.
-    processes = [
-        await asyncio.create_subprocess_exec(
-            *command, stdin=asyncio.subprocess.PIPE, start_new_session=True
-        )
-        for command in commands
-    ]
-    ends = [asyncio.create_task(process.wait()) for process in processes]
-    stopped = asyncio.create_task(stop.wait())
-    await asyncio.wait((stopped, *ends), return_when=asyncio.FIRST_COMPLETED)
-    stopped.cancel()
-    codes = [await _stop(process) for process in reversed(processes)]
-    return 0 if stop.is_set() and not any(codes) else 1
+    return stop
+
+
+async def run(
+    by_role: Mapping[str, Sequence[str]],
+    stop: asyncio.Event,
+    environment: Mapping[str, str],
+    before_broker: Callable[[], Coroutine[object, object, None]] | None = None,
+) -> int:
+    """Run processes until `stop` is set or one of them ends, and then stop all of them.
+
+    Args:
+        by_role: The result of `commands`.
+        stop: Asks for the end.
+        environment: All variables of the processes.
+        before_broker: The broker starts when this has returned. Its exceptions are passed on.
+
+    Returns:
+        0 if all processes have stopped in order because `stop` was set; otherwise 1.
+    """
+    processes: list[Process] = []
+
+    async def until_one_ends(*others: Coroutine[object, object, None]) -> None:
+        await while_running((), stop.wait(), *(process.wait() for process in processes), *others)
+
+    try:
+        for role, command in by_role.items():
+            if role == "broker" and before_broker is not None:
+                await until_one_ends(before_broker())
+            if stop.is_set() or any(process.returncode is not None for process in processes):
+                break
+            # A session of its own, so that Ctrl-C reaches only this process, which stops the
+            # others in order.
+            process = await asyncio.create_subprocess_exec(
+                *command, stdin=asyncio.subprocess.PIPE, env=environment, start_new_session=True
+            )
+            processes.append(process)
+        await until_one_ends()
+    finally:
+        codes = {await _stop(process) for process in reversed(processes)}
+    # SIGTERM ends a process that has no handler yet. It has not opened its directory either.
+    return 0 if stop.is_set() and codes <= {0, -signal.SIGTERM} else 1
 
 
 async def _stop(process: Process) -> int:
