@@ -193,7 +193,8 @@ class MetadataFollower:
             raise StartError(
                 f"the controller at {address} belongs to a different cluster than "
                 f"{self._cluster_id!r}, which this broker's data belongs to. Check "
-                "controller.quorum.voters."
+                "controller.quorum.voters; if the controllers have lost their data, restore it, or "
+                "empty this broker's directory to begin anew."
             )
         self._epoch = max(self._epoch, Epoch(response.epoch))
         if response.leader_id != NO_NODE:
