@@ -14,23 +14,24 @@ def main() -> int:
         return 0 if _is_ready(FIRST_BROKER_PORT) else 1
     port = int(os.environ.get("KAFKA_KLAMM_HTTP_PORT", "9464"))
     roles = os.environ.get("KAFKA_PROCESS_ROLES", "")
-    ready = _is_ready(port)
-    # With both roles, the controller has the next port. Without the variable, the roles are in a
-    # file, and only the open port shows that there are two.
-    if "," in roles or not roles:
-        ready &= _is_ready(port + 1, optional=not roles)
-    return 0 if ready else 1
+    # A controller has the next port if the node has both roles, or is in ZooKeeper's place. Without
+    # the variable, only the open ports show which roles there are.
+    ports = (port, port + 1) if "," in roles or not roles else (port,)
+    answers = {_is_ready(each, optional=not roles) for each in ports} - {None}
+    if not answers:
+        sys.stdout.write(f"no node listens on port {port} or {port + 1}\n")
+    return 0 if answers == {True} else 1
 
 
-def _is_ready(port: int, *, optional: bool = False) -> bool:
-    """Ask /readyz, and print the response. An `optional` port may also be closed."""
+def _is_ready(port: int, *, optional: bool = False) -> bool | None:
+    """Ask /readyz, and print the response. None if the port is `optional` and closed."""
     try:
         with _connected(port) as connection:
             connection.sendall(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n")
             answer = b"".join(iter(lambda: connection.recv(65_536), b"")).decode()
     except OSError as error:
         if optional and isinstance(error, ConnectionRefusedError):
-            return True
+            return None
         sys.stdout.write(f"no answer on port {port}: {error}\n")
         return False
     sys.stdout.write(answer.partition("\r\n\r\n")[2])

@@ -5,6 +5,7 @@ Skipped if there is no Docker engine.
 """
 
 import subprocess
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from klamm.cluster.certificate_authority import Authority
-from tests.deadline import until
+from tests.deadline import DEADLINE_S, until
 from tests.docker.test_compose import docker, has_engine, health
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -58,6 +59,7 @@ echo 'kafka-storage format --ignore-formatted -t "$(kafka-storage random-uuid)" 
 """
 ZOOKEEPER = f"""
 echo clientPort=2181 > zookeeper.properties
+echo dataDir=/var/lib/zookeeper/data >> zookeeper.properties
 zookeeper-server-start zookeeper.properties &
 export KAFKA_ZOOKEEPER_CONNECT=localhost:2181
 {CONFIGURE}
@@ -174,6 +176,44 @@ def test_kafkas_own_way_to_start_a_node() -> None:
     until(lambda: health(NAME) == "healthy", "it to be healthy")
 
 
+@pytest.mark.parametrize(
+    ("option", "said"),
+    [("--standalone", "became leader"), ("--no-initial-controllers", 'voters=""')],
+)
+def test_storage_format_args_choose_the_first_voters(option: str, said: str) -> None:
+    variables = {
+        "KAFKA_PROCESS_ROLES": "controller",
+        "KAFKA_NODE_ID": "1",
+        "KAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS": "localhost:1",
+        "STORAGE_FORMAT_ARGS": option,
+    }
+    docker(
+        "run", "-d", "--name", NAME, *(f"-e{n}={value}" for n, value in variables.items()), "klamm"
+    )
+    until(lambda: said in docker("logs", NAME), "its role")
+
+
+@pytest.mark.parametrize("processes", [1, 3])
+def test_a_container_that_is_stopped_during_its_start_ends_in_order(processes: int) -> None:
+    """Before it has started its nodes, and before these have set their handlers."""
+    docker("run", "-d", "--name", NAME, "klamm")
+    until(lambda: docker("top", NAME).count("python") >= processes, "its processes")
+    docker("stop", "-t", "30", NAME)
+    assert docker("inspect", "-f", "{{.State.ExitCode}}", NAME).strip() == "0"
+
+
+def test_kafkas_commands_are_where_other_images_have_them() -> None:
+    scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
+    paths = [
+        f"{directory}/{name}{suffix}"
+        for name in (*(name for name in scripts if name.startswith("kafka-")), "kafka-server-start")
+        for directory in ("/usr/bin", "/bin", "/opt/kafka/bin", "/opt/bitnami/kafka/bin")
+        for suffix in ("", ".sh")
+    ]
+    missing = 'for path; do [ -x "$path" ] || echo "$path"; done'
+    assert docker("run", "--name", NAME, "klamm", "sh", "-c", missing, "sh", *paths) == ""
+
+
 def test_one_container_with_several_nodes() -> None:
     ports = [word for port in (9092, 9094, 9096, 9099) for word in ("-p", f"{port}:{port}")]
     variables = (
@@ -183,9 +223,11 @@ def test_one_container_with_several_nodes() -> None:
     )
     docker("run", "-d", "--name", NAME, *ports, *variables, "klamm")
     until(lambda: "page, HTTP API" in docker("logs", NAME), "the cluster to be up")
-    assert httpx.get("http://localhost:9099/api/nodes").status_code == 401
+    assert httpx.get("http://localhost:9099/api/nodes", timeout=DEADLINE_S).status_code == 401
     with httpx.Client(
-        base_url="http://localhost:9099/api", headers={"authorization": "Bearer secret"}
+        base_url="http://localhost:9099/api",
+        headers={"authorization": "Bearer secret"},
+        timeout=DEADLINE_S,
     ) as api:
         producer = Producer({"bootstrap.servers": "localhost:9092"})
         producer.produce("orders", "one")

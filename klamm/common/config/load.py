@@ -94,6 +94,11 @@ def _formatted_cluster_id(settings: Settings) -> Iterator[Given]:
 
 def read_file(path: Path) -> tuple[Given, ...]:
     """The settings of a `.properties` file. Raises: StartError: It cannot be read."""
+    return from_file(path.name, read_text(path))
+
+
+def read_text(path: Path) -> str:
+    """The text of a configuration file. Raises: StartError: It cannot be read, or is too long."""
     try:
         data = path.read_bytes()
     except OSError as error:
@@ -104,7 +109,6 @@ def read_file(path: Path) -> tuple[Given, ...]:
             f"{CONFIG_FILE_BYTES_MAX:,}."
         )
     try:
-        text = data.decode("utf-8-sig")  # Files from Windows may begin with a byte-order mark.
+        return data.decode("utf-8-sig")  # Files from Windows may begin with a byte-order mark.
     except UnicodeDecodeError:
-        text = data.decode("latin-1")  # As Java does.
-    return from_file(path.name, text)
+        return data.decode("latin-1")  # As Java does.

@@ -4,14 +4,15 @@ from pathlib import Path
 
 import pytest
 
-from klamm.cli import container
 from klamm.cli.app import run
+from klamm.container.machine import controllers_file
 from tests.unit.cli.fake_controllers import FakeControllers
 
 
 @pytest.fixture
 def controllers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeControllers:
     monkeypatch.setenv("KLAMM_STATE_DIR", str(tmp_path))
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
     return FakeControllers()
 
 
@@ -29,19 +30,10 @@ def test_the_cluster_comes_from_the_environment(
     assert controllers.addresses == ["c-3:9093"]
 
 
-def test_the_cluster_comes_from_the_configuration_file(
-    controllers: FakeControllers, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def test_the_running_node_says_where_its_controllers_are(
+    controllers: FakeControllers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The one that deploy/entrypoint.sh chooses."""
-    mounted, own = tmp_path / "server.properties", tmp_path / "single-node.properties"
-    monkeypatch.setattr(container, "MOUNTED", mounted)
-    monkeypatch.setattr(container, "SINGLE_NODE", own)
-    own.write_text("controller.quorum.voters=1@localhost:9093")
+    monkeypatch.setenv("KAFKA_CONTROLLER_QUORUM_VOTERS", "1@c-1:9093")
+    controllers_file().write_text("zoo-1:2888,zoo-2:2888")
     assert run(["brokers", "list"], controllers.network()) == 0
-    assert controllers.addresses == ["localhost:9093"]
-    mounted.write_text("controller.quorum.voters=1@c-1:9093")
-    assert run(["brokers", "list"], controllers.network()) == 0
-    assert controllers.addresses == ["c-1:9093"]
-    mounted.unlink()
-    monkeypatch.setenv("KAFKA_PROCESS_ROLES", "broker")
-    assert run(["brokers", "list"], controllers.network()) == 3
+    assert controllers.addresses == ["zoo-1:2888", "zoo-2:2888"]

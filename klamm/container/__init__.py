@@ -1,0 +1,23 @@
+"""What Klamm's image runs: `python -m klamm.container`, which deploy/entrypoint.sh starts.
+
+The image takes the place of Apache's, Confluent's, Bitnami's and wurstmeister's images of Kafka,
+and of the images of ZooKeeper (docs/decisions/040-controllers-in-zookeepers-place.md).
+
+Pure:
+
+    plan              decides what the container runs, from its command line and variables
+    configuration     the settings that a plan is made of; what it needs to know of the container
+    listeners         derives listeners as other images do
+    credentials       TLS stores, JAAS files and users, from the variables of other images
+    ensemble          the controllers, from ZooKeeper's variables and files
+    membership        what these controllers and their brokers tell each other
+
+With processes and sockets:
+
+    __main__          chooses the program, and reports errors
+    machine           looks at the real container
+    nodes             runs a plan
+    zookeeper_server  answers on ZooKeeper's port, and runs the controller behind it
+    zookeeper_client  asks there
+    checks            `cub` and `zkServer.sh status`, which health checks call
+"""

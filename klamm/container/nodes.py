@@ -1,0 +1,181 @@
+"""Runs a plan until SIGTERM. This process stays, and the nodes are its children.
+
+As the first process of a container it has to: Linux ignores a SIGTERM for that process as long as
+it has no handler, and a node sets its own only after a second.
+"""
+
+import asyncio
+import re
+import secrets
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, contextmanager, suppress
+from functools import partial
+
+from klamm import server
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.listeners import parse_voters
+from klamm.common.config.node import bootstrap_servers
+from klamm.common.config.settings import Problems, resolve
+from klamm.common.config.sources import Given
+from klamm.common.errors import KlammError, StartError
+from klamm.common.node import end, while_running
+from klamm.container import zookeeper_client
+from klamm.container.credentials import ScramUser
+from klamm.container.machine import controllers_file
+from klamm.container.membership import Response, State
+from klamm.container.plan import Node, Undecided, ZooKeeper, joined, node_environment
+from klamm.container.zookeeper_server import ZooKeeperServer
+
+FORMAT_TIMEOUT_S = 60
+SCRAM_ITERATIONS, SALT_BYTES = 4_096, 16
+
+_FORMAT_KEYS = re.compile(
+    r"process\.roles|(node|broker)\.id|.*log\.dirs?|.*listeners|listener\.security\..*|controller\..*"
+)
+"""The keys that `kafka-storage format` needs."""
+
+
+async def run(plan: Node | ZooKeeper | Undecided, environment: Mapping[str, str]) -> int:
+    """Returns the exit code. Raises: StartError: The message says what to change."""
+    stop = server.stop_on_signals()
+    if isinstance(plan, Node):
+        if plan.connect is not None:
+            return await _run_broker(plan, stop, environment)
+        return await _run_node(plan, plan.settings, stop, environment)
+    zookeeper = plan.zookeeper if isinstance(plan, Undecided) else plan
+    member = ZooKeeperServer(zookeeper)
+    async with AsyncExitStack() as stack:
+        if isinstance(plan, Undecided):
+            with suppress(StartError):  # A cluster of one node does not need that port.
+                await stack.enter_async_context(member.listening())
+            code = await _run_node_until(plan.node, (stop, member.is_wanted), environment)
+            if stop.is_set() or not member.is_wanted.is_set():
+                return code
+        else:
+            await stack.enter_async_context(member.listening())
+        stack.enter_context(_announced([each.controller for each in zookeeper.ensemble.members]))
+        return await member.run(stop, environment)
+
+
+async def _run_node_until(
+    node: Node, events: Sequence[asyncio.Event], environment: Mapping[str, str]
+) -> int:
+    ends = asyncio.Event()
+    running = asyncio.create_task(_run_node(node, node.settings, ends, environment))
+    await while_running((), asyncio.wait((running,)), *(event.wait() for event in events))
+    ends.set()
+    return await running
+
+
+async def _run_broker(node: Node, stop: asyncio.Event, environment: Mapping[str, str]) -> int:
+    """A broker with zookeeper.connect."""
+    assert node.connect is not None, "the caller has checked it"
+    # A broker that cannot start must not begin a cluster.
+    example = Response(member=State(cluster_id="example"), broker_id=1)
+    config = BrokerConfig.from_sources(joined(node, example, "localhost:1"))
+    timeout_ms = config.initial_broker_registration_timeout_ms
+    finding = asyncio.create_task(
+        zookeeper_client.find_cluster(node.connect, node.directory, timeout_ms)
+    )
+    await while_running((), stop.wait(), asyncio.wait((finding,)))
+    if stop.is_set():
+        finding.cancel()
+        return 0
+    response, address = finding.result()
+    assert response.member is not None, "`ask` has checked it"
+    watching = asyncio.create_task(
+        zookeeper_client.watch_cluster(node.connect, response.member.cluster_id, node.directory)
+    )
+    watching.add_done_callback(lambda _: stop.set())
+    code = await _run_node(node, joined(node, response, address), stop, environment)
+    if watching.done():
+        watching.result()
+    await end((watching,))
+    return code
+
+
+async def _run_node(
+    node: Node, settings: tuple[Given, ...], stop: asyncio.Event, environment: Mapping[str, str]
+) -> int:
+    if node.format_arguments:
+        await asyncio.to_thread(_format, node)
+    commands, resolved = server.commands(settings), resolve(settings, Problems())
+    voters = parse_voters(resolved.members("controller.quorum.voters"))
+    add_users = partial(_add_users, node.scram_users, settings) if node.scram_users else None
+    with _announced(bootstrap_servers(resolved, voters, Problems())):
+        return await server.run(commands, stop, node_environment(environment, settings), add_users)
+
+
+@contextmanager
+def _announced(controllers: Sequence[str]) -> Iterator[None]:
+    """Tell `docker exec CONTAINER klamm …` where the controllers are, if /tmp can be written."""
+    with suppress(OSError):
+        controllers_file().write_text(",".join(controllers))
+    try:
+        yield
+    finally:
+        with suppress(OSError):
+            controllers_file().unlink()
+
+
+def _format(node: Node) -> None:
+    """Run `kafka-storage format` with STORAGE_FORMAT_ARGS. Raises: StartError."""
+    keys = {given.key: given.text for given in node.settings}
+    lines = (f"{key}={text}\n" for key, text in keys.items() if _FORMAT_KEYS.fullmatch(key))
+    tool = (sys.executable, "-P", "-c", "from klamm.tools.storage import main; main()", "format")
+    own = ("--config=/dev/stdin", f"--cluster-id={keys['cluster.id']}", "--ignore-formatted")
+    try:
+        subprocess.run(  # noqa: S603 - the container's owner has written the arguments
+            (*tool, *own, *node.format_arguments),
+            input="".join(lines),
+            capture_output=True,
+            text=True,
+            timeout=FORMAT_TIMEOUT_S,
+            check=True,
+        )
+    except subprocess.CalledProcessError as error:
+        why = (error.stdout + error.stderr).strip().rpartition("\n")[2]
+        raise StartError(f"`kafka-storage format` refuses STORAGE_FORMAT_ARGS: {why}") from error
+    except subprocess.TimeoutExpired as error:
+        raise StartError(f"{node.directory} was not formatted in {FORMAT_TIMEOUT_S} s.") from error
+
+
+async def _add_users(users: Sequence[ScramUser], settings: tuple[Given, ...]) -> None:
+    """Give the controllers the users' credentials. Raises: StartError."""
+    # Imported here, since few containers have such users, and gRPC takes 20 MB.
+    from klamm.common.controller_client.client import ControllerClient
+    from klamm.common.metadata.access import ScramMechanism
+    from klamm.common.rpc.transport import Transport
+    from klamm.common.security import scram
+    from klamm.v1 import admin_pb2
+
+    config = BrokerConfig.from_sources(settings)
+    transport = Transport(config.controller_tls)
+    client = ControllerClient(config.controller_quorum_bootstrap_servers, transport=transport)
+    try:
+        # A request may name a user only once.
+        for name in dict.fromkeys(user.mechanism for user in users):
+            mechanism = ScramMechanism[name.replace("-", "_")]
+            request = admin_pb2.AlterUserScramCredentialsRequest(request_id="KAFKA_CLIENT_USERS")
+            for user in (user for user in users if user.mechanism == name):
+                salt = secrets.token_bytes(SALT_BYTES)
+                salted = scram.salted_password(mechanism, user.password, salt, SCRAM_ITERATIONS)
+                kept = scram.credential(mechanism, salted, salt, SCRAM_ITERATIONS)
+                request.credentials.add(
+                    user=user.name,
+                    mechanism=mechanism,
+                    salt=salt,
+                    stored_key=kept.stored_key,
+                    server_key=kept.server_key,
+                    iterations=SCRAM_ITERATIONS,
+                )
+            timeout_ms = config.initial_broker_registration_timeout_ms
+            for result in (await client.alter_user_scram_credentials(request, timeout_ms)).users:
+                if result.error_code:
+                    raise StartError(result.error_message)
+    except KlammError as error:
+        raise StartError(f"The users of KAFKA_CLIENT_USERS cannot be added: {error}") from error
+    finally:
+        await client.close()

@@ -1,0 +1,106 @@
+"""Asks on ZooKeeper's ports: the messages of `membership`, and four-letter commands."""
+
+import asyncio
+from contextlib import closing, suppress
+
+from klamm.common.config.listeners import format_address
+from klamm.common.errors import StartError
+from klamm.common.telemetry.logs import logger
+from klamm.container import membership
+from klamm.container.membership import COMMAND, MESSAGE_BYTES_MAX, Request, Response
+from klamm.container.plan import Connect
+
+MEMBER_TIMEOUT_S = 1.0
+"""How long a member waits for another one."""
+TIMEOUT_S = 5.0
+"""How long others wait for a member, which may first have to ask the other members."""
+RETRY_S = 0.2
+WATCH_S = 2.0
+"""Between two checks whether a running broker's cluster still exists."""
+
+_log = logger(__name__)
+
+
+async def send(host: str, port: int, data: bytes, timeout_s: float = TIMEOUT_S) -> bytes:
+    """Everything that the server sends before it closes the connection; empty if it does not do so
+    in time, or cannot be reached."""
+    received = b""
+    try:
+        async with asyncio.timeout(timeout_s):
+            reader, writer = await asyncio.open_connection(host, port)
+            with closing(writer):
+                writer.write(data)
+                while len(received) < MESSAGE_BYTES_MAX and (more := await reader.read(4_096)):
+                    received += more
+    except (OSError, UnicodeError):
+        return b""
+    return received
+
+
+async def ask(
+    host: str, port: int, request: Request, timeout_s: float = TIMEOUT_S
+) -> Response | None:
+    """None if no container of Klamm responds there."""
+    with suppress(ValueError):
+        data = await send(host, port, COMMAND + membership.encode(request), timeout_s)
+        response = membership.decode(Response, data)
+        return None if response.member is None else response
+    return None
+
+
+async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tuple[Response, str]:
+    """Wait until a server of zookeeper.connect lets the broker start.
+
+    Returns:
+        Its response, and host:port of its controller.
+
+    Raises:
+        StartError: It is a real ZooKeeper, or has another cluster than the broker's `directory`; or
+            none has let the broker start in time.
+    """
+    where = f"{connect.given.text} ({connect.given.origin})"
+    obstacle = f"Nothing answers at {where}"
+    advice = "start the ZooKeeper service with Klamm's image, in the same network"
+    _log.info("asking for the controllers in ZooKeeper's place", at=connect.given.text)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_ms / 1_000):
+            while True:
+                for host, port in connect.addresses:
+                    response = await ask(host, port, connect.request)
+                    if response is None:
+                        await _refuse_zookeeper(host, port, connect)
+                        continue
+                    membership.check_response(connect.request, response, connect.given, directory)
+                    if response.controllers:
+                        return response, format_address(host, response.own_port)
+                    obstacle = f"No cluster has begun at {where}"
+                    advice = "see the log of that service"
+                    if response.silent:
+                        advice = f"start {' and '.join(response.silent)} too, with Klamm's image"
+                await asyncio.sleep(RETRY_S)
+    raise StartError(f"{obstacle} within {timeout_ms / 1_000:g} s: {advice}.")
+
+
+async def _refuse_zookeeper(host: str, port: int, connect: Connect) -> None:
+    """Raises: StartError: A real ZooKeeper listens there."""
+    # Each version answers `srvr`: with its state, or by saying that the command is not allowed.
+    answer = (await send(host, port, b"srvr")).lower()
+    if (b"zookeeper" in answer or answer.startswith(b"srvr ")) and b"klamm" not in answer:
+        raise StartError(
+            f"{format_address(host, port)} ({connect.given.origin}) is a real ZooKeeper, which "
+            "Klamm cannot use: give that service Klamm's image too, and it becomes the controller."
+        )
+
+
+async def watch_cluster(connect: Connect, cluster_id: str, directory: str) -> None:
+    """Run as long as the servers of zookeeper.connect do not deny that they have the cluster.
+
+    Raises:
+        StartError: They have lost it.
+    """
+    request = Request(cluster_id=cluster_id, chroot=connect.request.chroot)
+    while True:
+        for host, port in connect.addresses:
+            await asyncio.sleep(WATCH_S)
+            if response := await ask(host, port, request):
+                membership.check_response(request, response, connect.given, directory)

@@ -1,0 +1,137 @@
+"""Compose files that were written for other images work with Klamm's.
+
+The files are in `switched`. Skipped if there is no Docker engine.
+"""
+
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Consumer, Producer
+from confluent_kafka.admin import AdminClient, NewTopic
+
+from tests.deadline import PROCESSES_S, until
+from tests.docker.test_compose import compose_command, docker, health
+from tests.docker.test_image import image  # noqa: F401 - a fixture
+
+PROJECT = "klammswitched"
+CLIENT: dict[str, str | int | float | bool] = {
+    "bootstrap.servers": "localhost:19392",
+    "log_level": 0,
+    "reconnect.backoff.max.ms": 200,
+}
+
+pytestmark = [pytest.mark.docker, pytest.mark.usefixtures("image")]
+
+
+class Project:
+    def __init__(self, compose: list[str], name: str) -> None:
+        file = Path(__file__).with_name("switched") / f"{name}.yml"
+        self._command = [*compose, "-p", PROJECT, "-f", str(file)]
+
+    def run(self, *arguments: str) -> None:
+        done = subprocess.run(
+            [*self._command, *arguments], capture_output=True, text=True, timeout=300, check=False
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.fixture
+def up() -> Iterator[Callable[[str], Project]]:
+    compose = compose_command()
+    if compose is None:
+        pytest.skip("no compose can be had here")
+    projects: list[Project] = []
+
+    def start(name: str) -> Project:
+        projects.append(Project(compose, name))
+        projects[0].run("up", "-d", "--force-recreate", "--renew-anon-volumes")
+        return projects[0]
+
+    yield start
+    for project in projects:
+        project.run("down", "-v", "-t", "0")
+
+
+def container(service: str) -> str:
+    labels = (f"project={PROJECT}", f"service={service}")
+    return docker("ps", "-aq", *(f"-flabel=com.docker.compose.{it}" for it in labels)).strip()
+
+
+def round_trip(value: str, count: int = 1, **security: str) -> list[bytes | None]:
+    """Produce a record, and consume the first `count` in a new group."""
+    producer = Producer({**CLIENT, **security})
+    producer.produce("orders", value, partition=0)
+    assert producer.flush(PROCESSES_S) == 0
+    consumer = Consumer({**CLIENT, **security, "group.id": value, "auto.offset.reset": "earliest"})
+    consumer.subscribe(["orders"])
+    values = [message.value() for message in consumer.consume(count, PROCESSES_S)]
+    consumer.close()
+    return values
+
+
+def last_words(service: str) -> str:
+    """The standard error of a container, when it has failed."""
+    assert docker("wait", container(service), timeout_s=PROCESSES_S).strip() == "1"
+    logs = ["docker", "logs", container(service)]
+    return subprocess.run(logs, capture_output=True, text=True, check=True).stderr
+
+
+def test_zookeeper_keeps_the_cluster_in_its_volume(up: Callable[[str], Project]) -> None:
+    """And if the volume is lost, the broker stops and keeps its records."""
+    project = up("zookeeper")
+    assert round_trip("one") == [b"one"]
+    assert list(AdminClient(CLIENT).list_topics(timeout=PROCESSES_S).brokers) == [1001]
+
+    volume = f"-v{PROJECT}_zookeeper:/data"
+    project.run("rm", "--stop", "--force", "-v", "zookeeper")
+    docker("run", "--rm", volume, "klamm", "mv", "/data/klamm-controller", "/data/lost")
+    project.run("up", "-d", "zookeeper")
+    assert "deletes nothing: give the ZooKeeper service its former volume" in last_words("kafka")
+
+    project.run("down")
+    docker("run", "--rm", volume, "klamm", "mv", "/data/lost", "/data/klamm-controller")
+    project.run("up", "-d")
+    assert round_trip("two", 2) == [b"one", b"two"]
+
+
+def test_three_zookeepers_become_a_quorum(up: Callable[[str], Project]) -> None:
+    project = up("ensemble")
+    admin = AdminClient(CLIENT)
+    admin.create_topics([NewTopic("orders")], request_timeout=PROCESSES_S)["orders"].result()
+    assert round_trip("one") == [b"one"]
+    assert len(admin.list_topics(timeout=PROCESSES_S).topics["orders"].partitions) == 6
+
+    def leads(service: str) -> bool:
+        ask = "echo srvr | nc localhost $ZOOKEEPER_CLIENT_PORT"
+        return "Mode: leader" in docker("exec", container(service), "sh", "-c", ask)
+
+    leader = next(filter(leads, ("zoo1", "zoo2", "zoo3")))
+    docker("rm", "-f", "-v", container(leader))
+    admin.create_topics([NewTopic("bills")], request_timeout=PROCESSES_S)["bills"].result()
+
+    project.run("up", "-d", "--no-deps", leader)
+    check = ["docker", "exec", container(leader), "python", "-S", "/opt/klamm/share/healthcheck.py"]
+    until(lambda: "controller started" in docker("logs", container(leader)), "its controller")
+    until(lambda: not subprocess.run(check, check=False).returncode, "its empty disk to get a vote")
+    assert "3003" in docker("exec", container("kafka"), "klamm", "status")
+
+
+def test_a_padded_cluster_id_and_derived_listeners(up: Callable[[str], Project]) -> None:
+    up("padded-id")
+    assert round_trip("one") == [b"one"]
+    cluster = AdminClient(CLIENT).list_topics(timeout=PROCESSES_S)
+    assert cluster.cluster_id == "q1Sh-9_ISia_zwGINzRvyQ"
+
+
+def test_health_checks_and_users_of_other_images(up: Callable[[str], Project]) -> None:
+    up("health-checks")
+    until(lambda: health(container("kafka")) == "healthy", "the broker to be healthy")
+    alice = {
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.username": "alice",
+        "sasl.password": "secret",
+    }
+    for count, mechanism in enumerate(("PLAIN", "SCRAM-SHA-512"), start=1):
+        assert len(round_trip(mechanism, count, **alice, **{"sasl.mechanism": mechanism})) == count
