@@ -9,7 +9,8 @@ from urllib.parse import unquote
 from pydantic import AfterValidator
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-GroupId = Annotated[str, AfterValidator(unquote)]
+# Older versions of pydantic refuse a function that has more parameters.
+GroupId = Annotated[str, AfterValidator(lambda segment: unquote(segment))]
 """The type of a path parameter that may contain `/` and `%`."""
 
 
