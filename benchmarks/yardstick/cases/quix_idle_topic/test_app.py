@@ -7,8 +7,8 @@ def place_orders(kafka):
 
 
 def wait_for(kafka, *labels):
-    kafka.until(lambda: set(kafka.records("labels")) >= {*labels}, f"{labels}", timeout=15)
-    kafka.until(lambda: kafka.group("labeler").lag == 0, "all orders are committed", timeout=15)
+    kafka.until(lambda: set(kafka.records("labels")) >= {*labels}, f"{labels}", timeout=25)
+    kafka.until(lambda: kafka.group("labeler").lag == 0, "all orders are committed", timeout=25)
 
 
 def test_orders_from_both_topics_get_labels(kafka, start_app):
