@@ -9,6 +9,7 @@ Numbers are big-endian. Source: OpenJDK's `sun.security.provider.JavaKeyStore` a
 """
 
 import hashlib
+import hmac
 import io
 from typing import NamedTuple
 
@@ -34,7 +35,7 @@ def read(data: bytes, password: str) -> list[Entry]:
         ValueError: The password is wrong, or the store is damaged.
     """
     body, checksum = data[:-_SHA1_BYTES], data[-_SHA1_BYTES:]
-    if password and _sha1(password, _CHECKSUM_SALT + body) != checksum:
+    if password and not hmac.compare_digest(_sha1(password, _CHECKSUM_SALT + body), checksum):
         raise ValueError("the store's password is wrong, or the file is damaged")
     stream = io.BytesIO(body[len(MAGIC) :])
     if _number(stream, 4) != _VERSION:
@@ -61,7 +62,7 @@ def private_key(entry: Entry, password: str) -> bytes:
         block = _sha1(password, block)
         mask += block
     key = bytes(one ^ other for one, other in zip(encrypted, mask, strict=False))
-    if _sha1(password, key) != protected[-_SHA1_BYTES:]:
+    if not hmac.compare_digest(_sha1(password, key), protected[-_SHA1_BYTES:]):
         raise ValueError("the private key's password is wrong")
     return key
 
