@@ -48,7 +48,8 @@ def test_each_key_with_an_effect_is_used_by_the_code() -> None:
     sources = [
         path for room in ("klamm", "controller", "broker") for path in ROOT.glob(f"{room}/**/*.py")
     ]
-    code = "".join(path.read_text() for path in sources if "config" not in path.parts)
+    only_translate = (ROOT / "klamm/common/config", ROOT / "klamm/container")
+    code = "".join(path.read_text() for path in sources if path.parent not in only_translate)
     topic_key = {synonym: key for key, synonym in BROKER_SYNONYMS.items()}
     topic_key |= {name: key for key, names in COARSER_UNITS.items() for name, _ in names}
 
