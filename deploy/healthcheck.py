@@ -18,9 +18,18 @@ def main() -> int:
     # the variable, only the open ports show which roles there are.
     ports = (port, port + 1) if "," in roles or not roles else (port,)
     answers = {_is_ready(each, optional=not roles) for each in ports} - {None}
+    if not answers and _only_waits():
+        return 0
     if not answers:
         sys.stdout.write(f"no node listens on port {port} or {port + 1}\n")
     return 0 if answers == {True} else 1
+
+
+def _only_waits() -> bool:
+    """Whether the container is there for `docker exec`, with `tail -f /dev/null` or the like. It
+    must not make `docker compose up --wait` fail."""
+    with open("/proc/1/comm") as name:
+        return name.read().strip() in ("tail", "sleep", "cat")
 
 
 def _is_ready(port: int, *, optional: bool = False) -> bool | None:

@@ -214,6 +214,13 @@ def test_kafkas_commands_are_where_other_images_have_them() -> None:
     assert docker("run", "--name", NAME, "klamm", "sh", "-c", missing, "sh", *paths) == ""
 
 
+def test_a_container_for_kafkas_commands_alone_is_healthy() -> None:
+    docker(
+        "run", "-d", "--name", NAME, "--health-interval=0.2s", "klamm", "tail", "-f", "/dev/null"
+    )
+    until(lambda: health(NAME) == "healthy", "it to be healthy")
+
+
 def test_one_container_with_several_nodes() -> None:
     ports = [word for port in (9092, 9094, 9096, 9099) for word in ("-p", f"{port}:{port}")]
     variables = (
