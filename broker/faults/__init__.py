@@ -7,7 +7,8 @@
     responses   merges a fault's errors with the results of the rest of a request
     affected    finds the records and offsets that an affected request would write
     reads       reports where clients begin to read
-    sessions    ends the sessions of clients whose application has ended
+    sessions    rebalances groups, and ends the sessions of an application that has ended
+    logs        large offsets, gaps, markers and odd records
 
 The definition of a fault, and which requests match it, are in `klamm/common/faults`.
 `broker/api/under_way.py` refuses the batches that are under way after an injected error.

@@ -5,9 +5,11 @@ from functools import partial
 from typing import Any
 
 from broker.api.context import BrokerServices, RequestContext
+from klamm.common.faults.matching import Place
 from klamm.common.faults.recorded import AffectedPartition
 from klamm.common.ids import TopicId
 from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import FetchResponse
 from klamm.common.protocol.schema import ZERO_UUID
 
 RECORDS_BYTES_MAX = 64 * 1024
@@ -45,6 +47,17 @@ def affected_partitions(
         for topic in (request.topics if context.api_key in _COMMITS else ())
         if (name := topic_name(services, topic.name, topic.topic_id))
         for row in topic.partitions
+    ]
+
+
+def fetched_places(services: BrokerServices, response: FetchResponse) -> list[Place]:
+    """The topics and partitions of the records in a response."""
+    return [
+        {"topic": name, "partition": row.partition_index}
+        for topic in response.responses
+        if (name := topic_name(services, topic.topic, topic.topic_id))
+        for row in topic.partitions
+        if row.records
     ]
 
 

@@ -21,7 +21,8 @@ from broker.api.context import Answer, BrokerServices, Encoded, Handler, Request
 from broker.api.declaration import Api, Role
 from broker.api.error_responses import error_response
 from broker.api.served import APIS
-from broker.faults.affected import affected_partitions, topic_name
+from broker.faults import logs
+from broker.faults.affected import affected_partitions, fetched_places, topic_name
 from broker.faults.link import FaultLink, OnAdvance, OnLook
 from broker.faults.reads import Reads
 from broker.faults.responses import has_error, keep_innermost_errors, merge
@@ -30,14 +31,22 @@ from broker.listener.dispatch import ConnectionFault
 from broker.peers import sending_broker
 from broker.replica.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.faults.fault import OBSERVER, REQUEST_LOST, RESPONSE_LOST, Fault
+from klamm.common.faults.fault import (
+    APPLICATION_KILLED,
+    OBSERVER,
+    OF_LOGS,
+    PRODUCTION_LOG,
+    REQUEST_LOST,
+    RESPONSE_LOST,
+    Fault,
+)
 from klamm.common.faults.matching import SELECTORS, Affects, Place, divided
 from klamm.common.faults.messages import SetFaults
 from klamm.common.faults.recorded import AffectedPartition, RecordedRequest
 from klamm.common.ids import TopicId
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.codec import decode_response
-from klamm.common.protocol.messages.fetch import FetchResponse
+from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
 from klamm.common.protocol.messages.produce import ProduceRequest
 from klamm.common.protocol.results import results_of
 from klamm.common.telemetry.logs import logger
@@ -48,9 +57,6 @@ CLIENTS = "clients"
 """Stands for all callers except other brokers."""
 
 Affected = list[AffectedPartition]
-
-Happens = Callable[[int, Affected], Awaitable[bool]]
-"""Asks whether the fault with this number affects a request; see `FaultLink.happens`."""
 
 
 class Faults:
@@ -85,11 +91,12 @@ class Faults:
                 number: fault
                 for number, fault in wanted.faults.items()
                 if fault.api in (None, api.key.title)
+                and (fault.then != PRODUCTION_LOG or api.key in logs.APIS)
             }
             if of_api or wanted.is_recording:
                 api = APIS[key]
                 if of_api:
-                    api = _FaultyApi(api, of_api, self._link.happens).declaration
+                    api = _FaultyApi(api, of_api, self._link).declaration
                 if wanted.is_recording:
                     api = replace(api, handle=partial(self._handle_and_record, api))
                 api = api if self._authorizer is None else authorized(api, self._authorizer)
@@ -104,30 +111,31 @@ class Faults:
     def _handle_and_record(
         self, api: Api, services: BrokerServices, context: RequestContext, request: Any
     ) -> Answer | Awaitable[Answer]:
-        """Handle a request, and record it when it has a response."""
-        if not _is_of_application(context):
+        """Handle a request, and record it when it has a response. Of the observer's requests only
+        Fetch is recorded, which shows that a test has looked at a topic."""
+        is_fetch = api.key is ApiKey.FETCH
+        if not _is_of_application(context) and not (is_fetch and context.client_id == OBSERVER):
             return api.handle(services, context, request)
-        places: list[Place] = []
-
-        def note(place: Place) -> bool:
-            if _is_here(services, api.role, place):
-                places.append(place)
-            return False
-
-        _divided(services, context, request, note)
+        if is_fetch and (refusal := _without_session(request)):
+            return refusal
+        places = _places(services, context, api.role, request)
         answer = api.handle(services, context, request)
-        return self._record(api, context, tuple(places), answer) if places else answer
+        return self._record(services, context, places, answer) if places else answer
 
     async def _record(
         self,
-        api: Api,
+        services: BrokerServices,
         context: RequestContext,
-        places: tuple[Place, ...],
+        places: list[Place],
         answer: Answer | Awaitable[Answer],
     ) -> Answer:
         answer = await _wait_for_answer(answer)
-        client_id, is_done = context.client_id or "", not has_error(answer)
-        self._link.send(RecordedRequest(api.key.title, client_id, places, is_done))
+        is_done = not has_error(answer)
+        if isinstance(answer, FetchResponse):
+            fetched = fetched_places(services, answer)
+            places, is_done = fetched or places, bool(fetched)
+        api, client_id = context.api_key.title, context.client_id or ""
+        self._link.send(RecordedRequest(api, client_id, places, is_done))
         return answer
 
     def _read(
@@ -159,8 +167,8 @@ class Faults:
 class _FaultyApi:
     """An API, and the faults that can affect its requests."""
 
-    def __init__(self, api: Api, faults: Mapping[int, Fault], happens: Happens) -> None:
-        self._api, self._happens = api, happens
+    def __init__(self, api: Api, faults: Mapping[int, Fault], link: FaultLink) -> None:
+        self._api, self._happens = api, link.happens
         self._of_requests = {n: fault for n, fault in faults.items() if not fault.is_of_response}
         self._of_responses = {n: fault for n, fault in faults.items() if fault.is_of_response}
 
@@ -181,11 +189,8 @@ class _FaultyApi:
     ) -> Answer | Awaitable[Answer]:
         if not _is_of_application(context):
             return self._api.handle(services, context, request)
-        if self._api.key is ApiKey.FETCH:
-            # In a fetch session, requests and responses do not name all partitions.
-            if request.session_epoch > INITIAL_EPOCH:
-                return FetchResponse(error_code=ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
-            request.session_epoch = FINAL_EPOCH
+        if self._api.key is ApiKey.FETCH and (refusal := _without_session(request)):
+            return refusal
         for fault in self._of_requests.values():
             if self._divided(services, context, request, fault)[0] is not None:
                 # As in Apache Kafka, a request is handled even if its client has disconnected.
@@ -199,15 +204,19 @@ class _FaultyApi:
         no fault has refused."""
         refused: list[Any] = []
         causes: list[tuple[Any, ErrorCode]] = []
+        marked: list[Place] = []
         for number, fault in self._of_requests.items():
             affected, rest = self._divided(services, context, request, fault)
             if affected is None:
                 continue
             partitions = self._partitions(services, context, affected, fault)
-            if not await self._happens(number, partitions):
+            if not await self._happens(number, partitions, _group(request)):
                 continue
-            if fault.then == REQUEST_LOST:
+            if fault.then in (REQUEST_LOST, APPLICATION_KILLED):
                 raise self._lost(fault)
+            if fault.then in OF_LOGS:
+                places = _places(services, context, self._api.role, affected)
+                marked += await logs.change(services, context, affected, places, fault.then)
             if fault.error is not None:
                 refused.append(self._refused(context, affected, fault))
                 causes.append((affected, fault.error))
@@ -221,6 +230,7 @@ class _FaultyApi:
             if refused and self._api.key is ApiKey.FETCH:
                 request.max_wait_ms = 0  # Clients get errors at once.
             answer = await _wait_for_answer(self._carry_out(services, context, request))
+        logs.append_markers(services, marked)
         key, version = context.api_key, context.api_version
         for affected, code in causes:
             if key is ApiKey.PRODUCE and code in under_way.ERRORS:
@@ -243,18 +253,30 @@ class _FaultyApi:
             if (affected := self._divided(services, context, request, fault)[0]) is not None
         }
         answer = self._api.handle(services, context, request)
-        return self._answer_faulty(answer, faults) if faults else answer
+        return self._answer_faulty(services, _group(request), answer, faults) if faults else answer
 
     async def _answer_faulty(
-        self, answer: Answer | Awaitable[Answer], faults: Mapping[int, tuple[Fault, Affected]]
+        self,
+        services: BrokerServices,
+        group: str,
+        answer: Answer | Awaitable[Answer],
+        faults: Mapping[int, tuple[Fault, Affected]],
     ) -> Answer:
         """Apply the faults of responses. A response with an error is not affected, because its
-        request was not carried out."""
+        request was not carried out. For consumers, a Fetch only counts if it has got records."""
         answer = await _wait_for_answer(answer)
-        if not has_error(answer):
-            for number, (fault, partitions) in faults.items():
-                if await self._happens(number, partitions) and fault.then == RESPONSE_LOST:
-                    raise self._lost(fault)
+        if has_error(answer):
+            return answer
+        for number, (fault, partitions) in faults.items():
+            topics: tuple[str, ...] = ()
+            if fault.is_of_consumers and isinstance(answer, FetchResponse):
+                places = fetched_places(services, answer)
+                topics = tuple({place["topic"] for place in places if _selects(fault, place)})
+                if not topics:
+                    continue
+            happens = await self._happens(number, partitions, group, topics)
+            if happens and fault.then == RESPONSE_LOST:
+                raise self._lost(fault)
         return answer
 
     @staticmethod
@@ -275,8 +297,7 @@ class _FaultyApi:
             return None, request
 
         def is_affected(place: Place) -> bool:
-            selected = all(getattr(fault, name) in (None, place.get(name)) for name in SELECTORS)
-            return selected and _is_here(services, self._api.role, place)
+            return _selects(fault, place) and _is_here(services, self._api.role, place)
 
         return _divided(services, context, request, is_affected)
 
@@ -306,6 +327,38 @@ def _refuse_what_is_under_way(
         if name := topic_name(services, topic.name, topic.topic_id):
             for row in topic.partition_data:
                 context.connection.under_way.on_refused(name, row.index, row.records, code)
+
+
+def _selects(fault: Fault, place: Place) -> bool:
+    return all(getattr(fault, name) in (None, place.get(name)) for name in SELECTORS)
+
+
+def _group(request: Any) -> str:
+    return getattr(request, "group_id", None) or ""
+
+
+def _without_session(request: FetchRequest) -> FetchResponse | None:
+    """Keep a client from using a fetch session, in which requests and responses do not name all
+    partitions. Returns the response to a request that is in a session already."""
+    if request.session_epoch > INITIAL_EPOCH:
+        return FetchResponse(error_code=ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
+    request.session_epoch = FINAL_EPOCH
+    return None
+
+
+def _places(
+    services: BrokerServices, context: RequestContext, role: Role, request: Any
+) -> list[Place]:
+    """A request's partitions, groups and transactional ids for which this broker has `role`."""
+    places: list[Place] = []
+
+    def note(place: Place) -> bool:
+        if _is_here(services, role, place):
+            places.append(place)
+        return False
+
+    _divided(services, context, request, note)
+    return places
 
 
 def _is_of_application(context: RequestContext) -> bool:

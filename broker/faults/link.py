@@ -13,6 +13,7 @@ from klamm.common.faults.messages import (
     Done,
     EndSessions,
     Look,
+    Rebalance,
     SetFaults,
 )
 from klamm.common.faults.recorded import AffectedPartition, SharedRecords
@@ -25,8 +26,8 @@ OnAdvance = Callable[[AdvanceTime], Awaitable[None]]
 OnLook = Callable[[str], Iterable[SharedRecords]]
 """Returns the unfinished records that this broker knows for a share group's id."""
 
-OnSessions = Callable[[EndSessions], Awaitable[None]]
-"""Carries out a command about the sessions of clients."""
+OnSessions = Callable[[EndSessions | Rebalance], Awaitable[int]]
+"""Carries out a command about the sessions of clients. Returns `Done.members`."""
 
 
 class FaultLink:
@@ -58,13 +59,19 @@ class FaultLink:
             await self._advancing
         self._reading = asyncio.create_task(self._read(reader), name="faults")
 
-    async def happens(self, fault: int, affected: list[AffectedPartition]) -> bool:
-        """Ask whether the fault with this number affects a request that matches it. `affected` is
-        what the request would write. If the fault holds or delays the request, this returns when
-        the request may continue."""
+    async def happens(
+        self,
+        fault: int,
+        affected: list[AffectedPartition],
+        group: str = "",
+        fetched: tuple[str, ...] = (),
+    ) -> bool:
+        """Ask whether the fault with this number affects a request that matches it; `Matched`
+        describes the arguments. If the fault holds or delays the request, this returns when the
+        request may continue."""
         number = next(self._numbers)
         self._decisions[number] = asyncio.get_running_loop().create_future()
-        self.send(messages.Matched(number, fault, affected))
+        self.send(messages.Matched(number, fault, affected, group, fetched))
         return await self._decisions[number]
 
     def send(self, message: messages.ToService) -> None:
@@ -99,7 +106,7 @@ class FaultLink:
                     decision.set_result(message.happens)
             case AdvanceTime():
                 self._advancing = asyncio.create_task(self._on_advance(message), name="advance")
-            case EndSessions():
+            case EndSessions() | Rebalance():
                 self._commands.add(task := asyncio.create_task(self._carry_out(message)))
                 task.add_done_callback(self._commands.discard)
             case Look():
@@ -115,6 +122,5 @@ class FaultLink:
         await self._advance(message)
         self.send(Done(message.number))
 
-    async def _carry_out(self, message: EndSessions) -> None:
-        await self._on_sessions(message)
-        self.send(Done(message.number))
+    async def _carry_out(self, message: EndSessions | Rebalance) -> None:
+        self.send(Done(message.number, members=await self._on_sessions(message)))

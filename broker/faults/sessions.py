@@ -1,4 +1,4 @@
-"""Ends the sessions of clients whose application has ended, without waiting for their timeouts.
+"""Rebalances groups, expels their members, and ends the sessions of an application that has ended.
 
 A consumer that was killed remains a member of its group for 45 s by default, and its open
 transaction blocks readers for a minute. A test does not have that time. Brokers cannot tell which
@@ -6,14 +6,17 @@ process a client belongs to, so they end the sessions whose connections are clos
 """
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from broker.api.context import Answer, BrokerServices, Handler, RequestContext
+from broker.groups.classic import Member
+from broker.groups.group_partition import GroupEntry, GroupPartition
 from broker.groups.share import ShareGroup
 from klamm.common.errors import KlammError
-from klamm.common.faults.messages import EndSessions
+from klamm.common.faults.fault import TEST_PRODUCER
+from klamm.common.faults.messages import MOMENT_S, EndSessions, Rebalance
 from klamm.common.protocol.api import ApiKey
 
 GROUP_APIS = (
@@ -28,6 +31,9 @@ SESSIONS_MAX = 10_000
 
 CLOSING_S = 0.5
 """A broker may notice this much later than the test that a process has ended."""
+
+HEARTBEAT_S = 3.5
+"""How long to wait for a member's next heartbeat. Most clients send one every 3 s."""
 
 
 class _Session(NamedTuple):
@@ -45,6 +51,8 @@ class Sessions:
         self._services = services
         self._closed: dict[_Session, asyncio.Event] = {}
         """For each session: set when the connection of its latest request is closed."""
+        self._untold: dict[str, tuple[asyncio.Future[None], Rebalance]] = {}
+        """By their ids, the groups that have not yet learned of a rebalance."""
         self._ending: set[asyncio.Task[None]] = set()
 
     def forget(self) -> None:
@@ -63,9 +71,43 @@ class Sessions:
         if has_room and (session.member_id or session.transactional_id):
             self._closed[session] = closed = asyncio.Event()
             context.connection.on_closed[session] = closed.set
+        if session.group in self._untold:
+            asking, command = self._untold.pop(session.group)
+            asking.set_result(None)
+            if command.fetched:
+                return _a_moment_later(handle, services, context, request)
         return handle(services, context, request)
 
-    async def carry_out(self, _: EndSessions) -> None:
+    async def carry_out(self, command: EndSessions | Rebalance) -> int:
+        """Carry out a command. Returns how many members a `Rebalance` has affected."""
+        if isinstance(command, Rebalance):
+            return await self._rebalance(command)
+        await self._end_closed()
+        return 0
+
+    async def _rebalance(self, command: Rebalance) -> int:
+        members, asking = 0, []
+        topics = command.fetched or set(self._services.image.topics.by_name) - set(command.written)
+        for partition in self._services.groups.partitions.loaded():
+            for group_id, entry in list(partition.groups.items()):
+                if not _is_meant(entry, command, topics):
+                    continue
+                members += len(entry.group.members)
+                with suppress(
+                    KlammError
+                ):  # It cannot be written: the group gets a new coordinator.
+                    _take_partitions(partition, entry, expels=command.expels)
+                if command.fetched or command.written:
+                    asking.append(asyncio.get_running_loop().create_future())
+                    self._untold[group_id] = asking[-1], command
+        if asking:
+            await asyncio.wait(asking, timeout=HEARTBEAT_S)
+            self._untold = {key: row for key, row in self._untold.items() if row[1] is not command}
+            if command.written:
+                await asyncio.sleep(MOMENT_S)
+        return members
+
+    async def _end_closed(self) -> None:
         """End the sessions whose connections are closed. Those whose connections are closed within
         CLOSING_S are ended in the background."""
         for session, closed in list(self._closed.items()):
@@ -94,3 +136,34 @@ class Sessions:
         entry, now = partition.groups.get(group_id), partition.now(group_id)
         if entry is not None and not isinstance(entry.group, ShareGroup):
             partition.carry_out(entry, entry.group.leave(member_id, None, now), now)
+
+
+def _is_meant(entry: GroupEntry, command: Rebalance, topics: Iterable[str]) -> bool:
+    group = entry.group
+    if isinstance(group, ShareGroup) or not group.members:
+        return False
+    if command.group:
+        return group.group_id == command.group
+    client_ids = {
+        member.client.client_id if isinstance(member, Member) else member.client_id
+        for member in group.members.values()
+    }
+    return client_ids != {TEST_PRODUCER} and any(map(group.reads, topics))
+
+
+def _take_partitions(partition: GroupPartition, entry: GroupEntry, *, expels: bool) -> None:
+    """Raises: ApiError: The change cannot be written."""
+    now = partition.now(entry.group.group_id)
+    for member_id in list(entry.group.members) if expels else ():
+        if member_id in entry.group.members:  # The rebalance may have removed it already.
+            partition.carry_out(entry, entry.group.leave(member_id, None, now), now)
+    if not expels and not isinstance(entry.group, ShareGroup):
+        partition.carry_out(entry, entry.group.revoke_all(now), now)
+
+
+async def _a_moment_later(
+    handle: Handler, services: BrokerServices, context: RequestContext, request: Any
+) -> Answer:
+    await asyncio.sleep(MOMENT_S)
+    answer = handle(services, context, request)
+    return await answer if isinstance(answer, Awaitable) else answer

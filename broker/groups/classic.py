@@ -23,7 +23,7 @@ from broker.coordination.memory import ENTRY_BYTES
 from broker.groups.group import NEVER_MS, Client, Group, GroupKey, GroupRecord, GroupState, Now
 from broker.groups.group_records import CLASSIC_GROUP, ClassicGroupValue, ClassicMemberValue
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.consumer_protocol import subscription
+from klamm.common.protocol.consumer_protocol import assignment, encode_assignment, subscription
 from klamm.common.protocol.messages.join_group import (
     JoinGroupRequest,
     JoinGroupResponse,
@@ -95,6 +95,8 @@ class ClassicGroup(Group[Member]):
         joining."""
         self._has_grown = False
         """A member has joined since the last time that this was checked."""
+        self._assigns_nothing = False
+        """The next generation gets no partitions; see `revoke_all`."""
         self._records: list[GroupRecord] = []
         """This and `_answers` belong to the decision that is being made."""
         self._answers: list[tuple[Ticket, JoinGroupResponse | SyncGroupResponse]] = []
@@ -235,6 +237,9 @@ class ClassicGroup(Group[Member]):
         member.syncing, member.must_sync = ticket, False
         if self.state is GroupState.COMPLETING and member.member_id == self.leader:
             assignments = {sent.member_id: sent.assignment for sent in request.assignments}
+            if self._assigns_nothing:
+                assignments = dict.fromkeys(self.members, encode_assignment(()))
+                self._assigns_nothing = False
             self._records.append(self.record(now, assignments))
         return self._decision()
 
@@ -294,6 +299,18 @@ class ClassicGroup(Group[Member]):
         if instance_id is not None and not member_id:
             member_id = self.static.get(instance_id, "")
         self._remove([self.member(member_id, instance_id)], now)
+        return self._decision()
+
+    def revoke_all(self, now: Now) -> Decision[None]:
+        """For tests: a rebalance in which the members, at least one, give up all partitions.
+
+        Cooperative members (KIP-429) would keep theirs, so they first get an empty assignment. They
+        join again when they have revoked their partitions.
+        """
+        self._assigns_nothing = "cooperative" in (self.protocol or "") and any(
+            assignment(member.assignment) for member in self.members.values()
+        )
+        self._rebalance(now)
         return self._decision()
 
     # Time.
@@ -496,6 +513,7 @@ class ClassicGroup(Group[Member]):
         self.generation += 1
         if not self.members:
             self.protocol = self.leader = None
+            self._assigns_nothing = False
             self.state = GroupState.EMPTY
             self._records.append(self.record(now))
             return

@@ -99,6 +99,8 @@ class _LastAssignment:
     is_written: bool = False
     again_ms: int = 0
     """It is not computed again before that."""
+    is_revoking: bool = False
+    """It is empty, and is not computed again until no member has partitions; see `revoke_all`."""
 
 
 class ConsumerGroup(Group[MemberValue]):
@@ -383,6 +385,16 @@ class ConsumerGroup(Group[MemberValue]):
         self._begin_session(member_id, member, now)
         return member, current
 
+    def revoke_all(self, now: Now) -> Decision[None]:
+        """For tests: members give up all partitions, and then get a new assignment."""
+        self._last.is_revoking, epoch = True, self.epoch + 1
+        changes: list[Change] = [
+            (GROUP, "", GroupValue(epoch=epoch + 1, metadata_hash=self.topics_hash)),
+            *((TARGET, member_id, NOTHING) for member_id in self.members),
+            (ASSIGNMENT, "", AssignmentValue(assignment_epoch=epoch)),
+        ]
+        return Decision(self._records(changes), None)
+
     # Time.
 
     def resume(self, now: Now) -> None:
@@ -525,6 +537,9 @@ class ConsumerGroup(Group[MemberValue]):
         is_same = now.topics is last.topics and now.visible.acls is last.visible.acls
         if (is_same and last.is_written and is_assigned) or now.ms < last.again_ms:
             return []
+        if last.is_revoking and self._owners:
+            return []
+        last.is_revoking = False
         last.topics, last.visible, last.is_written = now.topics, now.visible, True
         # Thousands of members may have the same subscription to thousands of topics.
         of_subscription: dict[object, frozenset[UUID]] = {}

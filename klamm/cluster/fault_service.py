@@ -6,6 +6,7 @@ socket; `klamm.common.faults.messages` has the messages.
 """
 
 import asyncio
+import signal
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
@@ -18,7 +19,14 @@ from typing import Any, assert_never
 from klamm.common.errors import CommandError, StartError
 from klamm.common.faults import messages, recorded
 from klamm.common.faults.added_time import AddedTime
-from klamm.common.faults.fault import BROKER_KILLED, Fault, InvalidFaultError
+from klamm.common.faults.fault import (
+    APPLICATION_KILLED,
+    BROKER_KILLED,
+    MEMBER_EXPELLED,
+    OF_GROUPS,
+    Fault,
+    InvalidFaultError,
+)
 
 FAULTS_MAX = 100
 
@@ -48,6 +56,8 @@ class InjectedFault:
     """The number of requests that the fault has affected."""
     first_hits: list[tuple[float, str]] = field(default_factory=list)
     """For each of the first hits: its time in seconds since 1970, and the broker's name."""
+    recorded_before: int = 0
+    """The number of requests that were recorded before the first hit."""
     waiting: list[Callable[[], None]] | None = field(default_factory=list)
     """One callback for each held request, which releases it. None after `release`."""
 
@@ -94,7 +104,11 @@ class FaultService:
             kill: Kills a broker's process.
         """
         self.socket, self._is_paused, self._kill = socket, is_paused, kill
-        self._kills: set[asyncio.Task[None]] = set()
+        self.interrupt_applications: Callable[[signal.Signals], None] = lambda _: None
+        """Sends a signal to all applications, which are then started again."""
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._rebalanced: dict[int, int] = {}
+        """For each unfinished `Rebalance` by its number: how many members it has affected."""
         self._server: asyncio.Server | None = None
         self._socket_inode = 0
         self._brokers: set[_Broker] = set()
@@ -150,6 +164,7 @@ class FaultService:
             raise InvalidFaultError(
                 "faults", f"at most {FAULTS_MAX} can be active at the same time"
             )
+        self._watches_sessions |= fault.then in OF_GROUPS
         self._faults[next(self._fault_numbers)] = injected = InjectedFault(fault, outlives_clear)
         await self._apply()
         return injected
@@ -230,7 +245,8 @@ class FaultService:
         await self._apply()
 
     async def watch_sessions(self, is_wanted: bool = True) -> None:
-        """Let the brokers note the connections of clients, which `end_sessions` needs.
+        """Let the brokers note the connections of clients, which `end_sessions` needs, and their
+        heartbeats, which faults of groups need.
 
         Raises:
             TimeoutError: A broker does not confirm the change in time.
@@ -246,6 +262,28 @@ class FaultService:
             TimeoutError: A broker does not confirm the command in time.
         """
         await self._confirm(self._send(lambda number, _: messages.EndSessions(number)), "respond")
+
+    async def rebalance(
+        self,
+        group: str,
+        *,
+        expels: bool,
+        fetched: tuple[str, ...] = (),
+        written: tuple[str, ...] = (),
+    ) -> int:
+        """Take all partitions away from the members of groups; `messages.Rebalance` describes the
+        arguments. Returns the number of these members.
+
+        Raises:
+            TimeoutError: A broker does not confirm the command in time.
+        """
+        number = self._send(lambda n, _: messages.Rebalance(n, group, expels, fetched, written))
+        self._rebalanced[number] = 0
+        try:
+            await self._confirm(number, "rebalance its groups")
+            return self._rebalanced[number]
+        finally:
+            del self._rebalanced[number]
 
     async def catch_up(self) -> None:
         """Wait until `noticed` has all reports that brokers have sent so far.
@@ -368,6 +406,8 @@ class FaultService:
             case messages.Done():
                 if isinstance(broker.pending.pop(message.number), messages.Look):
                     broker.seen = message.records
+                if message.number in self._rebalanced:
+                    self._rebalanced[message.number] += message.members
                 self._confirmed.set()
             case messages.Matched():
                 self._on_match(broker, message)
@@ -387,22 +427,57 @@ class FaultService:
         request may continue."""
         injected = self._faults.get(matched.fault)
         happens = injected is not None and injected.count(broker.name)
-        if happens:
+        if injected is not None and happens:
             self._notice(matched.affected)
+            if injected.hits == 1:
+                injected.recorded_before = len(self._recorded)
         if injected is not None and injected.fault.is_used_up(injected.matches):
             self._send(self._state)
         go_on = partial(broker.send, messages.Decision(matched.number, happens))
         if injected is None or not happens:
             go_on()
         elif injected.fault.then == BROKER_KILLED:
-            killing = asyncio.create_task(self._kill(broker.name), name="kill")
-            self._kills.add(killing)
-            killing.add_done_callback(self._kills.discard)
+            self._in_background(self._kill(broker.name))
+        elif injected.fault.is_of_consumers:
+            self._in_background(self._affect_consumers(injected.fault, matched, go_on))
         elif injected.fault.delay_ms is not None:
             asyncio.get_running_loop().call_later(injected.fault.delay_ms / 1_000, go_on)
         elif injected.fault.is_held and injected.waiting is not None:
             injected.waiting.append(go_on)
         else:
+            go_on()
+
+    def _in_background(self, work: Coroutine[Any, Any, None]) -> None:
+        self._tasks.add(task := asyncio.create_task(work, name="fault"))
+        task.add_done_callback(self._tasks.discard)
+
+    async def _affect_consumers(
+        self, fault: Fault, matched: messages.Matched, go_on: Callable[[], None]
+    ) -> None:
+        """Carry out a fault of groups or applications, and let its request continue.
+
+        Fetched records reach the client a moment before the fault does. Every other request is
+        still under way when the fault reaches the client.
+        """
+        number = signal.SIGKILL if fault.then == APPLICATION_KILLED else signal.SIGTERM
+        if fault.then in OF_GROUPS:
+            # A commit does not wait for a heartbeat, which could not overtake it.
+            written = tuple(row.topic for row in matched.affected if not row.group)
+            with suppress(TimeoutError):
+                await self.rebalance(
+                    matched.group,
+                    expels=fault.then == MEMBER_EXPELLED,
+                    fetched=matched.fetched,
+                    written=written,
+                )
+            go_on()
+        elif matched.fetched:
+            go_on()
+            await asyncio.sleep(messages.MOMENT_S)
+            self.interrupt_applications(number)
+        else:
+            self.interrupt_applications(number)
+            await asyncio.sleep(messages.MOMENT_S)
             go_on()
 
 

@@ -119,6 +119,6 @@ async def end_for_reset(harness: Harness) -> list[ApplicationProcess]:
         )
     )
     harness.applications = lasting
-    if not lasting:
+    if not lasting and not any(fault.outlives_clear for fault in harness.faults):
         await harness.local.faults.watch_sessions(False)
     return lasting

@@ -60,6 +60,7 @@ async def fault(
     transactional_id: str | None = None,
     client_id: str | None = None,
     node: str | None = None,
+    when: str | None = None,
     delay_ms: int | None = None,
     after: int = 0,
     times: int | None = 1,
@@ -79,13 +80,17 @@ async def fault(
             `release`. "request late", "response late": it waits for `delay_ms`. "broker killed":
             the broker handles the request, and is then killed. Or Kafka's name of an error, such as
             "NOT_LEADER_OR_FOLLOWER": the matching parts of the request get this error, and the
-            other parts are handled.
+            other parts are handled. For consumers there are "rebalance", "member expelled",
+            "application killed", "application stopped", "production log", "tombstone", "no key" and
+            "null header": see [Test a consumer](../how-to/test-a-consumer.md).
         topic: The name of a topic in the request.
         partition: The number of a partition in the request.
         group: The id of a consumer group.
         transactional_id: The producer's `transactional.id`.
         client_id: The client's `client.id`.
         node: The name of the broker that receives the request.
+        when: For a rebalance, an expelled member, and a killed or stopped application: "before"
+            the broker handles the request, or "after" that, which is the default.
         delay_ms: The delay for "request late" and "response late", in milliseconds.
         after: This many matching requests are handled as usual before the first one fails.
         times: How many requests fail, in the whole cluster. None means all matching requests.
@@ -102,6 +107,7 @@ async def fault(
         client_id=client_id,
         node=node,
         then=then,
+        when=when,
         delay_ms=delay_ms,
         after=after,
         times=times,

@@ -6,6 +6,7 @@ from typing import NamedTuple, Self
 
 from klamm.admin import configs, groups
 from klamm.admin.kafka_client import CoordinatorType, KafkaClient
+from klamm.common.errors import CommandError
 from klamm.common.faults.fault import OBSERVER
 from klamm.harness.harness import TIMEOUT_S, Harness, Result
 
@@ -80,6 +81,33 @@ class GroupCondition(NamedTuple):
     def __str__(self) -> str:
         given = self._asdict().items()
         return ", ".join(f"{name}={value}" for name, value in given if value is not None)
+
+
+async def rebalance(harness: Harness, group: str) -> None:
+    """Take all partitions away from the members of a consumer group, and give them back, as when a
+    consumer joins and leaves. The members learn of it with their next heartbeat.
+
+    Raises:
+        CommandError: The group has no members.
+    """
+    await _take_partitions(harness, group, expels=False)
+    harness.note(f"group {group} rebalanced")
+
+
+async def expel(harness: Harness, group: str) -> None:
+    """Remove all members from a consumer group, as after their session timeout. Their commits are
+    refused until they have joined again.
+
+    Raises:
+        CommandError: The group has no members.
+    """
+    await _take_partitions(harness, group, expels=True)
+    harness.note(f"members of group {group} expelled")
+
+
+async def _take_partitions(harness: Harness, group: str, *, expels: bool) -> None:
+    if not group or not await harness.local.faults.rebalance(group, expels=expels):
+        raise CommandError(f"There is no consumer group {group!r} with members.")
 
 
 async def coordinator(harness: Harness, group: str) -> str:

@@ -1,6 +1,7 @@
 """The state that the operations on a cluster share, and how other threads run an operation."""
 
 import asyncio
+import signal
 import threading
 import time
 from collections import deque
@@ -55,6 +56,11 @@ class Harness:
         self.groups: dict[str, str] = {}
         """The last known state of each group that a test has asked about, for error messages."""
         self._queries: ControllerClient | None = None
+        local.faults.interrupt_applications = self._interrupt_applications
+
+    def _interrupt_applications(self, number: signal.Signals) -> None:
+        for application in self.applications:
+            application.interrupt(number)
 
     @property
     def nodes(self) -> dict[str, str]:

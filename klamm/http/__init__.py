@@ -4,6 +4,7 @@
     GET  /events           view: what the page shows, as Server-Sent Events
                            grid: partitions by brokers; failovers: the time line
     …    /api/…            cluster_api: what the pytest fixture can do, for every language
+                           consumer_api: rebalances, and killed applications
                            history_api: what has happened, and why
     …    /v3/clusters/…    rest: topics, configs, groups and records, as in Confluent's REST API
     GET  /docs/…           docs: the documentation, for links of the page

@@ -24,6 +24,7 @@ from klamm.harness.faults import AsyncRequestFault, Reconnect
 from klamm.harness.harness import TIMEOUT_S, Harness
 from klamm.harness.reset import reset
 from klamm.harness.timeline import timeline
+from klamm.http.consumer_api import consumer_routes
 from klamm.http.paths import GroupId
 
 WAIT_S_MAX = 300.0
@@ -246,6 +247,7 @@ def cluster_routes(harness: Harness) -> APIRouter:
         node_routes(lambda: harness.nodes, act),
         _fault_routes(harness, injected),
         _cut_routes(harness, cuts),
+        consumer_routes(harness),
         _state_routes(harness),
         _test_routes(harness, injected, cuts),
     ):
@@ -266,7 +268,11 @@ def _fault_routes(harness: Harness, injected: Numbered[AsyncRequestFault]) -> AP
         held" or "response held" (until the fault is released), "request late" or "response late"
         (by `delay_ms`), "broker killed" (after it has handled the request), or Kafka's name of an
         error. `after`: this many matching requests are handled as usual first. `times`: this many
-        requests fail in the whole cluster; null means all."""
+        requests fail in the whole cluster; null means all.
+
+        For consumers, `then` can be "rebalance", "member expelled", "application killed" or
+        "application stopped", with `when` ("before" or "after" the request); or "production log",
+        "tombstone", "no key" or "null header"."""
         return _fault_state(*injected.add(await harness.call(faults.inject(harness, fault))))
 
     @routes.get("")

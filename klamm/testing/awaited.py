@@ -125,6 +125,8 @@ class AsyncCluster(Addresses):
     fault = _awaiting(faults.fault)
     refuse = _awaiting(faults.refuse)
     application = _awaiting(applications.application)
+    rebalance = _awaiting(groups.rebalance)
+    expel = _awaiting(groups.expel)
     slow = _entering(faults.slow)
     cut = _entering(faults.cut)
     heal = _awaiting(faults.heal)

@@ -327,6 +327,8 @@ class Cluster(Addresses):
     fault = _injecting(faults.fault)
     refuse = _injecting(faults.refuse)
     application = _starting(applications.application)
+    rebalance = _blocking(groups.rebalance)
+    expel = _blocking(groups.expel)
     slow = _entering(faults.slow)
     cut = _entering(faults.cut)
     heal = _blocking(faults.heal)

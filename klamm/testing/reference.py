@@ -43,6 +43,7 @@ SECTIONS = {
         *("fault", "fault.hits", "fault.wait", "fault.release", "fault.end"),
         *("refuse", "slow"),
     ),
+    "Faults of consumer groups": ("rebalance", "expel"),
     "Run the application as a process": (
         *("application", "application.kill", "application.stop", "application.start"),
         *("application.is_running", "application.output", "application.close"),

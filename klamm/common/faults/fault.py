@@ -19,11 +19,28 @@ REQUEST_LATE, RESPONSE_LATE = "request late", "response late"
 
 BROKER_KILLED = "broker killed"
 
+REBALANCE, MEMBER_EXPELLED = "rebalance", "member expelled"
+APPLICATION_KILLED, APPLICATION_STOPPED = "application killed", "application stopped"
+OF_GROUPS = (REBALANCE, MEMBER_EXPELLED)
+OF_APPLICATIONS = (APPLICATION_KILLED, APPLICATION_STOPPED)
+"""These four do not happen to a request, but to consumers, before or after the request."""
+
+PRODUCTION_LOG = "production log"
+TOMBSTONE, NO_KEY, NULL_HEADER = "tombstone", "no key", "null header"
+ODD_RECORDS = (TOMBSTONE, NO_KEY, NULL_HEADER)
+OF_LOGS = (PRODUCTION_LOG, *ODD_RECORDS)
+"""These change what a log has; see `broker.faults.logs`."""
+
 OUTCOMES = (
     *(REQUEST_LOST, RESPONSE_LOST, REQUEST_HELD, RESPONSE_HELD, REQUEST_LATE, RESPONSE_LATE),
-    BROKER_KILLED,
+    *(BROKER_KILLED, *OF_GROUPS, *OF_APPLICATIONS, *OF_LOGS),
 )
 """The outcomes that a fault can have, besides an error code."""
+
+BEFORE, AFTER = "before", "after"
+
+PRODUCTION_LOG_START = 5_000_000_000
+"""The first offset of a "production log". It does not fit into 32 bits."""
 
 OBSERVER = "klamm-observer"
 """The client id with which a test, or the web page, looks at the cluster. Faults do not affect its
@@ -78,6 +95,8 @@ class Fault:
     """The name of the broker that gets the request, such as "broker-1"."""
     then: str
     """One of OUTCOMES, or Kafka's name of an error."""
+    when: str | None = None
+    """For OF_GROUPS and OF_APPLICATIONS: "before" the request is handled, or "after" (default)."""
     delay_ms: int | None = None
     """The delay in milliseconds, for "request late" and "response late"."""
     after: int = 0
@@ -104,7 +123,23 @@ class Fault:
                 if getattr(self, name) is not None and name not in named:
                     has = f"they have {', '.join(sorted(named))}" if named else "nor anything else"
                     raise InvalidFaultError(name, f"{self.api} requests have none; {has}")
+        self._check_outcome()
+
+    def _check_outcome(self) -> None:
+        """Check `then`, and the fields that depend on it."""
         check_known("then", self.then, (*OUTCOMES, *_ERRORS))
+        if self.when is not None:
+            if not self.is_of_consumers:
+                having = ", ".join(map(repr, (*OF_GROUPS, *OF_APPLICATIONS)))
+                raise InvalidFaultError("when", f"is only for {having}")
+            check_known("when", self.when, (BEFORE, AFTER))
+        if self.then in ODD_RECORDS and self.api != "Produce":
+            raise InvalidFaultError("api", f"must be Produce for {self.then!r}")
+        if self.then == PRODUCTION_LOG:
+            for name, value in (("api", None), ("client_id", None), ("after", 0), ("times", None)):
+                if getattr(self, name) != value:
+                    why = f"must be {value} for {self.then!r}, which affects all requests"
+                    raise InvalidFaultError(name, why)
         if (self.delay_ms is not None) != self.is_late:
             late = f"{REQUEST_LATE!r} and {RESPONSE_LATE!r}"
             raise InvalidFaultError("delay_ms", f"is needed for {late}, and only for these")
@@ -144,8 +179,15 @@ class Fault:
         return self.then in (REQUEST_HELD, RESPONSE_HELD)
 
     @property
+    def is_of_consumers(self) -> bool:
+        """Whether the request only says when something happens to a group or an application."""
+        return self.then in (*OF_GROUPS, *OF_APPLICATIONS)
+
+    @property
     def is_of_response(self) -> bool:
         """Whether the fault happens after the request was carried out."""
+        if self.is_of_consumers:
+            return self.when != BEFORE
         return self.then in (RESPONSE_LOST, RESPONSE_HELD, RESPONSE_LATE, BROKER_KILLED)
 
     def fires(self, matches: int) -> bool:
@@ -163,7 +205,8 @@ class Fault:
             f"{key.replace('_', ' ')} {value}" for key, value in values.items() if value is not None
         ]
         delay = "" if self.delay_ms is None else f" by {self.delay_ms} ms"
-        return f"{', '.join([self.api or 'any request', *named])}: {self.then}{delay}"
+        moment = f" {self.when or AFTER} it" if self.is_of_consumers else ""
+        return f"{', '.join([self.api or 'any request', *named])}: {self.then}{delay}{moment}"
 
 
 def check_known(field: str, value: object, known: Collection[object]) -> None:

@@ -80,6 +80,28 @@ class EndSessions:
 
 
 @dataclass(frozen=True, slots=True)
+class Rebalance:
+    """Takes all partitions away from the members of consumer groups. They get them back."""
+
+    number: int
+    """Identifies the command in `Done`."""
+    group: str
+    """The group's id. Empty for all groups, except those of a test's own consumers."""
+    expels: bool
+    """Whether the members are removed from the group, as after their session timeout."""
+    fetched: tuple[str, ...] = ()
+    """The topics of a Fetch response that waits for `Done`. Only groups that subscribe to one of
+    them are affected, and `Done` is sent a moment before their next heartbeat gets its response."""
+    written: tuple[str, ...] = ()
+    """The topics of a Produce that waits for `Done`. Only groups that subscribe to another topic
+    are affected, and `Done` is sent a moment after their next heartbeat has got its response."""
+
+
+MOMENT_S = 0.05
+"""The time in which a client gets a response, and begins to act on it."""
+
+
+@dataclass(frozen=True, slots=True)
 class Decision:
     """The response to `Matched`. It is sent after the fault's delay, or when the test releases the
     request."""
@@ -106,6 +128,8 @@ class Done:
     """The command's number."""
     records: tuple[recorded.SharedRecords, ...] = ()
     """The result of `Look`."""
+    members: int = 0
+    """The result of `Rebalance`: how many members it has affected."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,9 +142,13 @@ class Matched:
     """The fault's number in `SetFaults`."""
     affected: list[recorded.AffectedPartition]
     """The records or committed offsets that the request would write."""
+    group: str = ""
+    """The request's group id, if it has one."""
+    fetched: tuple[str, ...] = ()
+    """The topics of the records in the response to a Fetch."""
 
 
-Command = SetFaults | AdvanceTime | Look | EndSessions
+Command = SetFaults | AdvanceTime | Look | EndSessions | Rebalance
 ToBroker = Command | Decision
 ToService = Hello | Done | Matched | recorded.RecordedRequest | recorded.ReadStart
 

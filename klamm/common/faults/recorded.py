@@ -15,7 +15,8 @@ class RecordedRequest:
     """The request's partitions, groups and transactional ids that this broker leads or
     coordinates; see `matching.Place`. Topics are given by name."""
     is_done: bool
-    """Whether the response had no error."""
+    """Whether the response had no error. For Fetch: whether it had records; `places` then has only
+    the partitions of these records."""
 
 
 @dataclass(frozen=True, slots=True)

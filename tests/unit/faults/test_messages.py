@@ -19,6 +19,7 @@ SHARED = SharedRecords(topic="t", partition=0, first=1, last=2, state="acquired"
 EXAMPLES: list[messages.ToBroker | messages.ToService] = [
     messages.SetFaults(1, {3: LOST}, ("clients",), is_recording=True),
     messages.EndSessions(2),
+    messages.Rebalance(3, "", expels=True, fetched=("orders",)),
     messages.AdvanceTime(2, AddedTime().plus(10, 5), AddedTime(), None),
     messages.Look(3, "two\nlines"),
     messages.Decision(4, happens=True),

@@ -1,0 +1,155 @@
+"""Makes a partition's log look as it does in production, and puts odd records into it.
+
+    a test's log      0 a   1 b   2 c
+    production log    5000000000 a   …01 marker   …02 b   …03 marker   …04 c   …05 marker
+
+Retention has deleted the first records of a real log, and transactions and compaction leave offsets
+without records. Everything here is appended by the leader, and replicated as usual. If the leader
+cannot append, the log stays as it is, and the client's request gets that error.
+"""
+
+import asyncio
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Any
+
+from broker.api.context import BrokerServices, RequestContext
+from broker.faults.affected import topic_name
+from broker.replica.partition import Partition
+from broker.replica.producer_state import Marker
+from klamm.common.errors import ApiError
+from klamm.common.faults.fault import (
+    NO_KEY,
+    PRODUCTION_LOG,
+    PRODUCTION_LOG_START,
+    TEST_PRODUCER,
+    TOMBSTONE,
+)
+from klamm.common.faults.matching import Place
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.record_batch import build_batch, empty_batch, peek_header, read_records
+from klamm.common.log.records import CorruptBatchError, NewRecord
+from klamm.common.protocol.api import ApiKey
+
+APIS = (ApiKey.PRODUCE, ApiKey.LIST_OFFSETS, ApiKey.FETCH)
+"""The requests with which a client can see a log's offsets."""
+
+BATCH_OFFSETS = 1_000_000_000
+"""The offsets that one empty batch takes. The number has to fit into 32 bits."""
+
+REPLICATION_S, POLL_S = 5.0, 0.002
+"""How long to wait until followers have the empty batches, and how often to look."""
+
+BATCH_BYTES_MAX, SPLIT_RECORDS_MAX = 1024 * 1024, 1_000
+"""Larger batches are not changed, and batches with more records are not split."""
+
+MARKER = Marker(producer_id=2**62, epoch=0, is_commit=True, coordinator_epoch=0)
+"""The end of a transaction whose records were compacted away. No client gets this producer id."""
+
+HEADER_NAME = "klamm-null"
+
+
+async def change(
+    services: BrokerServices,
+    context: RequestContext,
+    request: Any,
+    places: Iterable[Place],
+    then: str,
+) -> list[Place]:
+    """Apply one of `fault.OF_LOGS` before a request is handled. The records of a Produce may be
+    replaced in `request`.
+
+    Returns:
+        The partitions for `append_markers`, after the request was handled.
+    """
+    if then == PRODUCTION_LOG:
+        for partition in _led(services, places):
+            with suppress(ApiError, TimeoutError):
+                await _begin_at_large_offset(partition)
+    marked: list[Place] = []
+    for topic in request.topic_data if context.api_key is ApiKey.PRODUCE else ():
+        name = topic_name(services, topic.name, topic.topic_id)
+        for row in topic.partition_data:
+            place: Place = {"topic": name, "partition": row.index}
+            for partition in _led(services, [place]):
+                with suppress(ApiError, CorruptBatchError):
+                    if 0 < len(row.records or b"") <= BATCH_BYTES_MAX:
+                        row.records = _changed(partition, context, row.records, then)
+                        is_marked = not peek_header(row.records).is_transactional
+                        marked += [place] if is_marked and then == PRODUCTION_LOG else []
+    return marked
+
+
+def append_markers(services: BrokerServices, places: Iterable[Place]) -> None:
+    """End the logs of these partitions with a transaction marker."""
+    for partition in _led(services, places):
+        with suppress(ApiError):
+            partition.end_transaction(MARKER)
+
+
+def _led(services: BrokerServices, places: Iterable[Place]) -> Iterator[Partition]:
+    """The partitions that this broker leads, without those of internal topics."""
+    for place in places:
+        if "partition" in place and not (place["topic"] or "__").startswith("__"):
+            partition = services.replicas.partition(place["topic"], place["partition"])
+            if partition is not None and partition.leader is not None:
+                yield partition
+
+
+async def _begin_at_large_offset(partition: Partition) -> None:
+    """Fill an empty log with batches without records, and delete them."""
+    start = Offset(PRODUCTION_LOG_START)
+    if partition.log.end_offset == 0:
+        for _ in range(start // BATCH_OFFSETS):
+            empty = empty_batch(Offset(0), Offset(BATCH_OFFSETS - 1), Epoch(0))
+            partition.append_own(memoryview(bytearray(empty)))
+    if partition.log.end_offset == start:
+        async with asyncio.timeout(REPLICATION_S):
+            while partition.high_watermark < start:  # noqa: ASYNC110 - Only Produce has a wait.
+                await asyncio.sleep(POLL_S)
+        partition.delete_before(start)
+
+
+def _changed(
+    partition: Partition, context: RequestContext, batch: memoryview, then: str
+) -> memoryview:
+    """The batch to append in place of a producer's. Others may have been appended before it."""
+    header = peek_header(batch)
+    # Other producers compute their records' offsets from the first one, so there must be no gaps.
+    may_split = context.client_id == TEST_PRODUCER and header.producer_id < 0
+    if then == PRODUCTION_LOG and not (may_split and header.records_count <= SPLIT_RECORDS_MAX):
+        return batch
+    records = [
+        NewRecord(record.value, record.key, record.headers, record.timestamp_ms)
+        for record in read_records(batch)
+    ]
+    if not records:
+        return batch
+    if then == TOMBSTONE:
+        partition.append_own(_batch([records[0]._replace(value=None)]))
+        return batch
+    if then == PRODUCTION_LOG:
+        for record in records[:-1]:
+            partition.append_own(_batch([record]))
+            partition.end_transaction(MARKER)
+        return _batch(records[-1:])
+    if then != NO_KEY:
+        records = [one._replace(headers=(*one.headers, (HEADER_NAME, None))) for one in records]
+    elif "compact" not in partition.config.cleanup_policy:  # Such topics need keys.
+        records = [one._replace(key=None) for one in records]
+    return _batch(
+        records,
+        transactional=header.is_transactional,
+        producer_id=header.producer_id,
+        producer_epoch=header.producer_epoch,
+        base_sequence=header.base_sequence,
+    )
+
+
+def _batch(records: Sequence[NewRecord], **producer: Any) -> memoryview:
+    """A batch that can get its offsets."""
+    first_ms = records[0].timestamp_ms or 0
+    data = build_batch(
+        records, base_offset=Offset(0), leader_epoch=Epoch(0), timestamp_ms=first_ms, **producer
+    )
+    return memoryview(bytearray(data))
