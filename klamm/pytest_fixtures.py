@@ -15,7 +15,7 @@ what happened to the cluster during the test.
 
 `item.stash[CLUSTER]`, with the key from `klamm.sweep.plugin`, is the running cluster of a test. It
 is set before any fixture that depends on the cluster is set up: by the first `pytest_runtest_setup`
-hook if a wider fixture holds the cluster already, otherwise by one of the fixtures in `FIXTURES`.
+hook if a wider fixture holds the cluster already, otherwise by one of these fixtures.
 """
 
 import time
@@ -25,16 +25,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import pytest
 
-from klamm.sweep.plugin import CLUSTER
+from klamm.sweep.plugin import CLUSTER, WIDE
 
 if TYPE_CHECKING:  # The import takes half a second, which tests without `kafka` do not need.
     from klamm.testing import AsyncCluster, Cluster
 
 PORT_MAX = 65_535
+OUTPUT_LINES_MAX = 50
+"""How much of the end of an application's output the report of a failed test has."""
 SIZES = ("controllers", "brokers")
-WIDE = ("kafka_session", "kafka_module")
-"""The fixtures whose cluster outlives a test, the widest first."""
-FIXTURES = (*WIDE, "kafka")
 
 
 class Held(NamedTuple):
@@ -115,6 +114,7 @@ def kafka(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     with _borrowed(request.session, _asked(request.node)) as cluster:
         _note(request.node, cluster)
         yield cluster
+        _close_applications(cluster, [])
 
 
 @pytest.fixture
@@ -143,6 +143,8 @@ def pytest_runtest_call(item: pytest.Item) -> None:
                 "there or with the module's `pytestmark`."
             )
         item.addfinalizer(lambda: _end_faults(held.cluster))
+        of_fixtures = [*held.cluster.harness.applications]
+        item.addfinalizer(lambda: _close_applications(held.cluster, of_fixtures))
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
@@ -172,6 +174,9 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         cluster, began_s = item.stash[CLUSTER], item.stash[BEGAN_S]
         if lines := examine_data(cluster):
             report.sections.append(("what went wrong with the data", "\n".join(lines)))
+        for application in cluster.harness.applications:
+            output = "\n".join(application.output().splitlines()[-OUTPUT_LINES_MAX:])
+            report.sections.append((f"output of the application {application.name}", output))
         report.sections.append(("what happened to the Kafka cluster", cluster.timeline(began_s)))
 
 
@@ -191,6 +196,13 @@ def _held_for(config: pytest.Config, fixtures: Collection[str]) -> Held | None:
 
 def _note(item: pytest.Item, cluster: "Cluster") -> None:
     item.stash[CLUSTER], item.stash[BEGAN_S] = cluster, time.time()
+
+
+def _close_applications(cluster: "Cluster", kept: Collection[object]) -> None:
+    from klamm.harness.applications import close_all_but
+
+    if cluster.harness.applications:
+        cluster.harness.run(close_all_but(cluster.harness, kept))
 
 
 def _end_faults(cluster: "Cluster") -> None:

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from typing import Any, NamedTuple
 
-from klamm.admin import offsets
+from klamm.admin import offsets, records
 from klamm.admin.kafka_client import (
     RETRY_PAUSE_S,
     Coordinator,
@@ -51,6 +51,9 @@ a client would have to look up."""
 
 _UPGRADED = 1
 """The type of members that use the consumer protocol (KIP-848)."""
+
+MARKERS_MAX = 10
+"""A lag up to this size is checked for transaction markers, which takes a Fetch."""
 
 
 class Member(NamedTuple):
@@ -272,7 +275,19 @@ async def backlog(client: KafkaClient, name: str) -> tuple[Group, int]:
     starts = await offsets.find(client, others, Timestamp.EARLIEST)
     ends = await offsets.find(client, others, Timestamp.LATEST)
     unread = sum(ends[place] - starts[place] for place in others)
-    return group, unread + sum(position.unread for position in positions)
+    for position in positions:
+        unread += 0 if await _has_only_markers(client, position) else position.unread
+    return group, unread
+
+
+async def _has_only_markers(client: KafkaClient, position: Position) -> bool:
+    """Whether nothing but transaction markers follows a committed offset. Most consumers never
+    commit the offset after such a marker, because they do not get it."""
+    if position.committed is None or not 0 < position.unread <= MARKERS_MAX:
+        return False
+    start = {position.partition: position.committed}
+    found, ends = await records.read(client, position.topic, start, 1)
+    return not found and ends[position.partition] >= (position.end or 0)
 
 
 def topics_to_read(group: Group, *, committed: set[str], existing: set[str]) -> set[str]:

@@ -14,7 +14,7 @@ from klamm.cli.options import Output, OutputOption
 from klamm.common.errors import CommandError, UnreachableError
 from klamm.common.faults.fault import Fault, InvalidFaultError
 
-SECONDS = 60.0
+SECONDS = 120.0
 BROKERS = 3
 """With a single one, librdkafka 2.16 can need 45 s to find it again after a lost connection."""
 
@@ -38,43 +38,72 @@ def sweep(
         str | None,
         typer.Option("--fault", metavar="JSON", help="Run the command once, with this fault."),
     ] = None,
+    application: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--application",
+            metavar="COMMAND",
+            help="Run this program beside the test, and kill it. Can be given several times.",
+        ),
+    ] = None,
+    only: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--only",
+            metavar="NAME",
+            help="Try only faults of this API (Produce) or with this outcome (rebalance).",
+        ),
+    ] = None,
     topics: TopicsOption = "",
+    brokers: Annotated[int, typer.Option("--brokers", min=1, help="How many brokers.")] = BROKERS,
+    base_port: Annotated[
+        int | None,
+        typer.Option(
+            "--base-port",
+            min=0,
+            max=65_535,
+            help="The first broker's port; 0 for any. By default 9092, if it is free.",
+        ),
+    ] = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Find the request whose failure breaks a test, in any language.
+    """Find the fault that breaks a test, in any language.
 
     \b
     klamm sweep -- npm test
-    klamm sweep --seconds 300 --topics orders:6:3 -- mvn -q test
+    klamm sweep --topics orders:6:3 --application 'node shop.js' -- node test.js
     klamm sweep --fault '{"api": "Produce", "then": "response lost"}' -- npm test
 
     Starts a cluster, and runs the command twice without faults. Then it runs the command again for
-    each request that the command sent, and makes that request fail. The command must exit with
-    status 0 if the test passes. It gets a broker's address in the environment variables
-    KAFKA_BOOTSTRAP_SERVERS, BOOTSTRAP_SERVERS, KAFKA_BROKERS and SPRING_KAFKA_BOOTSTRAP_SERVERS,
-    and the URL of the HTTP API in KLAMM.
+    each fault: a request fails, a group rebalances, an application is killed, or a log has gaps and
+    odd records. The command must exit with status 0 if the test passes. It and the applications get
+    a broker's address in the environment variables KAFKA_BOOTSTRAP_SERVERS, BOOTSTRAP_SERVERS,
+    KAFKA_BROKERS and SPRING_KAFKA_BOOTSTRAP_SERVERS, and the URL of the HTTP API in KLAMM.
 
-    Exit status: 0 if no fault breaks the test, 1 if a fault breaks it, 2 if it fails without
-    faults.
+    Exit status: 0 if there are no findings, 1 if there are, 2 if nothing could be swept.
     """
-    if shutil.which(command[0]) is None:
-        raise typer.BadParameter(f"there is no command {command[0]}")
+    applications = application or []
+    _check([command, *map(_words, applications)], only or [])
     alone = None if fault is None else _parsed(fault)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # As with nohup.
         signal.signal(signal.SIGHUP, signal.default_int_handler)
+    options = [word for one in applications for word in ("--application", one)]
+    options += ["--topics", topics] if topics else []
+    options += ["--brokers", str(brokers)] if brokers != BROKERS else []
+    options += ["--base-port", str(base_port)] if base_port else []
     from klamm.sweep import command as swept
     from klamm.sweep.report import Report
 
-    report = Report(shlex.join(command), command, topics)
+    report = Report(shlex.join(command), command, options)
     try:
-        with swept.running_cluster(BROKERS, topics) as (kafka, environment):
+        with swept.running_cluster(brokers, topics, base_port) as (kafka, variables):
             output.note(f"The cluster is up at {kafka.bootstrap_servers}.")
+            programs = swept.Programs(kafka, variables, command, applications)
             if alone is not None:
-                status = swept.run_alone(command, kafka, environment, alone, output.note)
-                raise typer.Exit(BREAKS if status else 0)
+                raise typer.Exit(0 if swept.run_alone(programs, alone, output.note) else BREAKS)
             try:
-                swept.sweep(report, kafka, environment, seconds, output.note)
+                swept.sweep(report, programs, seconds, only or (), output.note)
             finally:
                 if format_ is Output.JSON:
                     output.write_json(report.to_dict())
@@ -85,6 +114,25 @@ def sweep(
     if report.findings:
         raise typer.Exit(BREAKS)
     raise typer.Exit(FAILS_ALREADY if report.unsuitable or report.later_failure else 0)
+
+
+def _words(application: str) -> list[str]:
+    try:
+        return shlex.split(application) or [""]
+    except ValueError as error:
+        raise typer.BadParameter(f"--application {application}: {error}") from error
+
+
+def _check(commands: list[list[str]], only: list[str]) -> None:
+    for program, *_ in commands:
+        if shutil.which(program) is None:
+            raise typer.BadParameter(f"there is no command {program}")
+    if only:
+        from klamm.sweep.trials import CHOICES
+
+        if unknown := [name for name in only if name not in CHOICES]:
+            known = ", ".join(CHOICES)
+            raise typer.BadParameter(f"--only: there is no {unknown[0]}; there are {known}")
 
 
 def _parsed(text: str) -> Fault:

@@ -58,6 +58,8 @@ class InjectedFault:
     """For each of the first hits: its time in seconds since 1970, and the broker's name."""
     recorded_before: int = 0
     """The number of requests that were recorded before the first hit."""
+    on_first_hit: Callable[[], None] = lambda: None
+    """Called in the service's event loop, while the request waits."""
     waiting: list[Callable[[], None]] | None = field(default_factory=list)
     """One callback for each held request, which releases it. None after `release`."""
 
@@ -431,6 +433,7 @@ class FaultService:
             self._notice(matched.affected)
             if injected.hits == 1:
                 injected.recorded_before = len(self._recorded)
+                injected.on_first_hit()
         if injected is not None and injected.fault.is_used_up(injected.matches):
             self._send(self._state)
         go_on = partial(broker.send, messages.Decision(matched.number, happens))

@@ -4,7 +4,7 @@ import asyncio
 import os
 import shlex
 import signal
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Self
 
@@ -109,16 +109,17 @@ async def application(
     return AsyncApplication(harness, process)
 
 
+async def close_all_but(harness: Harness, kept: Collection[object]) -> None:
+    """Kill and forget all applications except some of `harness.applications`."""
+    await asyncio.gather(*(one.close() for one in harness.applications if one not in kept))
+    harness.applications = [one for one in harness.applications if one in kept]
+
+
 async def end_for_reset(harness: Harness) -> list[ApplicationProcess]:
     """Kill all applications. Returns those that outlive a reset, to be started again after it."""
     lasting = [process for process in harness.applications if process.outlives_reset]
-    await asyncio.gather(
-        *(
-            process.end(signal.SIGKILL) if process in lasting else process.close()
-            for process in harness.applications
-        )
-    )
-    harness.applications = lasting
+    await close_all_but(harness, lasting)
+    await asyncio.gather(*(process.end(signal.SIGKILL) for process in lasting))
     if not lasting and not any(fault.outlives_clear for fault in harness.faults):
         await harness.local.faults.watch_sessions(False)
     return lasting

@@ -1,5 +1,5 @@
-"""Runs a command again, with a fault or while its requests are recorded. It is a test in any
-language: its exit status says whether it passes."""
+"""Runs a command again, with a fault or without, while its requests are recorded. It is a test in
+any language: its exit status says whether it passes. Applications run beside it."""
 
 import math
 import os
@@ -7,33 +7,26 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from typing import IO
+from pathlib import Path
+from typing import IO, NamedTuple
 
 from klamm.common.faults.fault import Fault
+from klamm.harness import applications
 from klamm.http.listening import listen
 from klamm.http.thread import serving
-from klamm.sweep import cluster
+from klamm.sweep import cluster, errors
+from klamm.sweep.cluster import OUTPUT_CHARACTERS_MAX, Watch
+from klamm.sweep.judgement import described
 from klamm.sweep.report import Report
-from klamm.sweep.search import Run, search
+from klamm.sweep.runs import Difference, Run
+from klamm.sweep.search import search
 from klamm.sweep.trials import Trial
 from klamm.testing import Cluster
 
 HTTP_VARIABLE = "KLAMM"
 """The command's variable with the address of the HTTP API."""
-
-SERVERS_VARIABLES = (
-    "KAFKA_BOOTSTRAP_SERVERS",
-    "BOOTSTRAP_SERVERS",
-    "KAFKA_BROKERS",
-    "SPRING_KAFKA_BOOTSTRAP_SERVERS",
-)
-"""Each has the address of a broker, so that most programs find one that they know. It is only one
-address, because many take all of the text for a single one."""
-
-OUTPUT_LINES, OUTPUT_BYTES = 30, 16_384
-"""How much of the end of the command's output is told if it fails."""
 
 END_S = 2.0
 """A command that is stopped has this time to end by itself."""
@@ -42,27 +35,38 @@ POLL_S = 0.05
 """A signal or a time limit stops the command after at most this time."""
 
 
+class Programs(NamedTuple):
+    """A running cluster, and the programs of a test."""
+
+    kafka: Cluster
+    variables: Mapping[str, str]
+    """The environment variables that tell programs where the cluster is."""
+    command: Sequence[str]
+    applications: Sequence[str]
+    """Each is a command as in a shell."""
+
+
 @contextmanager
-def running_cluster(brokers: int, topics: str) -> Iterator[tuple[Cluster, dict[str, str]]]:
-    """Run a cluster and its HTTP API during the block, which gets the cluster and the environment
-    variables of the command."""
-    with ExitStack() as http, Cluster(brokers=brokers, topics=topics, base_port=None) as kafka:
+def running_cluster(
+    brokers: int, topics: str, base_port: int | None
+) -> Iterator[tuple[Cluster, dict[str, str]]]:
+    """Run a cluster and its HTTP API during the block, which gets the cluster and the variables of
+    `Programs`. The arguments are those of `Cluster`."""
+    with ExitStack() as http, Cluster(brokers=brokers, topics=topics, base_port=base_port) as kafka:
         cluster.notice_reads(kafka)
         address = http.enter_context(serving(listen(), kafka.harness)).rstrip("/")
-        servers = dict.fromkeys(SERVERS_VARIABLES, kafka.bootstrap_servers.partition(",")[0])
-        yield kafka, {**os.environ, **servers, HTTP_VARIABLE: address}
+        yield kafka, {**applications.servers_variables(kafka.harness), HTTP_VARIABLE: address}
 
 
 def sweep(
     report: Report,
-    kafka: Cluster,
-    environment: Mapping[str, str],
+    programs: Programs,
     seconds: float,
+    only: Collection[str],
     say: Callable[[str], None],
 ) -> None:
-    """Find the faults that break a command, within about `seconds`. `say` gets a line before
-    each run."""
-
+    """Find the faults that break a command; `search` describes the arguments. `say` gets a line
+    before each run."""
     before: Trial | None = None
 
     def run(trial: Trial | None, limit_s: float) -> Run:
@@ -70,7 +74,7 @@ def sweep(
         if trial is None:
             say(
                 "  running it again without the fault"
-                if before
+                if report.tried
                 else "running the test without faults, to record its requests"
             )
         elif trial is before:
@@ -78,59 +82,52 @@ def sweep(
         else:
             say(f"{report.tried + 1} of {report.planned}: {trial.what}")
         before = trial
-        fault = None if trial is None else trial.fault
-        return _run(report.command, environment, kafka, fault, limit_s)
+        with tempfile.TemporaryFile() as output:
+            return _run(programs, None if trial is None else trial.fault, limit_s, output)
 
-    # An exit status does not tell whether an assertion has failed or the application.
-    search(report, run, time.monotonic, seconds, with_final_errors=False)
+    search(report, run, time.monotonic, seconds, only)
 
 
-def run_alone(
-    command: Sequence[str],
-    kafka: Cluster,
-    environment: Mapping[str, str],
-    fault: Fault,
-    say: Callable[[str], None],
-) -> int | None:
+def run_alone(programs: Programs, fault: Fault, say: Callable[[str], None]) -> bool:
     """Run a command once with a fault, as long as it takes, and say what has happened to the
-    cluster. Returns its exit status."""
+    cluster. Returns whether the command has passed, and no application has failed."""
     began_s = time.time()
-    cluster.inject(kafka, fault, outlives_reset=True)
-    try:
-        return ended(command, environment)
-    finally:
-        say("\n".join((*cluster.examine_data(kafka), kafka.timeline(began_s))))
+    result = _run(programs, fault, None, None)
+    timeline = result.timeline or programs.kafka.timeline(began_s)
+    say("\n".join((*described(result, Difference()), timeline)))
+    return result.error is None and not result.crashes
 
 
 def _run(
-    command: Sequence[str],
-    environment: Mapping[str, str],
-    kafka: Cluster,
-    fault: Fault | None,
-    limit_s: float,
+    programs: Programs, fault: Fault | None, limit_s: float | None, output: IO[bytes] | None
 ) -> Run:
+    kafka, harness, result = programs.kafka, programs.kafka.harness, Run()
     kafka.reset()
-    result, began_s = Run(), time.time()
-    injected = None if fault is None else cluster.inject(kafka, fault, outlives_reset=True)
-    if injected is None:
-        cluster.start_recording(kafka)
-    with tempfile.TemporaryFile() as output:
-        status = ended(command, environment, limit_s, output)
-        result.took_s = time.time() - began_s
-        result.is_stopped = status is None
+    watch, began_s = Watch(kafka, fault), time.monotonic()
+    try:
+        for command in programs.applications:
+            started = harness.run(
+                applications.application(harness, command, env=programs.variables)
+            )
+            started.process.outlives_reset = True
+        status = ended(programs.command, {**os.environ, **programs.variables}, limit_s, output)
+        result.took_s, result.is_stopped = time.monotonic() - began_s, status is None
         if status != 0:
-            result.failure = "\n".join((_described(status, limit_s), *_last_lines(output)))
-    result.verdict = cluster.examine_data(kafka)
-    if injected is None:
-        result.requests = cluster.stop_recording(
-            kafka
-        )  # Brokers are not killed: see SERVERS_VARIABLES.
-    else:
-        result.hits = injected.hits
-        if result.failure:
-            result.timeline = kafka.timeline(began_s)
-        cluster.end_fault(kafka, injected)
+            result.output = "" if output is None else _end_of(output)
+            result.error = _error(status, result)
+        watch.finish(result, Path.cwd(), was_empty=True)
+        result.can_kill = False  # The command knows the address of only one broker.
+    finally:
+        harness.run(applications.close_all_but(harness, ()))
     return result
+
+
+def _error(status: int | None, run: Run) -> errors.Error:
+    if status is None:
+        text = f"the command was stopped after {run.took_s:.0f} s"
+        return errors.Error(text=text, is_timeout=True)
+    how = f"exit status {status}" if status > 0 else f"ended by signal {-status}"
+    return errors.in_output(run.output, how, Path.cwd())
 
 
 def ended(
@@ -201,13 +198,6 @@ def _interrupted_later() -> Iterator[Sequence[int]]:
         signal.raise_signal(sent)
 
 
-def _described(status: int | None, limit_s: float) -> str:
-    if status is None:
-        return f"the command timed out after {limit_s:.0f} s"
-    return f"exit status {status}" if status > 0 else f"ended by {signal.Signals(-status).name}"
-
-
-def _last_lines(output: IO[bytes]) -> list[str]:
-    output.seek(max(0, output.seek(0, os.SEEK_END) - OUTPUT_BYTES))
-    lines = output.read().decode(errors="replace").splitlines()
-    return [line for line in lines if line.strip()][-OUTPUT_LINES:]
+def _end_of(output: IO[bytes]) -> str:
+    output.seek(max(0, output.seek(0, os.SEEK_END) - OUTPUT_CHARACTERS_MAX))
+    return output.read().decode(errors="replace")

@@ -1,15 +1,18 @@
-"""Runs a test of pytest again, with a fault or while its requests are recorded.
+"""Runs a test of pytest again, with a fault or without, while its requests are recorded.
 
 The plugin `pytest-rerunfailures` repeats tests in the same way: with `runtestprotocol`, which sets
 up the fixtures of the test again. Those of its module and session remain.
 """
 
+import asyncio
 import gc
 import signal
 import sys
+import threading
 import time
 import traceback
-from collections.abc import Generator
+from collections.abc import Collection, Generator, Iterator
+from contextlib import suppress
 from functools import partial
 from types import FrameType
 from typing import Any
@@ -17,16 +20,20 @@ from typing import Any
 import pytest
 from _pytest.runner import runtestprotocol
 
-from klamm.cluster.fault_service import InjectedFault
 from klamm.common.faults.fault import Fault
-from klamm.sweep import cluster
+from klamm.sweep import errors
+from klamm.sweep.cluster import OUTPUT_CHARACTERS_MAX, Watch
+from klamm.sweep.plugin import CLUSTER, WIDE
 from klamm.sweep.report import Report
-from klamm.sweep.search import Run, search
+from klamm.sweep.runs import Run
+from klamm.sweep.search import search
 from klamm.sweep.trials import Trial
-from klamm.testing import Cluster
 
-STOP_AGAIN_S = 5.0
+STOP_AGAIN_S = 2.0
 """A test is stopped again after this time: the error may have ended only a task of asyncio."""
+
+TEARDOWN_S = 15.0
+"""The fixtures of a test are stopped if they take this much longer than its limit to end."""
 
 
 class StillRunning(BaseException):
@@ -36,85 +43,119 @@ class StillRunning(BaseException):
 class SweptRun:
     """One run of a test, as a plugin of pytest that is registered while it lasts."""
 
-    def __init__(self, fault: Fault | None, limit_s: float) -> None:
+    def __init__(self, item: pytest.Item, fault: Fault | None, limit_s: float) -> None:
         """`limit_s` is for the test function."""
         self.result = Run()
-        self._fault, self._limit_s = fault, limit_s
-        self._kafka: Cluster | None = None
-        self._injected: InjectedFault | None = None
-        self._began_s = 0.0
-        self._has_passed = False
+        self.watch: Watch | None = None
+        self.outlives_test = any(name in getattr(item, "fixturenames", ()) for name in WIDE)
+        """Whether the cluster is that of the module or the session, which is not reset."""
+        self._item, self._fault, self._limit_s = item, fault, limit_s
+        self._stopped_at: list[tuple[FrameType, int]] | None = None
+
+    def forget_frames(self) -> None:
+        """The frames have the test's local variables; see `_forget_error`."""
+        self._stopped_at = None
+
+    def _begin(self) -> None:
+        """Begin as soon as the cluster is ready, and the fixtures that outlive the test are. Other
+        fixtures can have parts of the application."""
+        if self.watch is None and CLUSTER in self._item.stash:
+            self.watch = Watch(self._item.stash[CLUSTER], self._fault)
+            if self.watch.injected is not None:
+                self.watch.injected.on_first_hit = partial(self._on_hit, threading.get_ident())
+
+    def _on_hit(self, test_thread: int) -> None:
+        frame = sys._current_frames().get(test_thread)  # noqa: SLF001
+        frames = [one for one, _ in traceback.walk_stack(frame)] if frame else []
+        self.result.is_sent_by_test = errors.is_test_calling_client(frames)
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_fixture_setup(
-        self, fixturedef: "pytest.FixtureDef[object]"
-    ) -> Generator[None, Any, None]:
-        """Begin when the cluster is ready: other fixtures can have parts of the application."""
-        outcome = yield
-        value = None if outcome.excinfo else outcome.get_result()
-        if fixturedef.argname == "kafka" and isinstance(value, Cluster):
-            self._kafka, self._began_s = value, time.time()
-            if self._fault is None:
-                cluster.start_recording(value)
-            else:
-                self._injected = cluster.inject(value, self._fault)
-
-    @pytest.hookimpl(hookwrapper=True)
-    def pytest_runtest_setup(self) -> Generator[None, Any, None]:
-        """Count the requests of fixtures, which a fault that is set in the test does not see."""
+    def pytest_fixture_setup(self, fixturedef: Any) -> Generator[None, Any, None]:
+        if fixturedef.scope == "function":
+            self._begin()
         yield
-        if self._injected is not None:
-            self.result.by_fixtures = self._injected.matches
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_runtest_call(self, item: pytest.Item) -> Generator[None, Any, None]:
+    def pytest_runtest_call(self) -> Generator[None, Any, None]:
         """End the test function after the time limit."""
-
-        def stop(_: int, __: FrameType | None) -> None:
-            self.result.is_stopped = True
-            raise StillRunning(f"the test timed out after {self._limit_s:.0f} s")
-
+        self._begin()
+        if self.watch is not None and self.watch.injected is not None:
+            # A fault that is set in the test does not see the requests of fixtures.
+            self.result.by_fixtures = self.watch.injected.matches
         began_s = time.monotonic()
-        before = signal.signal(signal.SIGALRM, stop)
-        signal.setitimer(signal.ITIMER_REAL, self._limit_s, STOP_AGAIN_S)
-        try:
-            outcome = yield
-            self._has_passed = outcome.excinfo is None
-            if outcome.excinfo and isinstance(error := outcome.excinfo[1], AssertionError):
-                *_, (frame, _) = traceback.walk_tb(error.__traceback__)
-                self.result.is_assertion = frame.f_code.co_filename == str(item.path)
-        finally:
-            signal.setitimer(signal.ITIMER_REAL, 0)
-            signal.signal(signal.SIGALRM, before)
-            self.result.took_s = time.monotonic() - began_s
+        yield from self._limited(self._limit_s)
+        self.result.took_s = time.monotonic() - began_s
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
     def pytest_runtest_teardown(self) -> Generator[None, Any, None]:
         """Look at the cluster before its fixture ends, which it must do in any case."""
         try:
-            self._look_at_cluster()
+            if self.watch is not None:
+                root = self._item.config.rootpath
+                self.watch.finish(self.result, root, was_empty=not self.outlives_test)
         finally:
+            yield from self._limited(self._limit_s + TEARDOWN_S)
+
+    def _limited(self, limit_s: float) -> Generator[None, Any, None]:
+        """The body of a hook wrapper, which stops the hook after a time."""
+
+        def stop(_: int, frame: FrameType | None) -> None:
+            if not self.result.is_stopped:
+                self._stopped_at = [*reversed([*traceback.walk_stack(frame)]), *self._awaiting()]
+            self.result.is_stopped = True
+            raise StillRunning(f"the test was stopped after {limit_s:.0f} s")
+
+        before = signal.signal(signal.SIGALRM, stop)
+        timer = signal.setitimer(signal.ITIMER_REAL, limit_s, STOP_AGAIN_S)
+        try:
             yield
+        finally:
+            signal.setitimer(signal.ITIMER_REAL, *timer)
+            signal.signal(signal.SIGALRM, before)
 
-    def _look_at_cluster(self) -> None:
-        if self._kafka is not None and self._injected is None:
-            self.result.requests = cluster.stop_recording(self._kafka)
-            self.result.can_kill = cluster.can_lose_a_broker(self._kafka, self._began_s)
-        elif self._kafka is not None and self._injected is not None:
-            self.result.hits = self._injected.hits
-            if self.result.hits and not self._has_passed:
-                self.result.timeline = self._kafka.timeline(self._began_s)
-        if self._kafka is not None:
-            self.result.verdict = cluster.examine_data(self._kafka)
+    def _awaiting(self) -> Iterator[tuple[FrameType, int]]:
+        """The frames and lines of a test that is a waiting coroutine, the innermost last."""
+        name = getattr(self._item, "originalname", None)
+        with suppress(RuntimeError):  # No event loop runs.
+            for task in asyncio.all_tasks():
+                awaited: Any = task.get_coro()
+                while frame := getattr(awaited, "cr_frame", None):
+                    if name in (None, frame.f_code.co_name):
+                        name = None
+                        yield frame, frame.f_lineno
+                    awaited = awaited.cr_await
+                if name is None:
+                    return
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_makereport(
+        self, call: "pytest.CallInfo[None]"
+    ) -> Generator[None, Any, None]:
+        """Keep the first error."""
+        report, result = (yield).get_result(), self.result
+        result.is_skipped |= report.skipped
+        if report.failed and result.error is None:
+            result.phase = report.when
+            result.output = "\n".join(text for _, text in report.sections)[-OUTPUT_CHARACTERS_MAX:]
+            if call.excinfo is None:  # As for a test that should have failed.
+                result.error = errors.Error(text=report.longreprtext.partition("\n")[0])
+                return
+            error = call.excinfo.value
+            result.error = errors.of_exception(
+                error,
+                self._item.config.rootpath,
+                is_check=isinstance(error, pytest.fail.Exception),
+                stopped_at=self._stopped_at,
+            )
 
 
-def sweep(item: pytest.Item, report: Report, seconds: float) -> None:
-    """Find the faults that break a test, within about `seconds`."""
-    search(report, partial(_run, item), time.monotonic, seconds)
+def sweep(item: pytest.Item, report: Report, seconds: float, only: Collection[str]) -> None:
+    """Find the faults that break a test; `search` describes the arguments."""
+    search(report, partial(_run, item), time.monotonic, seconds, only)
 
 
 def _run(item: pytest.Item, trial: Trial | None, limit_s: float) -> Run:
-    run = SweptRun(None if trial is None else trial.fault, limit_s)
+    run = SweptRun(item, None if trial is None else trial.fault, limit_s)
     plugins = item.config.pluginmanager
     plugins.register(run)
     properties = len(item.user_properties)
@@ -123,19 +164,19 @@ def _run(item: pytest.Item, trial: Trial | None, limit_s: float) -> Run:
     attributes_before = dict(attributes)
     try:
         # The next test is unknown to it, so that only the fixtures of this one are torn down.
-        reports = runtestprotocol(item, log=False, nextitem=item.parent)  # type: ignore[arg-type]
+        runtestprotocol(item, log=False, nextitem=item.parent)  # type: ignore[arg-type]
     finally:
         plugins.unregister(run)
+        run.forget_frames()
         del item.user_properties[properties:]
         attributes.clear()
         attributes.update(attributes_before)
         item._report_sections.clear()  # noqa: SLF001  Otherwise, the last run shows all output.
+        if CLUSTER in item.stash:
+            del item.stash[CLUSTER]
         _forget_error()
-    run.result.is_skipped = any(report.skipped for report in reports)
-    failed = [report for report in reports if report.failed]
-    if failed:
-        crash = getattr(failed[0].longrepr, "reprcrash", None)
-        run.result.failure = (crash.message if crash else failed[0].longreprtext).split("\n")[0]
+    if run.watch is not None and run.outlives_test:
+        run.watch.delete_new_topics()
     return run.result
 
 

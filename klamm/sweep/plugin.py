@@ -13,10 +13,14 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:  # As in `klamm.pytest_plugin`.
-    from klamm.sweep.report import Report
+    from klamm.sweep.report import Report, Summary
     from klamm.testing import Cluster
 
-SECONDS = 30.0
+SECONDS = 60.0
+
+WIDE = ("kafka_session", "kafka_module")
+"""The fixtures whose cluster outlives a test, the widest first."""
+FIXTURES = (*WIDE, "kafka")
 
 CLUSTER: "pytest.StashKey[Cluster]" = pytest.StashKey()
 """In the stash of a test: the running cluster that it uses. `klamm.pytest_fixtures` sets it."""
@@ -32,8 +36,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--klamm-sweep",
         action="store_true",
-        help="Repeat each test that uses the fixture `kafka`, make a different request fail each "
-        "time, and print which faults break the test.",
+        help="Repeat each test that uses a fixture of Klamm, with another fault each time, and "
+        "print which faults break the test.",
     )
     group.addoption(
         "--klamm-sweep-seconds",
@@ -42,10 +46,26 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         metavar="SECONDS",
         help=f"How long to try faults for each test, by default {SECONDS:g}.",
     )
+    group.addoption(
+        "--klamm-sweep-only",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="Try only the faults of this API (Produce) or with this outcome (rebalance). Can be "
+        "given several times.",
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.stash[REPORTS] = []
+    if only := config.getoption("klamm_sweep_only"):
+        from klamm.sweep.trials import CHOICES
+
+        if unknown := [name for name in only if name not in CHOICES]:
+            known = ", ".join(CHOICES)
+            raise pytest.UsageError(
+                f"--klamm-sweep-only: there is no {unknown[0]}; there are {known}"
+            )
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -64,39 +84,57 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, None]:
     is_wanted = item.config.getoption("klamm_sweep")
     for marker in reversed([*item.iter_markers("klamm")]):  # The closest one decides.
         is_wanted = marker.kwargs.get("sweep", is_wanted)
-    if is_wanted and "kafka" in getattr(item, "fixturenames", ()):
+    if is_wanted and any(name in getattr(item, "fixturenames", ()) for name in FIXTURES):
         from klamm.sweep.item import sweep
         from klamm.sweep.report import Report
 
         report = Report(item.nodeid)
         item.config.stash[REPORTS].append(report)
         try:
-            sweep(item, report, item.config.getoption("klamm_sweep_seconds"))
+            option = item.config.getoption
+            sweep(item, report, option("klamm_sweep_seconds"), option("klamm_sweep_only"))
         finally:
             if file := getattr(item.config, "workerinput", {}).get(FILE):
-                Path(file).write_text(json.dumps(_texts(item.config)))
+                Path(file).write_text(json.dumps(_summaries(item.config)))
     yield
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    has_found = any(has_found for _, has_found in _texts(session.config))
-    if session.exitstatus == pytest.ExitCode.OK and has_found:
-        session.exitstatus = pytest.ExitCode.TESTS_FAILED
+    if session.exitstatus == pytest.ExitCode.OK:
+        if any(summary.has_findings for summary in _summaries(session.config)):
+            session.exitstatus = pytest.ExitCode.TESTS_FAILED
+        elif _has_swept_nothing(session.config):
+            session.exitstatus = pytest.ExitCode.NO_TESTS_COLLECTED
 
 
 def pytest_terminal_summary(
     terminalreporter: "pytest.TerminalReporter", config: pytest.Config
 ) -> None:
-    if texts := _texts(config):
+    summaries = _summaries(config)
+    if summaries or _has_swept_nothing(config):
         terminalreporter.section("what breaks if Kafka fails")
-        for text, _ in texts:
-            terminalreporter.write_line(text)
+    if summaries:
+        from klamm.sweep.report import text_of
+
+        terminalreporter.write_line(text_of(summaries))
+    if _has_swept_nothing(config):
+        why = "all tests were left out" if summaries else f"no test uses {' or '.join(FIXTURES)}"
+        terminalreporter.write_line(f"Nothing was swept: {why}.")
 
 
-def _texts(config: pytest.Config) -> list[tuple[str, bool]]:
-    """The texts of all reports, and whether they have findings."""
-    texts = [(report.text(), bool(report.findings)) for report in config.stash[REPORTS]]
+def _has_swept_nothing(config: pytest.Config) -> bool:
+    """Whether a sweep was asked for in vain. A worker of pytest-xdist does not know."""
+    is_wanted = config.getoption("klamm_sweep") and not config.getoption("collectonly")
+    is_worker = hasattr(config, "workerinput")
+    return is_wanted and not is_worker and not any(one.is_swept for one in _summaries(config))
+
+
+def _summaries(config: pytest.Config) -> list["Summary"]:
+    """The reports of this process, and those of its workers."""
+    summaries = [report.summary() for report in config.stash[REPORTS]]
     if FROM_WORKERS in config.stash:
         for file in sorted(Path(config.stash[FROM_WORKERS].name).iterdir()):
-            texts += json.loads(file.read_text())
-    return texts
+            from klamm.sweep.report import Summary
+
+            summaries += (Summary(*values) for values in json.loads(file.read_text()))
+    return summaries

@@ -1,46 +1,28 @@
 """Runs a test again and again, with one fault each time. Pure: how it is run, and the clock, are
-arguments."""
+arguments.
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+    run with the fault ─▶ fails ─▶ finding? ─▶ again, with more time ─▶ without the fault ─▶ report
+"""
 
-from klamm.common.faults.recorded import RecordedRequest
-from klamm.sweep.report import Finding, Report
-from klamm.sweep.trials import Trial, is_tried, planned
-from klamm.sweep.verdict import NOT_LOOKED_AT
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 
-RUN_S, RUN_FACTOR = 10.0, 10.0
-"""With a fault, a test may take RUN_S and RUN_FACTOR times as long as without one."""
+from klamm.common.faults.fault import OF_GROUPS
+from klamm.sweep.judgement import Class, Failure, judged
+from klamm.sweep.report import Report
+from klamm.sweep.runs import Run, difference
+from klamm.sweep.trials import Scope, Trial, has_joined, planned
+from klamm.sweep.verdict import FactKind
 
-REST_S, REST_FACTOR = 1.0, 2.0
-"""After the end of the budget, a run may go on for as long as this, computed in the same way."""
+RUN_S, RUN_FACTOR = 5.0, 2.0
+"""With a fault, a test is stopped after RUN_S and RUN_FACTOR times its usual time."""
 
+REBALANCE_S = 7.0
+"""A rebalance may take this much more: two heartbeats of most clients."""
 
-@dataclass(slots=True)
-class Run:
-    """A run of the test."""
-
-    failure: str = ""
-    """The error. Empty if the test has passed."""
-    is_assertion: bool = False
-    """Whether the test itself has found something wrong, and not the code under test."""
-    is_skipped: bool = False
-    is_stopped: bool = False
-    """Whether it was stopped after its time limit."""
-    took_s: float = 0.0
-    """How long the test took, without what was done before and after it."""
-    requests: Sequence[RecordedRequest] = ()
-    """Only of runs without a fault."""
-    can_kill: bool = False
-    """Whether the test could do without one of the brokers."""
-    hits: int = 0
-    """How often the fault has happened."""
-    by_fixtures: int = 0
-    """How many requests that match the fault were sent before the test function began."""
-    timeline: str = ""
-    verdict: Sequence[str] = ()
-    """See `Finding`."""
-
+AGAIN_FACTOR = 2.5
+"""A run that repeats a failure has this many times as long, so that a test that is only slow, or a
+busy machine, is not taken for a consumer that is stuck."""
 
 RunTest = Callable[[Trial | None, float], Run]
 """Runs the test with a fault, or without one, with a timeout in seconds."""
@@ -51,105 +33,136 @@ def search(
     run: RunTest,
     now: Callable[[], float],
     seconds: float,
-    *,
-    with_final_errors: bool = True,
+    only: Collection[str] = (),
 ) -> None:
     """Find the faults that break a test, and fill its report.
-
-    Long because all runs share one budget.
 
     Args:
         report: Has what was found so far if `run` is interrupted.
         run: Runs the test.
         now: The time in seconds.
-        seconds: How long to try faults.
-        with_final_errors: Whether to try errors after which clients do not try again. This needs
-            runs that know `is_assertion`.
+        seconds: After this time, no further fault is begun.
+        only: See `Scope`.
     """
     deadline_s = now() + seconds
-    runs = [run(None, seconds)]
-    if not runs[0].is_stopped:
-        runs.append(run(None, seconds))
-    report.unsuitable = _unsuitable(runs, seconds)
+    usual = [run(None, seconds)]
+    if not usual[0].is_stopped and not usual[0].crashes:
+        usual.append(run(None, seconds))
+    report.unsuitable = _unsuitable(usual, seconds)
     if report.unsuitable:
         return
-    trials, report.differing = planned(
-        runs[0].requests, runs[1].requests, can_kill=all(without.can_kill for without in runs)
-    )
-    trials = [trial for trial in trials if with_final_errors or not trial.is_final]
+    names = [application.name for application in usual[0].applications]
+    if not has_joined(usual[0].requests):
+        report.without_group = names
+    scope = Scope(all(one.can_kill for one in usual), bool(names), only)
+    trials, report.differing = planned(usual[0].requests, usual[1].requests, scope)
+    if not trials:
+        report.unsuitable = _why_no_trials(report, only)
+        return
     report.planned = len(trials)
-    usual_s = max(without.took_s for without in runs)
-
-    def attempt(trial: Trial | None) -> Run | None:
-        """Returns None if there is no time for a run that shows something."""
-        limit_s = RUN_S + RUN_FACTOR * usual_s
-        left_s = max(0.0, deadline_s - now()) + REST_S + REST_FACTOR * usual_s
-        result = run(trial, min(limit_s, left_s))
-        return None if result.is_stopped and left_s < limit_s else result
-
-    is_data_in_order = not any(_facts(without) for without in runs)
-    found: set[object] = set()
-    told: set[object] = set()
+    searching = _Search(report, run, usual)
     for number, trial in enumerate(trials):
-        if trial.kind in found:
-            continue  # The same mistake, with the next request.
-        once = attempt(trial) if now() < deadline_s else None
-        if once is None:
-            report.left = [other.what for other in trials[number:] if other.kind not in found]
+        if now() >= deadline_s:
+            report.left = [one.what for one in trials[number:] if one.cause not in searching.failed]
             break
-        report.tried += 1
-        if _shows_mistake(trial, once):
-            again = attempt(trial)
-            if again is not None and _shows_mistake(trial, again):
-                found.add(trial.kind)
-                report.findings.append(_finding(trial, again))
-                check = attempt(None)
-                if check is not None and check.failure:
-                    report.findings.pop()
-                    report.later_failure = check.failure
-                    break
-            else:
-                report.irregular.append(trial.what)
-        elif is_data_in_order and trial.kind not in told and (facts := _unnoticed(trial, once)):
-            told.add(trial.kind)
-            report.unnoticed[trial.what] = facts
+        if trial.cause not in searching.failed:  # The same mistake, with another request.
+            searching.try_out(trial)
+        if report.later_failure:
+            break
     report.is_complete = True
+
+
+class _Search:
+    """The runs with faults."""
+
+    def __init__(self, report: Report, run: RunTest, usual: Sequence[Run]) -> None:
+        self._report, self._run, self._usual = report, run, usual
+        self._limit_s = RUN_S + RUN_FACTOR * max(one.took_s for one in usual)
+        self._is_data_in_order = not any(_harm(one) for one in usual)
+        self._has_just_failed = False
+        self.failed: set[object] = set()
+        """The causes of failures so far; see `Trial`."""
+        self._unnoticed: set[object] = set()
+
+    def try_out(self, trial: Trial) -> None:
+        """Run the test with a fault, and add what that shows to the report."""
+        report, follows_failure = self._report, self._has_just_failed
+        limit_s = self._limit_s + (REBALANCE_S if trial.fault.then in OF_GROUPS else 0)
+        once = self._run(trial, limit_s)
+        report.tried += 1
+        failure = judged(trial, once, self._usual)
+        self._has_just_failed = failure is not None
+        if failure is None:
+            self._note_harm(trial, once)
+            return
+        is_known = failure.class_ is Class.FINDING and any(
+            other.signature == failure.signature for other in report.findings
+        )
+        if is_known and not once.is_stopped:
+            failure = replace(failure, is_repeated=True)
+        elif failure.class_ is Class.FINDING or once.is_stopped:
+            # Until it is confirmed, it is a note: Ctrl-C may come first.
+            report.failures.append(failure.reclassed(Class.IRREGULAR))
+            again = judged(trial, self._run(trial, AGAIN_FACTOR * limit_s), self._usual)
+            report.failures.pop()
+            if again is None and once.is_stopped:
+                return  # It only needs more time.
+            follows_failure = again is not None
+            is_regular = again is not None and again.class_ is not Class.IRREGULAR
+            failure = again if again and is_regular else failure.reclassed(Class.IRREGULAR)
+        report.failures.append(failure)
+        if failure.class_ is not Class.IRREGULAR:
+            self.failed.add(trial.cause)
+        if follows_failure:
+            self._check_without_fault(failure)
+
+    def _check_without_fault(self, last: Failure) -> None:
+        """A failed run may leave something behind that lets all later runs fail."""
+        check = self._run(None, AGAIN_FACTOR * self._limit_s)
+        self._has_just_failed = False
+        if check.error is not None:
+            self._report.failures[-1] = last.reclassed(Class.IRREGULAR)
+            self._report.later_failure = str(check.error)
+
+    def _note_harm(self, trial: Trial, run: Run) -> None:
+        """What a fault has done to the data of a test that passes. After an error, the code may
+        rightly leave records out, unless it commits their input."""
+        data, lines = difference(self._usual, run), _harm(run)
+        if data.has_fewer and data.uncommitted == 0 and trial.fault.is_of_consumers:
+            lines += data.lines
+        if self._is_data_in_order and lines and trial.cause not in self._unnoticed:
+            self._unnoticed.add(trial.cause)
+            is_resent = any(fact.kind is FactKind.RESENT for fact in run.facts)
+            (self._report.resent if is_resent else self._report.unnoticed)[trial.what] = lines
+
+
+def _harm(run: Run) -> list[str]:
+    harmless = (FactKind.UNCHECKED, FactKind.MISSING, FactKind.READ_AGAIN)
+    return [fact.text for fact in run.facts if fact.kind not in harmless]
 
 
 def _unsuitable(runs: Sequence[Run], seconds: float) -> str:
     """Why a test cannot be searched, from its runs without faults; or empty."""
     if any(run.is_skipped for run in runs):
         return "since it is skipped"
+    for name, error in (crash for run in runs for crash in run.crashes):
+        return f"since the application {name} fails without faults: {error}"
     if any(run.is_stopped for run in runs):
         return (
             f"since a run without faults takes longer than {seconds:g} s, the time limit of its "
             "whole sweep"
         )
-    if failures := [run.failure for run in runs if run.failure]:
-        often = "fails" if len(failures) == len(runs) else "fails in one of two runs"
-        return f"since it {often} without faults: {failures[0]}"
+    if failed := [run for run in runs if run.error is not None]:
+        often = "fails" if len(failed) == len(runs) else "fails in one of two runs"
+        return f"since it {often} without faults: {failed[0].error}"
     if not any(run.requests for run in runs):
         return "since it has sent nothing to the cluster"
-    if not any(is_tried(request) for run in runs for request in run.requests):
-        return "since the code under test has not produced, committed or changed topics"
     return ""
 
 
-def _finding(trial: Trial, run: Run) -> Finding:
-    return Finding(trial, run.failure, run.timeline, run.verdict, run.by_fixtures)
-
-
-def _shows_mistake(trial: Trial, run: Run) -> bool:
-    """After a final error, the code under test is right to fail; but if it does not, the test must
-    find everything in order."""
-    return bool(run.failure and run.hits and (run.is_assertion or not trial.is_final))
-
-
-def _unnoticed(trial: Trial, run: Run) -> list[str]:
-    """What a fault has done to the data of a test that passes. After a final error, records are
-    rightly missing."""
-    return [] if run.failure or trial.is_final else _facts(run)
-
-
-def _facts(run: Run) -> list[str]:
-    return [line for line in run.verdict if not line.startswith(NOT_LOOKED_AT)]
+def _why_no_trials(report: Report, only: Collection[str]) -> str:
+    if report.without_group:
+        return f"since the application {report.without_group[0]} has not joined a consumer group"
+    if only:
+        return f"since no fault of {', '.join(only)} is possible with its requests"
+    return "since the code under test has not produced, fetched, committed or changed topics"

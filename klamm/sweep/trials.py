@@ -1,45 +1,104 @@
 """Derives from the requests of a test which faults to try, in which order. Pure.
 
+Each kind of fault is tried once before any is tried twice.
+
 Requests are told apart by what they are about, and by their order among those like them, never by
 time: so the next run meets the same ones. Names that are new in each run, as `orders-7f3a`, stand
 for the first new topic, the second one, … Faults then do not name them, but count all requests of
 that API. Partitions are not told apart: a producer without keys chooses them anew in each run.
 """
 
+import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
-from klamm.common.faults.fault import BROKER_KILLED, RESPONSE_LOST, TEST_PRODUCER, Fault
+from klamm.common.faults.fault import (
+    APPLICATION_KILLED,
+    APPLICATION_STOPPED,
+    BEFORE,
+    BROKER_KILLED,
+    MEMBER_EXPELLED,
+    NO_KEY,
+    NULL_HEADER,
+    OBSERVER,
+    ODD_RECORDS,
+    OF_APPLICATIONS,
+    OF_GROUPS,
+    PRODUCTION_LOG,
+    REBALANCE,
+    RESPONSE_LATE,
+    RESPONSE_LOST,
+    TOMBSTONE,
+    Fault,
+)
 from klamm.common.faults.recorded import RecordedRequest
+from klamm.sweep.runs import inputs, is_of_code, outputs
 
-_TRY_AGAIN, _DENIED = "COORDINATOR_LOAD_IN_PROGRESS", "TOPIC_AUTHORIZATION_FAILED"
-_REBALANCE = "REBALANCE_IN_PROGRESS"
-"""Not UNKNOWN_MEMBER_ID: the broker would still know the member, and others would wait for it."""
+LATE_MS = 1_000
+"""By how much a late partition is late."""
+NAME_MAX = 30
+"""How many characters of a name are shown."""
 
-TROUBLES: Mapping[str, Sequence[str]] = {
-    "Produce": (RESPONSE_LOST, "NOT_ENOUGH_REPLICAS", _DENIED, BROKER_KILLED),
-    "EndTxn": (RESPONSE_LOST, _TRY_AGAIN, "PRODUCER_FENCED", BROKER_KILLED),
-    "TxnOffsetCommit": (RESPONSE_LOST, _TRY_AGAIN, _REBALANCE, BROKER_KILLED),
-    "OffsetCommit": (RESPONSE_LOST, _TRY_AGAIN, _REBALANCE, BROKER_KILLED),
-    "CreateTopics": (RESPONSE_LOST,),
-    "CreatePartitions": (RESPONSE_LOST,),
-    "DeleteRecords": (RESPONSE_LOST,),
-    "DeleteTopics": (RESPONSE_LOST,),
-}
-"""What is tried with requests of each API, the most telling first: it was done, but the client does
-not know; an error after which clients try again; an error that is final; and last what takes
-longest: it was done, but the broker is dead. Other requests change nothing that a test could see:
-clients repeat them.
+_LOADING, _DENIED = "COORDINATOR_LOAD_IN_PROGRESS", "TOPIC_AUTHORIZATION_FAILED"
+_TOO_FEW = "NOT_ENOUGH_REPLICAS"
+"""Not NOT_LEADER_OR_FOLLOWER: that also refuses the requests that are under way, so it would not
+show what happens if later records overtake a retry."""
+_MEMBERSHIP = (
+    "JoinGroup",
+    "Heartbeat",
+    "ConsumerGroupHeartbeat",
+    "OffsetCommit",
+    "TxnOffsetCommit",
+)
 
-Produce does not get NOT_LEADER_OR_FOLLOWER: that also refuses the requests that are under way, so
-it would not show what happens if later records overtake a retry."""
 
-_APIS = list(TROUBLES)
-_AFTER_IT = (RESPONSE_LOST, BROKER_KILLED)
-"""These happen only to requests that were carried out without an error."""
-_FINAL = 2
-"""The place of the final error in a row of TROUBLES."""
+class Kind(NamedTuple):
+    """A kind of fault: fields of `Fault`."""
+
+    api: str | None
+    then: str
+    when: str | None = None
+    times: int | None = 1
+
+
+KINDS = (
+    Kind("Produce", RESPONSE_LOST),
+    Kind("Produce", _DENIED),
+    Kind("Fetch", REBALANCE),
+    Kind("Produce", APPLICATION_KILLED, BEFORE),
+    Kind(None, PRODUCTION_LOG, times=None),
+    Kind("Produce", TOMBSTONE),
+    Kind("Fetch", APPLICATION_STOPPED),
+    *(Kind(api, MEMBER_EXPELLED, BEFORE) for api in ("OffsetCommit", "TxnOffsetCommit")),
+    *(Kind(api, APPLICATION_KILLED) for api in ("OffsetCommit", "EndTxn")),
+    Kind("Produce", NULL_HEADER),
+    Kind("Produce", NO_KEY),
+    Kind("Produce", _TOO_FEW),
+    *(Kind(api, "REBALANCE_IN_PROGRESS") for api in ("OffsetCommit", "TxnOffsetCommit")),
+    *(Kind(api, _LOADING, times=3) for api in ("OffsetCommit", "TxnOffsetCommit", "EndTxn")),
+    *(Kind(api, RESPONSE_LOST) for api in ("EndTxn", "TxnOffsetCommit", "OffsetCommit")),
+    Kind("Produce", REBALANCE, BEFORE),
+    Kind("Produce", APPLICATION_STOPPED, BEFORE),
+    Kind("Fetch", MEMBER_EXPELLED),
+    *(Kind(api, APPLICATION_KILLED, BEFORE) for api in ("OffsetCommit", "EndTxn")),
+    *(Kind(api, APPLICATION_KILLED) for api in ("Produce", "Fetch")),
+    Kind("EndTxn", "PRODUCER_FENCED"),
+    Kind("Fetch", RESPONSE_LATE, times=None),
+    Kind("Produce", _TOO_FEW, times=3),
+    *(Kind(api, _LOADING) for api in ("OffsetCommit", "TxnOffsetCommit", "EndTxn")),
+    *(
+        Kind(api, RESPONSE_LOST)
+        for api in ("CreateTopics", "CreatePartitions", "DeleteRecords", "DeleteTopics")
+    ),
+    *(Kind(api, BROKER_KILLED) for api in ("Produce", "EndTxn", "TxnOffsetCommit", "OffsetCommit")),
+)
+"""What is tried, the most telling and the cheapest first. Other requests change nothing that a test
+could see: clients repeat them."""
+
+CHOICES = tuple(dict.fromkeys(name for kind in KINDS for name in kind[:2] if name))
+"""The APIs and outcomes to which a sweep can be limited."""
 
 Name = tuple[str, str]
 """The name of a client, topic, group or transactional id, after its kind: a field of `Fault`."""
@@ -54,48 +113,173 @@ class Trial:
 
     fault: Fault
     what: str
-    """For example: the response to the 3rd Produce to payments is lost."""
-    is_final: bool
-    """Whether the client gets an error after which it does not try again."""
-    kind: object
-    """Equal for the same fault of similar requests. A killed broker also loses its response."""
+    """For example: the response to the 3rd Produce for payments is lost."""
+    cause: object
+    """Equal for faults that would show the same mistake: those of similar requests with the same
+    outcome. A killed broker also loses its response."""
+    is_input: bool = False
+    """Whether the request is a Produce of records that the code under test then fetches."""
+    feeds_code: bool = False
+    """Whether that is the test's set-up for certain, because the code under test is another
+    process, or writes its results elsewhere."""
+
+
+class Scope(NamedTuple):
+    """Which faults are possible and wanted."""
+
+    can_kill_brokers: bool = False
+    has_applications: bool = False
+    only: Collection[str] = ()
+    """Some of CHOICES; empty for all."""
 
 
 def planned(
-    first: Sequence[RecordedRequest], second: Sequence[RecordedRequest], *, can_kill: bool = False
+    first: Sequence[RecordedRequest], second: Sequence[RecordedRequest], scope: Scope
 ) -> tuple[list[Trial], list[str]]:
     """The faults to try, in order, from the requests of two runs without faults. Also returns
-    descriptions of what differs between the runs. `can_kill`: whether brokers may be killed."""
-    lasting = _names(first) & _names(second)
-    ours, theirs = _similar(first, lasting), _similar(second, lasting)
-    trials: list[tuple[tuple[int, ...], Trial]] = []
-    for kind, requests in ours.items():
-        for number, (index, subject) in enumerate(requests[: len(theirs.get(kind, ()))]):
-            api, names = subject
-            for rank, then in enumerate(TROUBLES[api]):
-                if then in _AFTER_IT and not first[index].is_done:
-                    continue
-                if then == BROKER_KILLED and not can_kill:
-                    continue
-                fault = _fault(first, index, dict(lasting.intersection(names)), then)
-                cause = RESPONSE_LOST if then in _AFTER_IT else then
-                what = _sentence(subject, number + 1, then)
-                trial = Trial(fault, what, is_final=rank == _FINAL, kind=(kind, cause))
-                # What breaks the second request of a kind mostly breaks the first.
-                order = (then == BROKER_KILLED, number, rank, _APIS.index(api))
-                trials.append((order, trial))
-    trials.sort(key=lambda ranked: ranked[0])
-    return [trial for _, trial in trials], list(_differences(ours, theirs))
+    descriptions of what differs between the runs."""
+    plan = _Plan(first, second, scope)
+    ranked = [
+        ((trial.feeds_code, turn, rank), trial)
+        for rank, kind in enumerate(KINDS)
+        if plan.allows(kind)
+        for turn, trial in enumerate(sorted(plan.trials(kind), key=lambda one: one.feeds_code))
+    ]
+    return [trial for _, trial in sorted(ranked, key=lambda row: row[0])], [*plan.differences()]
 
 
-def is_tried(request: RecordedRequest) -> bool:
-    """Whether it is from the code under test, and changes something."""
-    return request.api in TROUBLES and request.client_id != TEST_PRODUCER
+def has_joined(requests: Sequence[RecordedRequest]) -> bool:
+    """Whether the code under test has used a consumer group."""
+    return any(request.api in _MEMBERSHIP and is_of_code(request) for request in requests)
+
+
+class _Plan:
+    """The requests that two runs have in common."""
+
+    def __init__(
+        self, first: Sequence[RecordedRequest], second: Sequence[RecordedRequest], scope: Scope
+    ) -> None:
+        self._requests, self._second, self._scope = first, second, scope
+        self._names_of_second = _names(second)
+        self._lasting = _names(first) & self._names_of_second
+        self._ours, self._theirs = _similar(first, self._lasting), _similar(second, self._lasting)
+        self._inputs, self._outputs = inputs(first), outputs(first)
+
+    def allows(self, kind: Kind) -> bool:
+        scope = self._scope
+        if scope.only and kind.api not in scope.only and kind.then not in scope.only:
+            return False
+        if kind.then in OF_APPLICATIONS and not scope.has_applications:
+            return False
+        if kind.then in (*OF_GROUPS, *OF_APPLICATIONS):
+            return has_joined(self._requests)
+        return kind.then != BROKER_KILLED or scope.can_kill_brokers
+
+    def trials(self, kind: Kind) -> Iterator[Trial]:
+        """The faults of a kind: first those of the first request about each subject."""
+        if kind.then == PRODUCTION_LOG:
+            if self._inputs:
+                what = "logs begin at a large offset, have gaps, and end with a transaction marker"
+                yield Trial(Fault(then=PRODUCTION_LOG, times=None), what, kind)
+            return
+        if kind.then == RESPONSE_LATE:
+            yield from self._late_partitions()
+            return
+        candidates = [
+            (number, index, subject, similar)
+            for similar, requests in self._ours.items()
+            if similar[0] == kind.api
+            for number, (index, subject) in enumerate(
+                requests[: len(self._theirs.get(similar, ()))]
+            )
+        ]
+        for number, index, subject, similar in sorted(candidates, key=lambda row: row[:2]):
+            request, topic = self._requests[index], dict(subject[1]).get("topic")
+            is_input = topic in self._inputs
+            if not _applies(kind, request, is_input=is_input):
+                continue
+            selectors = dict(self._lasting.intersection(subject[1]))
+            fault = _fault(self._requests, index, selectors, kind)
+            what = _sentence(kind, f"the {_ordinal(number + 1)} {self._request(subject)}")
+            cause = similar, RESPONSE_LOST if kind.then == BROKER_KILLED else kind.then, kind.when
+            is_input &= kind.api == "Produce" and kind.then not in ODD_RECORDS
+            feeds = is_input and (self._scope.has_applications or bool(self._outputs))
+            yield Trial(fault, what, cause, is_input, feeds)
+
+    def _late_partitions(self) -> Iterator[Trial]:
+        """For each input that has records in several partitions: the first of them is late."""
+        for topic in sorted(self._inputs):
+            numbers = _partitions(self._requests, topic)
+            is_lasting = ("topic", topic) in self._lasting
+            if len(numbers) > 1 and (not is_lasting or numbers == _partitions(self._second, topic)):
+                fault = Fault(
+                    api="Fetch",
+                    topic=topic if is_lasting else None,
+                    partition=min(numbers),
+                    then=RESPONSE_LATE,
+                    delay_ms=LATE_MS,
+                    times=None,
+                )
+                name = self._name(("topic", topic))
+                what = f"partition {min(numbers)} of {name} comes {LATE_MS / 1_000:g} s late"
+                yield Trial(fault, what, fault)
+
+    def differences(self) -> Iterator[str]:
+        for similar in self._ours | self._theirs:
+            few, many = sorted(
+                (self._ours.get(similar, []), self._theirs.get(similar, [])), key=len
+            )
+            index, subject = many[0]
+            is_own = many is not self._ours.get(similar) or is_of_code(self._requests[index])
+            if len(few) != len(many) and subject[0] != "Fetch" and is_own:
+                yield f"{self._request(subject)}, {len(few)} or {len(many)} times"
+
+    def _request(self, subject: Subject) -> str:
+        api, names = subject
+        shown = (self._name(name) for name in names if name[0] != "client_id")
+        about = " and ".join(dict.fromkeys(shown))
+        return f"{api} for {about}" if about else api
+
+    def _name(self, name: Name) -> str:
+        """A name that is true in every run, and short."""
+        text = name[1]
+        others = [other for kind, other in self._names_of_second if kind == name[0]]
+        if others and text not in others:
+            words = re.findall(r"[^\W_]+[\W_]*|[\W_]+", text)
+            while words and not any(other.startswith("".join(words)) for other in others):
+                words.pop()
+            text = f"{''.join(words)[:NAME_MAX]}*"
+        return text if len(text) <= NAME_MAX + 1 else f"{text[:NAME_MAX]}…"
+
+
+def _applies(kind: Kind, request: RecordedRequest, *, is_input: bool) -> bool:
+    """Whether a kind of fault is tried at a request, about an input topic or another subject."""
+    if kind.then in ODD_RECORDS:
+        return is_input
+    if not is_of_code(request) or (_needs_success(kind) and not request.is_done):
+        return False
+    if kind.then in (*OF_GROUPS, *OF_APPLICATIONS) and kind.api in ("Fetch", "Produce"):
+        return is_input == (kind.api == "Fetch")
+    return True
+
+
+def _needs_success(kind: Kind) -> bool:
+    """Whether the fault happens only to requests that were carried out without an error."""
+    if kind.then in (*OF_GROUPS, *OF_APPLICATIONS):
+        return kind.when != BEFORE
+    return kind.then in (RESPONSE_LOST, BROKER_KILLED)
+
+
+def _partitions(requests: Sequence[RecordedRequest], topic: str) -> set[int]:
+    """The partitions of a topic that have got records."""
+    places = (place for one in requests if one.api == "Produce" for place in one.places)
+    return {int(str(place["partition"])) for place in places if place["topic"] == topic}
 
 
 def _subjects(request: RecordedRequest) -> Iterator[Subject]:
-    """One for each topic of a request of the code under test, if faults of it are tried."""
-    if not is_tried(request):
+    """One for each topic of a request, if faults of it may be tried."""
+    is_empty = request.api == "Fetch" and not request.is_done
+    if request.api not in CHOICES or request.client_id == OBSERVER or is_empty:
         return
     client = ("client_id", request.client_id)
     for named in dict.fromkeys(
@@ -130,54 +314,53 @@ def _similar(requests: Sequence[RecordedRequest], lasting: Collection[Name]) -> 
     return dict(similar)
 
 
-def _differences(ours: Similar, theirs: Similar) -> Iterator[str]:
-    for kind in ours | theirs:
-        few, many = sorted((ours.get(kind, []), theirs.get(kind, [])), key=len)
-        if len(few) != len(many):
-            _, subject = many[0]
-            yield f"{_request(subject)}, {len(few)} or {len(many)} times"
-
-
 def _fault(
-    requests: Sequence[RecordedRequest], index: int, selectors: dict[str, str], then: str
+    requests: Sequence[RecordedRequest], index: int, selectors: dict[str, str], kind: Kind
 ) -> Fault:
-    """The fault that affects only this request, with as few selectors as that needs."""
-    api = requests[index].api
+    """The fault that begins with this request, with as few selectors as that needs."""
 
     def selected(by: Mapping[str, str]) -> list[int]:
         return [
             number
             for number, request in enumerate(requests)
-            if request.api == api
-            and (request.is_done or then not in _AFTER_IT)
+            if request.api == kind.api
+            and request.client_id != OBSERVER
+            and (request.is_done or not _needs_success(kind))
             and by.get("client_id", request.client_id) == request.client_id
             and any(
-                all(place.get(kind) == name for kind, name in by.items() if kind != "client_id")
+                all(place.get(field) == name for field, name in by.items() if field != "client_id")
                 for place in request.places
             )
         ]
 
+    selectors = {field: name for field, name in sorted(selectors.items()) if name}
     wanted = selected(selectors)
-    for kind in tuple(selectors):
-        fewer = {other: name for other, name in selectors.items() if other != kind}
+    for field in tuple(selectors):
+        fewer = {other: name for other, name in selectors.items() if other != field}
         if selected(fewer) == wanted:
             selectors = fewer
-    return Fault.from_dict({"api": api, **selectors, "then": then, "after": wanted.index(index)})
+    return Fault.from_dict({**kind._asdict(), **selectors, "after": wanted.index(index)})
 
 
-def _sentence(subject: Subject, number: int, then: str) -> str:
-    request = f"the {_ordinal(number)} {_request(subject)}"
-    if then == RESPONSE_LOST:
-        return f"the response to {request} is lost"
-    if then == BROKER_KILLED:
-        return f"a broker is killed when it has handled {request}"
-    return f"{request} gets {then}"
+_SENTENCES = {
+    RESPONSE_LOST: "the response to {request} is lost",
+    BROKER_KILLED: "a broker is killed when it has handled {request}",
+    REBALANCE: "the group rebalances {when} {request}",
+    MEMBER_EXPELLED: "the consumer is expelled {when} {request}",
+    APPLICATION_KILLED: "the application is killed {when} {request}",
+    APPLICATION_STOPPED: "the application gets SIGTERM {when} {request}",
+    TOMBSTONE: "a tombstone comes before {request}",
+    NO_KEY: "the records of {request} have no key",
+    NULL_HEADER: "the records of {request} have a header without a value",
+}
 
 
-def _request(subject: Subject) -> str:
-    api, names = subject
-    about = " and ".join(dict.fromkeys(name for kind, name in names if kind != "client_id"))
-    return f"{api} for {about}" if about else api
+def _sentence(kind: Kind, request: str) -> str:
+    if kind.then in _SENTENCES:
+        during = kind.api == "Produce" and kind.then != APPLICATION_KILLED
+        when = "after" if kind.when != BEFORE else "during" if during else "before"
+        return _SENTENCES[kind.then].format(request=request, when=when)
+    return f"{request} gets {kind.then}{'' if kind.times == 1 else f', {kind.times} times'}"
 
 
 def _ordinal(number: int) -> str:

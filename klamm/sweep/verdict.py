@@ -13,7 +13,9 @@ from base64 import b64decode
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from itertools import pairwise
+from math import inf
 from typing import NamedTuple
 
 from klamm.common.faults.fault import (
@@ -62,6 +64,37 @@ _ERRORS = (RESPONSE_LOST, BROKER_KILLED)
 """The faults after which a producer reports an error to the application, unless it retries."""
 
 
+class FactKind(Enum):
+    """The facts that decide whether a failure is a finding."""
+
+    MISSING = auto()
+    """A refused record is in no log."""
+    RESENT = auto()
+    """A producer that is not idempotent has stored its own retry."""
+    READ_AGAIN = auto()
+    """A client has read records again, because it could not commit."""
+    UNCHECKED = auto()
+    """No fact: some data could not be looked at."""
+    OTHER = auto()
+
+
+class Fact(NamedTuple):
+    """Something that went wrong with the data."""
+
+    kind: FactKind
+    text: str
+    """One sentence."""
+
+
+class TopicContents(NamedTuple):
+    """What a topic has after a test, without aborted and open transactions."""
+
+    values: Counter[bytes | None]
+    uncommitted: int
+    """The number of records that are after the committed offsets of all groups."""
+    is_transactional: bool
+
+
 class Batch(NamedTuple):
     """A batch of a log, with its records decoded."""
 
@@ -85,33 +118,62 @@ class Evidence:
     """In milliseconds since the Unix epoch."""
 
 
-def verdict(evidence: Evidence) -> list[str]:
-    """What went wrong, a line for each fact. Nothing that is not certain."""
+def facts(evidence: Evidence) -> list[Fact]:
+    """What went wrong. Nothing that is not certain."""
+    topics = _topics(evidence)
+    found = [Fact(FactKind.OTHER, text) for text in _open_transactions(topics, evidence.now_ms)]
+    for index, affected in enumerate(evidence.noticed):
+        if isinstance(affected, AffectedPartition) and affected.topic in topics:
+            if affected.group:
+                again = _of_commit(affected, evidence.noticed[index + 1 :])
+                found += (Fact(FactKind.READ_AGAIN, text) for text in again)
+            else:
+                found += _of_produce(topics[affected.topic], affected)
+    reads = [start for start in evidence.noticed if isinstance(start, ReadStart)]
+    if evidence.knows_reads and reads:
+        found += (Fact(FactKind.OTHER, text) for text in _never_read(topics, reads))
+    for name, topic in topics.items():
+        if not _is_internal(name):
+            found += (Fact(FactKind.RESENT, text) for text in _repeated_at_new_leader(topic))
+    found = list(dict.fromkeys(found))
+    if len(found) > LINES_MAX:
+        found[LINES_MAX:] = [Fact(FactKind.OTHER, f"… and {len(found) - LINES_MAX} more")]
+    for why in dict.fromkeys(evidence.unread.values()):
+        places = [str(place) for place, reason in evidence.unread.items() if reason == why]
+        found.append(Fact(FactKind.UNCHECKED, f"{NOT_LOOKED_AT} {some(places)}, since {why}."))
+    return found
+
+
+def contents(evidence: Evidence) -> dict[str, TopicContents]:
+    """What the topics have, without internal ones and those that could not be read completely."""
+    topics, ends = _topics(evidence), Counter[TopicPartition]()
+    for (_, place), offset in _committed(topics).items():
+        ends[place] = max(ends[place], offset)
+    unread = {place.topic for place in evidence.unread}
+    found = {}
+    for name, topic in topics.items():
+        stored = [
+            one
+            for log in topic.logs.values()
+            for one in log
+            if one.record.offset < topic.open.get(one.header.producer_id, {}).get(one.place, inf)
+        ]
+        if not _is_internal(name) and name not in unread:
+            found[name] = TopicContents(
+                Counter(one.record.value for one in stored),
+                sum(one.record.offset >= ends[one.place] for one in stored),
+                any(one.header.is_transactional for one in stored),
+            )
+    return found
+
+
+def _topics(evidence: Evidence) -> dict[str, "_Topic"]:
     topics: dict[str, _Topic] = defaultdict(_Topic)
     for place, batches in sorted(evidence.logs.items()):
         topics[place.topic].add(place, batches)
     for place in evidence.unread:
         topics[place.topic].is_whole = False
-    lines = [*_open_transactions(topics, evidence.now_ms)]
-    for index, affected in enumerate(evidence.noticed):
-        if isinstance(affected, AffectedPartition) and affected.topic in topics:
-            if affected.group:
-                lines += _of_commit(affected, evidence.noticed[index + 1 :])
-            else:
-                lines += _of_produce(topics[affected.topic], affected)
-    reads = [start for start in evidence.noticed if isinstance(start, ReadStart)]
-    if evidence.knows_reads and reads:
-        lines += _never_read(topics, reads)
-    for name, topic in topics.items():
-        if not _is_internal(name):
-            lines += _repeated_at_new_leader(topic)
-    lines = list(dict.fromkeys(lines))
-    if len(lines) > LINES_MAX:
-        lines[LINES_MAX:] = [f"… and {len(lines) - LINES_MAX} more"]
-    for why in dict.fromkeys(evidence.unread.values()):
-        places = [str(place) for place, reason in evidence.unread.items() if reason == why]
-        lines.append(f"{NOT_LOOKED_AT} {_some(places)}, since {why}.")
-    return lines
+    return topics
 
 
 class _Stored(NamedTuple):
@@ -187,7 +249,7 @@ def _open_transactions(topics: Mapping[str, _Topic], now_ms: int) -> Iterator[st
             yield (
                 f"The transaction of {name} (producer {producer_id}) has been open for "
                 f"{max(0, now_ms - since_ms) / 1_000:.1f} s. Consumers with read_committed get "
-                f"nothing from {_some(starts)} on."
+                f"nothing from {some(starts)} on."
             )
 
 
@@ -258,7 +320,7 @@ def _string(data: bytes) -> tuple[str, bytes]:
     return data[2:end].decode(errors="replace"), data[end:]
 
 
-def _of_produce(topic: _Topic, affected: AffectedPartition) -> Iterator[str]:
+def _of_produce(topic: _Topic, affected: AffectedPartition) -> Iterator[Fact]:
     """What became of the records in a request that a fault has affected."""
     place = TopicPartition(affected.topic, affected.partition)
     try:
@@ -280,10 +342,11 @@ def _refusal(then: str) -> str | None:
 
 def _repeated(
     topic: _Topic, place: TopicPartition, affected: AffectedPartition, sent: Sequence[Record]
-) -> Iterator[str]:
+) -> Iterator[Fact]:
     """Records that were stored, but the client did not know, and sent them again."""
     why = _UNANSWERED[affected.then]
     twice: list[str] = []
+    sent_anew: list[str] = []
     for (content, created_ms), number in Counter(
         (_content(record), record.timestamp_ms) for record in sent
     ).items():
@@ -296,7 +359,7 @@ def _repeated(
             and one.record.offset >= affected.offset
         ]
         if len(same) > number:
-            twice.append(f"{_text(content)} at offsets {same[0]} and {same[-1]}")
+            twice.append(f"{_text(content)} at offsets {same[0]} and {same[number]}")
         elif (
             affected.then in _ERRORS
             and len(same) == number == 1
@@ -308,12 +371,16 @@ def _repeated(
             later_ms = other.record.timestamp_ms - created_ms
             where = "" if other.place == place else f" of {other.place}"
             if later_ms > 0:
-                yield (
-                    f"{place} has {_text(content)} at offset {same[0]}, and an equal record is at "
-                    f"offset {other.record.offset}{where}, created {later_ms} ms later: {why}."
+                sent_anew.append(
+                    f"{_text(content)} at offset {same[0]}, and an equal record is at offset "
+                    f"{other.record.offset}{where}, created {later_ms} ms later"
                 )
+    if sent_anew:
+        more = f"; the same for {len(sent_anew) - 1} more" if len(sent_anew) > 1 else ""
+        yield Fact(FactKind.OTHER, f"{place} has {sent_anew[0]}{more}: {why}.")
     if twice:
-        yield f"{place} has records twice, {_some(twice)}: {why}, and the client sent it again."
+        text = f"{place} has records twice, {some(twice)}: {why}, and the client sent it again."
+        yield Fact(FactKind.RESENT, text)
 
 
 def _refused(
@@ -322,13 +389,15 @@ def _refused(
     affected: AffectedPartition,
     sent: Sequence[Record],
     why: str,
-) -> Iterator[str]:
+) -> Iterator[Fact]:
     """Records that were not stored when they were first sent."""
     missing = [record for record in sent if not topic.equal.get(_content(record))]
     if missing:
-        names = _some([_text(_content(record)) for record in missing])
+        names = some([_text(_content(record)) for record in missing])
         if topic.is_whole:
-            yield f"{affected.topic} does not have {names}: the Produce {why}."
+            yield Fact(
+                FactKind.MISSING, f"{affected.topic} does not have {names}: the Produce {why}."
+            )
         return
     first = sent[0]
     again = [
@@ -348,15 +417,17 @@ def _refused(
         and one.record.timestamp_ms >= first.timestamp_ms
     ]
     if passed:
-        yield (
+        yield Fact(
+            FactKind.OTHER,
             f"{place} has {_text(_content(first))} at offset {again[0].record.offset}, after later "
-            f"records, {_some(passed)}: its first Produce {why}."
+            f"records, {some(passed)}: its first Produce {why}.",
         )
 
 
 def _repeated_at_new_leader(topic: _Topic) -> Iterator[str]:
     """Records that a client has sent to a leader, and again to the next one. They have the same
     time, and their producer is not idempotent."""
+    twice: dict[TopicPartition, list[str]] = defaultdict(list)
     for content, equal in topic.equal.items():
         for one, other in pairwise(equal):
             if (
@@ -365,17 +436,22 @@ def _repeated_at_new_leader(topic: _Topic) -> Iterator[str]:
                 and one.header.producer_id == other.header.producer_id == NO_PRODUCER_ID
                 and one.header.leader_epoch < other.header.leader_epoch
             ):
-                yield (
-                    f"{one.place} has {_text(content)} twice, at offsets {one.record.offset} and "
-                    f"{other.record.offset}: the leader has changed between them."
-                )
+                offsets = f"{one.record.offset} and {other.record.offset}"
+                twice[one.place].append(f"{_text(content)} twice, at offsets {offsets}")
+    for place, texts in twice.items():
+        yield f"{place} has {some(texts)}: the leader has changed between them."
 
 
 def _text(content: Content) -> str:
     """A record as people know it: by its value."""
     key, value, _ = content
+    return f"the tombstone of {key!r}" if value is None else value_text(value)
+
+
+def value_text(value: bytes | None) -> str:
+    """A record's value, short and in quotation marks."""
     if value is None:
-        return f"the tombstone of {key!r}"
+        return "a tombstone"
     try:
         text = value.decode()
     except UnicodeDecodeError:
@@ -383,7 +459,8 @@ def _text(content: Content) -> str:
     return f'"{text}"' if len(text) <= TEXT_MAX else f'"{text[:TEXT_MAX]}…"'
 
 
-def _some(names: Sequence[str]) -> str:
+def some(names: Sequence[str]) -> str:
+    """At least one name as a list in English, which ends with how many more there are."""
     more = len(names) - NAMED_MAX
     *others, last = names if more <= 0 else (*names[:NAMED_MAX], f"{more} more")
     return f"{', '.join(others)} and {last}" if others else last

@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import Any
 
 import pytest
@@ -38,11 +39,11 @@ class Reader:
         self.consumer = Consumer(
             {**kafka.client_settings, **fixed, "fetch.wait.max.ms": 20, **settings}
         )
-        callbacks = {
-            f"on_{name}": lambda _, partitions, name=name: partitions and self.events.append(name)
-            for name in ("assign", "revoke", "lost")
-        }
+        callbacks = {f"on_{name}": partial(self._on, name) for name in ("assign", "revoke", "lost")}
         self.consumer.subscribe(["orders"], **callbacks)
+
+    def _on(self, event: str, _: Consumer, partitions: list[TopicPartition]) -> None:
+        self.events += [event] if partitions else []
 
     def until(self, count: int) -> list[str]:
         """Poll until there are that many events, and return them."""
@@ -116,7 +117,7 @@ signal.signal(signal.SIGTERM, lambda *_: signals.append(1))
 consumer.subscribe(["orders"])
 print("started")
 while not signals:
-    if order := consumer.poll(0.05):
+    if (order := consumer.poll(0.05)) is not None:
         producer.produce("copies", order.value())
         producer.flush()
         consumer.commit(order, asynchronous=False)
@@ -166,6 +167,16 @@ def test_a_production_log_begins_at_a_large_offset_and_has_gaps(kafka: Cluster) 
     assert kafka.records("orders", "offset", "value") == expected
     with kafka.killed(kafka.leader("orders")):
         assert kafka.records("orders", "offset", "value") == expected
+
+
+def test_a_marker_at_the_end_of_a_log_is_no_lag(kafka: Cluster) -> None:
+    kafka.fault(then="production log", times=None)
+    with reading(kafka, CLASSIC) as reader:
+        reader.until(2)
+        assert reader.last is not None
+        assert kafka.group("shop").lag > 0
+        reader.consumer.commit(message=reader.last, asynchronous=False)
+        assert kafka.group("shop").lag == 0
 
 
 @pytest.mark.parametrize(

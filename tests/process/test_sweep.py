@@ -1,7 +1,6 @@
 """`pytest --klamm-sweep`, as other projects use it."""
 
 import os
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -55,10 +54,34 @@ RUNS = []
 def test_it_is_interrupted(kafka):
     kafka.create_topic("orders")
     RUNS.append(kafka)
-    if len(RUNS) == 5:
+    if len(RUNS) == 4:
         raise KeyboardInterrupt
     order(kafka, "two pears")
     assert kafka.records("orders") == ["two pears"]
+"""
+
+OF_THE_SESSION = """
+import shop
+from confluent_kafka import Consumer
+
+
+@pytest.fixture(scope="session")
+def servers(kafka_session):
+    kafka_session.create_topic("kept")
+    return kafka_session.bootstrap_servers
+
+
+def test_with_a_topic_of_its_own(servers, kafka_session):
+    kafka_session.create_topic("orders")
+    kafka_session.produce("orders", "two pears")
+    config = {"bootstrap.servers": servers, "group.id": "shop", "auto.offset.reset": "earliest"}
+    consumer = Consumer({**config, "fetch.wait.max.ms": 10})
+    consumer.subscribe(["orders"])
+    try:
+        assert shop.read(consumer) == "two pears"
+    finally:
+        consumer.close()
+    assert kafka_session.topics("kept")
 """
 
 
@@ -77,13 +100,13 @@ def run(directory: Path, tests: str, *options: str) -> subprocess.CompletedProce
 
 
 def test_it_finds_the_lost_response_and_how_to_repeat_it(tmp_path: Path) -> None:
-    done = run(tmp_path, TWICE.replace("LINE", LINE))
+    done = run(tmp_path, TWICE.replace("LINE", LINE), "--klamm-sweep-only=response lost")
     assert done.returncode == pytest.ExitCode.TESTS_FAILED, done.stdout + done.stderr
     assert "2 passed" in done.stdout
     told = done.stdout.partition("what breaks if Kafka fails")[2]
-    assert re.search(r"breaks if the response to the 1st Produce for orders-\S+ is lost", told)
+    assert "fails if the response to the 1st Produce for orders-* is lost" in told
+    assert "Set enable.idempotence=true" in told
     assert 'has records twice, "two pears" at offsets 1 and 2' in told
-    assert "fault at broker-1: Produce" in told
     assert "test_the_line" not in told
     assert LINE in told
 
@@ -94,5 +117,14 @@ def test_an_interrupted_sweep_tells_what_it_has_found(
 ) -> None:
     done = run(tmp_path, INTERRUPTED, "--klamm-sweep", *workers)
     assert done.returncode == pytest.ExitCode.INTERRUPTED, done.stdout + done.stderr
-    assert "1 of 1 faults break it (interrupted)" in done.stdout
+    assert "1 finding in 1 fault (interrupted)" in done.stdout
     assert [path.name for path in tmp_path.glob("klamm-*")] == [], "the cluster is closed"
+
+
+def test_a_cluster_of_the_session_is_swept(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text("def read(it):\n    return it.poll(60).value().decode()")
+    done = run(tmp_path, OF_THE_SESSION, "--klamm-sweep", "--klamm-sweep-only=tombstone")
+    assert done.returncode == pytest.ExitCode.TESTS_FAILED, done.stdout + done.stderr
+    assert "1 passed" in done.stdout
+    assert "It breaks if a tombstone comes before the 1st Produce for orders:" in done.stdout
+    assert "shop.py:2: AttributeError: 'NoneType'" in done.stdout

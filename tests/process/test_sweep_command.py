@@ -33,6 +33,43 @@ orders = consumer.get_watermark_offsets(TopicPartition("orders", 0))
 assert orders == (0, 1), orders
 """
 
+COMMITS_FIRST = """
+import os
+from confluent_kafka import Consumer, Producer
+
+print(os.getpid(), file=open("pids", "a"), flush=True)
+servers = {"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"]}
+producer = Producer(servers)
+consumer = Consumer({**servers, "group.id": "copy", "auto.offset.reset": "earliest"})
+consumer.subscribe(["orders"])
+while (order := consumer.poll()) is not None:
+    consumer.commit(order, asynchronous=False)
+    producer.produce("copies", order.value())
+    producer.flush()
+"""
+
+CHECK = """
+import json, os, time, urllib.request
+from confluent_kafka import Consumer, Producer, TopicPartition
+
+def call(path, body=None):
+    data, headers = json.dumps(body).encode(), {"content-type": "application/json"}
+    urllib.request.urlopen(urllib.request.Request(os.environ["KLAMM"] + path, data, headers))
+
+servers = {"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"], "client.id": "klamm-test"}
+producer = Producer(servers)
+producer.produce("orders", "two pears")
+producer.flush()
+while not os.path.exists("pids") or len(open("pids").read().split()) < 2:
+    time.sleep(0.02)
+call("/api/wait", {"group": "copy", "members": 1, "lag_max": 0})
+call("/api/groups/copy/rebalance")
+call("/api/applications/1/stop")
+consumer = Consumer({**servers, "group.id": "test"})
+copies = consumer.get_watermark_offsets(TopicPartition("copies", 0))
+assert copies == (0, 1), copies
+"""
+
 HANGS = ("sh", "-c", "sleep 1000 & echo $! > child; wait")
 
 
@@ -63,14 +100,36 @@ def running(*pids: int) -> str:
 def test_it_finds_the_lost_response_and_repeats_it(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(SHOP)
     command = ("--", sys.executable, "shop.py")
-    found = json.loads(run(tmp_path, "-o", "json", *command, status=1).stdout)
-    assert (found["complete"], found["tried"]) == (True, 2)
+    two = ("--only", "response lost", "--only", "NOT_ENOUGH_REPLICAS", "--seconds", "600")
+    found = json.loads(run(tmp_path, "-o", "json", *two, *command, status=1).stdout)
+    assert (found["complete"], found["tried"]) == (True, 3)
     [finding] = found["findings"]
     assert finding["what"] == "the response to the 1st Produce for orders is lost"
-    assert finding["failure"].splitlines()[-1] == "AssertionError: (0, 2)"
+    assert (finding["place"], finding["error"]) == ("shop.py:12", "AssertionError: (0, 2)")
     again = run(tmp_path, "--fault", json.dumps(finding["fault"]), *command, status=1)
     assert "AssertionError: (0, 2)" in again.stderr
     assert re.search("fault at broker-.: Produce: response lost", again.stderr)
+
+
+def test_it_kills_an_application(tmp_path: Path) -> None:
+    (tmp_path / "copy_orders.py").write_text(COMMITS_FIRST)
+    (tmp_path / "check.py").write_text(CHECK)
+    options = ("--topics", "orders:1:1,copies:1:1", "--brokers", "1", "--base-port", "0")
+    options += ("--application", f"{sys.executable} copy_orders.py")
+    fault = '{"api": "OffsetCommit", "then": "application killed"}'
+    done = run(tmp_path, *options, "--fault", fault, "--", sys.executable, "check.py", status=1)
+    assert "AssertionError: (0, 0)" in done.stderr
+    assert re.search(r"copy_orders.py killed\n(.*\n)*.*copy_orders.py started", done.stderr)
+    assert not running(*map(int, (tmp_path / "pids").read_text().split()))
+
+
+def test_an_application_that_fails_is_named(tmp_path: Path) -> None:
+    failing = ("--brokers", "1", "--application", "sh -c 'echo no database; touch ran; exit 3'")
+    waits = (
+        "until test -e ran && rm ran; do sleep 0.01; done; until test -e ran; do sleep 0.01; done"
+    )
+    done = run(tmp_path, *failing, "--", "sh", "-c", waits, status=2)
+    assert "fails without faults: exit status 3: no database" in done.stdout
 
 
 def test_a_command_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None:
@@ -126,6 +185,8 @@ def test_an_interruption_leaves_no_process(tmp_path: Path, number: signal.Signal
         (["--", "no-such-program"], "there is no command no-such-program"),
         (["--fault", "{", "--", "true"], "--fault"),
         (["--fault", '{"then": "lost"}', "--", "true"], "there is no lost"),
+        (["--application", "no-such-shop -v", "--", "true"], "there is no command no-such-shop"),
+        (["--only", "Metadata", "--", "true"], "there is no Metadata; there are Produce"),
         ([], "Missing argument"),
     ],
 )

@@ -27,4 +27,4 @@ def test_the_sweep_finds_only_bugs(service: Path) -> None:
     told = done.stdout.partition("what breaks if Kafka fails")[2]
     broken, _, repaired = told.partition("[repaired]: ")
     assert "It breaks if" in broken, done.stdout
-    assert repaired.startswith("none of "), done.stdout
+    assert repaired.startswith(("none of ", "no findings")), done.stdout

@@ -33,11 +33,13 @@ def work(bootstrap_servers: str, *, offsets_in_transaction: bool) -> None:
     )
     consumer.subscribe(["orders"])
     try:
-        while order := consumer.poll(TIMEOUT_S):
+        while (order := consumer.poll(TIMEOUT_S)) is not None:
             if error := order.error():
                 if error.code() == KafkaError._PARTITION_EOF:
                     break
                 raise KafkaException(error)
+            if order.value() is None:
+                continue
             producer.begin_transaction()
             producer.produce("bills", order.value())
             if offsets_in_transaction:

@@ -25,12 +25,14 @@ async def work(bootstrap_servers: str, payments: str, receipts: str, *, commit_f
     ):
         end = (await consumer.end_offsets([partition]))[partition]
         while await consumer.position(partition) < end:
-            payment = await consumer.getone()
-            if commit_first:
-                await consumer.commit()
-            await producer.send_and_wait(receipts, payment.value)
-            if not commit_first:
-                await consumer.commit()
+            fetched = await consumer.getmany(timeout_ms=100, max_records=1)
+            for payment in fetched.get(partition, []):
+                if commit_first:
+                    await consumer.commit()
+                if payment.value is not None:
+                    await producer.send_and_wait(receipts, payment.value)
+                if not commit_first:
+                    await consumer.commit()
 
 
 async def broken(bootstrap_servers: str, payments: str, receipts: str) -> None:

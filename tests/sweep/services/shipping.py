@@ -31,7 +31,7 @@ async def work(bootstrap_servers: str, parcels: str, *, skip_printed: bool) -> l
         end = (await consumer.end_offsets([partition]))[partition]
         while (await consumer.committed(partition) or 0) < end:
             for parcel in (await consumer.getmany(timeout_ms=1000)).get(partition, []):
-                if skip_printed and parcel.offset < next_offset:
+                if parcel.value is None or (skip_printed and parcel.offset < next_offset):
                     continue
                 labels.append(parcel.value.decode())
                 next_offset = parcel.offset + 1

@@ -40,11 +40,13 @@ def work(bootstrap_servers: str, *, store_when_done: bool) -> None:
     )
     consumer.subscribe(["uploads"])
     try:
-        while upload := consumer.poll(10):
+        while (upload := consumer.poll(10)) is not None:
             if error := upload.error():
                 if error.code() == KafkaError._PARTITION_EOF:
                     break
                 raise KafkaException(error)
+            if upload.value() is None:
+                continue
             make(producer, upload)
             if store_when_done:
                 consumer.store_offsets(upload)

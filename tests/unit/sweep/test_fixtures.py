@@ -28,7 +28,7 @@ class FakeCluster:
     def __init__(self, asked: dict[str, Any]) -> None:
         self.asked, self.is_running, self.has_fault = asked, True, False
         self.topics: set[str] = set()
-        self.harness = SimpleNamespace(faults=[])
+        self.harness = SimpleNamespace(faults=[], applications=[])
 
     def heal(self) -> None:
         self.has_fault = False

@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -26,13 +28,13 @@ def run(
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     monkeypatch.setattr("klamm.sweep.item.gc.collect", lambda: 0)  # It is slow after many tests.
 
-    def run(tests: str, *options: str) -> str:
+    def run(tests: str, *options: str, expected: int = pytest.ExitCode.NO_TESTS_COLLECTED) -> str:
         file = tmp_path / f"{tmp_path.name}.py"
         file.write_text(HEAD + tests)
         own = ("-p", "klamm.pytest_plugin", "--import-mode=importlib", "--capture=sys")
         status = pytest.main([*own, "--rootdir", str(tmp_path), *options, str(file)])
         told = capsys.readouterr().out
-        assert status == pytest.ExitCode.OK, told
+        assert status == expected, told
         return told
 
     return run
@@ -67,10 +69,14 @@ def test_markers_for_the_sweep_and_for_the_cluster_do_not_hide_one_another(
     run: Pytest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Asked(dict[str, object]):
+        harness = SimpleNamespace(applications=[])
+
         def close(self) -> None:
             pass
 
     monkeypatch.setattr("klamm.pytest_fixtures._start_cluster", lambda _, **asked: Asked(asked))
+    watch = Mock(injected=None)
+    monkeypatch.setattr("klamm.sweep.item.Watch", lambda *_: watch)
     tests = """
 del kafka
 
@@ -86,6 +92,15 @@ class TestSwept:
     def test_two(self, kafka):
         assert kafka == {"brokers": 2}
 """
-    told = run(tests)
+    told = run(tests, expected=pytest.ExitCode.OK)
     assert "test_one: left out" in told
     assert "test_two: left out" in told
+
+
+def test_a_sweep_of_nothing_says_so(run: Pytest) -> None:
+    told = run("def test_it(): pass", "--klamm-sweep")
+    assert "Nothing was swept: no test uses kafka_session or kafka_module or kafka." in told
+
+
+def test_an_unknown_fault_is_named(run: Pytest) -> None:
+    run("", "--klamm-sweep-only=Metadata", expected=pytest.ExitCode.USAGE_ERROR)

@@ -1,19 +1,26 @@
-"""How a sweep decides what breaks a test. The test is a function here."""
+"""How a sweep spends its time, and what it reports. The test is a function here."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 import pytest
 
 from klamm.common.faults.fault import TEST_PRODUCER, Fault
 from klamm.common.faults.recorded import RecordedRequest
-from klamm.sweep.report import Report
-from klamm.sweep.search import RUN_S, Run, search
+from klamm.sweep.errors import Error
+from klamm.sweep.judgement import Class
+from klamm.sweep.report import NOTES, Report, text_of
+from klamm.sweep.runs import ApplicationRun, Run
+from klamm.sweep.search import RUN_FACTOR, RUN_S, search
 from klamm.sweep.trials import Trial
+from klamm.sweep.verdict import Fact, FactKind
 
 ORDERS = 2 * [RecordedRequest("Produce", "shop", ({"topic": "orders"},), is_done=True)]
 LOST, FINAL = "response lost", "TOPIC_AUTHORIZATION_FAILED"
-FAILED = Run("assert 2 == 1", is_assertion=True, hits=1, timeline="12:00:00.000  fault")
+CHECK = Error(text="assert 2 == 1", place="test_shop.py:7", is_check=True)
+FAILED = Run(CHECK, hits=1, timeline="12:00:00.000  fault")
+BOOM = Error(text="boom")
+TWICE = Fact(FactKind.RESENT, "orders-0 has records twice")
 
 
 class TimedTest:
@@ -28,26 +35,33 @@ class TimedTest:
         result = Run(requests=ORDERS) if trial is None else replace(self._with_fault(trial.fault))
         needs_s = result.took_s or 1.0
         result.took_s, result.is_stopped = min(needs_s, limit_s), needs_s > limit_s
+        if result.is_stopped:
+            result.error = Error(text="stopped", is_timeout=True)
         self.now_s += result.took_s
         return result
 
 
-def swept(
-    with_fault: Callable[[Fault], Run], seconds: float = 100.0, *, with_final_errors: bool = True
-) -> Report:
+def swept(with_fault: Callable[[Fault], Run], seconds: float = 100.0) -> Report:
     report, test = Report("test_shop"), TimedTest(with_fault)
-    search(report, test.run, lambda: test.now_s, seconds, with_final_errors=with_final_errors)
+    search(report, test.run, lambda: test.now_s, seconds)
     return report
 
 
+def only_with(then: str, run: Run) -> Callable[[Fault], Run]:
+    return lambda fault: run if fault.then == then else Run(hits=1)
+
+
+def classes(report: Report) -> Sequence[Class]:
+    return [failure.class_ for failure in report.failures]
+
+
 def test_a_finding_is_confirmed_and_told_once() -> None:
-    report = swept(lambda fault: FAILED if fault.then == LOST else Run(hits=1))
     assert (
-        report.text()
+        swept(only_with(LOST, FAILED)).text()
         == """\
-test_shop: 1 of 5 faults break it
+test_shop: 1 finding in 7 faults
   It breaks if the response to the 1st Produce for orders is lost:
-    assert 2 == 1
+    test_shop.py:7: assert 2 == 1
   For a test that fails for this reason alone, add this line at the beginning:
     kafka.fault("Produce", then="response lost")
   What happened:
@@ -55,51 +69,69 @@ test_shop: 1 of 5 faults break it
     )
 
 
-def test_a_test_that_fails_only_once_is_no_finding() -> None:
+def test_a_failure_that_does_not_repeat_is_a_note_with_its_error_and_its_line() -> None:
     runs = iter([FAILED])
-    report = swept(lambda _: next(runs, Run(hits=1)))
-    assert not report.findings
-    assert report.irregular == ["the response to the 1st Produce for orders is lost"]
+    assert swept(lambda _: next(runs, Run(hits=1))).text().splitlines() == [
+        "test_shop: no findings and 1 note in 8 faults",
+        f"  Note: {NOTES[Class.IRREGULAR]} if the response to the 1st Produce for orders is lost:",
+        "    test_shop.py:7: assert 2 == 1",
+        '    kafka.fault("Produce", then="response lost")',
+    ]
 
 
-@pytest.mark.parametrize(
-    ("run", "is_found"),
-    [
-        (FAILED, True),
-        (Run("KafkaException: denied", hits=1), False),
-        (Run("assert 2 == 1", is_assertion=True, hits=0), False),
-    ],
-)
-def test_after_a_final_error_the_application_may_fail(run: Run, is_found: bool) -> None:
-    report = swept(lambda fault: run if fault.then == FINAL else Run(hits=1))
-    assert bool(report.findings) == is_found
+def test_code_that_gives_up_is_a_note() -> None:
+    denied = Error(text="KafkaException: Topic authorization failed", place="shop.py:3")
+    report = swept(only_with(FINAL, Run(denied, hits=1)))
+    assert (classes(report), report.findings) == ([Class.GAVE_UP], [])
+    assert f'shop.py:3: {denied.text}\n    kafka.fault("Produce", then="{FINAL}")' in report.text()
 
 
-def test_what_was_left_out_is_told() -> None:
+def test_further_faults_with_the_same_failure_take_one_run_and_three_lines() -> None:
+    report = swept(lambda _: FAILED)
+    assert report.text().count("It breaks if") == 1
+    assert report.text().count("It fails in the same way if") == 2
+
+
+def test_a_producer_that_is_not_idempotent_is_explained_once_for_all_tests() -> None:
+    failing = swept(only_with(LOST, replace(FAILED, facts=[TWICE])))
+    passing = swept(only_with(LOST, Run(hits=1, facts=[TWICE])))
+    assert (classes(failing), passing.failures) == ([Class.NOT_IDEMPOTENT], [])
+    text = text_of([failing.summary(), passing.summary()])
+    assert (text.count("enable.idempotence=true"), text.count(TWICE.text)) == (1, 2)
+    assert "It breaks if" not in text
+
+
+def test_what_was_left_out_is_one_line() -> None:
     report = swept(lambda _: Run(hits=1), seconds=6.0)
-    assert (
-        "none of 4 faults break it\n  Faults that were not tried for lack of time: the 2nd Produce"
-        in report.text()
-    )
-    assert report.left == [
-        f"the 2nd Produce for orders gets {error}" for error in ("NOT_ENOUGH_REPLICAS", FINAL)
+    assert report.text().splitlines() == [
+        "test_shop: none of 4 faults break it",
+        "  Left out: 4 faults for lack of time.",
     ]
 
 
 @pytest.mark.parametrize(
     ("runs", "why"),
     [
-        ([Run("boom"), Run("boom")], "since it fails without faults: boom"),
-        ([Run(), Run("boom")], "since it fails in one of two runs without faults: boom"),
+        ([Run(BOOM), Run(BOOM)], "since it fails without faults: boom"),
+        ([Run(), Run(BOOM)], "since it fails in one of two runs without faults: boom"),
         ([Run(is_skipped=True), Run(is_skipped=True)], "since it is skipped"),
         ([Run(), Run()], "since it has sent nothing to the cluster"),
         (
-            [Run("still runs", is_stopped=True)],
+            [Run(BOOM, is_stopped=True)],
             "since a run without faults takes longer than 100 s, the time limit of its whole sweep",
         ),
         (
             2 * [Run(requests=[replace(ORDERS[0], client_id=TEST_PRODUCER)])],
-            "since the code under test has not produced, committed or changed topics",
+            "since the code under test has not produced, fetched, committed or changed topics",
+        ),
+        (
+            [Run(applications=[ApplicationRun("node shop.js", [BOOM])])],
+            "since the application node shop.js fails without faults: boom",
+        ),
+        (
+            2
+            * [Run(applications=[ApplicationRun("shop")], requests=[replace(ORDERS[0], api="X")])],
+            "since the application shop has not joined a consumer group",
         ),
     ],
 )
@@ -109,52 +141,32 @@ def test_a_test_must_pass_without_faults(runs: list[Run], why: str) -> None:
     assert report.text() == f"test_shop: left out, {why}"
 
 
-def test_what_was_found_before_an_interruption_is_told() -> None:
-    def interrupted(fault: Fault) -> Run:
-        if fault.then != LOST:
-            raise KeyboardInterrupt
-        return FAILED
+@pytest.mark.parametrize(("runs", "counts"), [(1, "no findings and 1 note"), (2, "1 finding")])
+def test_what_was_seen_before_an_interruption_is_told(runs: int, counts: str) -> None:
+    failing = iter(runs * [FAILED])
+
+    def interrupted(_: Fault) -> Run:
+        for run in failing:
+            return run
+        raise KeyboardInterrupt
 
     report = Report("test_shop")
     with pytest.raises(KeyboardInterrupt):
         search(report, TimedTest(interrupted).run, lambda: 0.0, 100.0)
-    assert report.text().startswith("test_shop: 1 of 1 faults break it (interrupted)")
+    assert report.text().startswith(f"test_shop: {counts} in 1 fault (interrupted)")
 
 
-def test_an_exit_status_does_not_tell_who_has_failed_after_a_final_error() -> None:
-    report = swept(lambda _: Run(hits=1), with_final_errors=False)
-    assert (report.tried, report.is_complete) == (4, True)
-
-
-def test_a_test_that_hangs_with_a_fault_is_a_finding() -> None:
-    hangs = Run("still runs", hits=1, took_s=1_000.0)
-    report = swept(lambda fault: hangs if fault.then == LOST else Run(hits=1))
-    assert [finding.failure for finding in report.findings] == ["still runs"]
-
-
-def test_a_run_that_was_stopped_for_lack_of_time_shows_nothing() -> None:
-    hangs = Run("still runs", hits=1, took_s=1_000.0)
-    report = swept(lambda _: hangs, seconds=2.0 + RUN_S / 2)
-    assert (report.findings, report.irregular, report.tried) == ([], [], 0)
-    assert len(report.left) == 6
-
-
-def test_a_finding_needs_time_for_a_second_run() -> None:
-    runs = iter([replace(FAILED, took_s=8.0)])
-    hangs = Run("still runs", hits=1, took_s=1_000.0)
-    report = swept(lambda _: next(runs, hangs), seconds=9.0)
-    assert report.irregular == ["the response to the 1st Produce for orders is lost"]
+def test_a_test_that_hangs_is_a_finding_but_one_that_is_slow_is_not() -> None:
+    assert classes(swept(only_with(LOST, Run(hits=1, took_s=1_000.0)))) == [Class.FINDING]
+    slow = Run(hits=1, took_s=2 * (RUN_S + RUN_FACTOR))
+    assert swept(only_with(LOST, slow)).text() == "test_shop: none of 8 faults break it"
 
 
 def test_a_fault_is_not_blamed_if_the_test_has_begun_to_fail_without_it() -> None:
     report, runs = Report("test_shop"), iter(2 * [Run(requests=ORDERS)])
     search(report, lambda _, __: next(runs, FAILED), lambda: 0.0, 100.0)
-    assert report.text() == (
-        "test_shop: none of 1 faults break it\n"
-        "  The sweep ended early, because the test now fails without faults, too. Does a run "
-        "leave something behind, such as a client that is not closed?\n"
-        "    assert 2 == 1"
-    )
+    assert classes(report) == [Class.IRREGULAR]
+    assert "The sweep ended early, because the test now fails without faults" in report.text()
 
 
 @pytest.mark.parametrize(
@@ -173,29 +185,22 @@ def test_the_line_to_paste_does_not_count_what_was_sent_before_it(
     assert f'line {where}:\n    kafka.fault("Produce", then="{LOST}"{after})' in report.text()
 
 
-def test_a_command_is_repeated_with_its_topics() -> None:
-    report = Report("npm test", ["npm", "test"], topics="orders:6:3")
-    report.findings = swept(lambda _: FAILED).findings
+def test_a_command_is_repeated_with_its_options() -> None:
+    report = Report("npm test", ["npm", "test"], ["--topics", "orders:6:3"])
+    report.failures = swept(lambda _: FAILED).failures
     assert "klamm sweep --topics orders:6:3 --fault '{" in report.text()
 
 
-TWICE = "orders-0 has records twice"
-
-
 def test_what_a_fault_does_to_the_data_is_told_although_the_test_passes() -> None:
-    def weak(fault: Fault) -> Run:
-        return Run(hits=1, verdict=[TWICE if fault.then in (LOST, FINAL) else "Not checked: x"])
-
-    report = swept(weak)
-    assert not report.findings
-    assert report.text().splitlines() == [
-        "test_shop: none of 6 faults break it",
-        "  It passes if the response to the 1st Produce for orders is lost, but:",
-        f"    {TWICE}",
+    reordered = Fact(FactKind.OTHER, "orders-0 has a after b")
+    assert swept(only_with(LOST, Run(hits=1, facts=[reordered]))).text().splitlines() == [
+        "test_shop: none of 8 faults break it",
+        "  Note: It passes if the response to the 1st Produce for orders is lost, but:",
+        f"    {reordered.text}",
     ]
 
 
 def test_what_is_wrong_with_the_data_without_faults_is_not_blamed_on_them() -> None:
-    report, always = Report("test_shop"), Run(requests=ORDERS, hits=1, verdict=[TWICE])
+    report, always = Report("test_shop"), Run(requests=ORDERS, hits=1, facts=[TWICE])
     search(report, lambda _, __: always, lambda: 0.0, 100.0)
-    assert report.text() == "test_shop: none of 6 faults break it"
+    assert report.text() == "test_shop: none of 8 faults break it"

@@ -5,7 +5,7 @@ import pytest
 from klamm.common.faults.fault import TEST_PRODUCER
 from klamm.common.faults.recorded import RecordedRequest
 from klamm.sweep.report import fault_line
-from klamm.sweep.trials import planned
+from klamm.sweep.trials import LATE_MS, Scope, Trial, planned
 
 
 def sent(
@@ -20,28 +20,78 @@ COMMIT = sent("OffsetCommit", group="billing", topic="orders", partition=0)
 LOST = 'then="response lost"'
 
 
-def lines(first: list[RecordedRequest], second: list[RecordedRequest] | None = None) -> list[str]:
-    trials, _ = planned(first, first if second is None else second)
-    return [fault_line(trial.fault) for trial in trials]
+INPUT = [
+    sent("Produce", TEST_PRODUCER, topic="orders", partition=0),
+    sent("JoinGroup", group="billing"),
+    sent("Fetch", is_done=False, topic="orders", partition=0),
+    sent("Fetch", topic="orders", partition=0),
+]
+BILLING = [*INPUT, BILL, COMMIT, BILL, COMMIT]
 
 
-def test_the_most_telling_faults_come_first() -> None:
-    reads = [sent("Metadata"), sent("Fetch", topic="orders"), sent("Heartbeat", group="billing")]
-    trials, _ = planned([*reads, COMMIT, ORDER, ORDER], [ORDER, COMMIT, ORDER])
-    assert [trial.what for trial in trials] == [
-        "the response to the 1st Produce for orders is lost",
-        "the response to the 1st OffsetCommit for billing and orders is lost",
-        "the 1st Produce for orders gets NOT_ENOUGH_REPLICAS",
-        "the 1st OffsetCommit for billing and orders gets COORDINATOR_LOAD_IN_PROGRESS",
-        "the 1st Produce for orders gets TOPIC_AUTHORIZATION_FAILED",
-        "the 1st OffsetCommit for billing and orders gets REBALANCE_IN_PROGRESS",
-        "the response to the 2nd Produce for orders is lost",
-        "the 2nd Produce for orders gets NOT_ENOUGH_REPLICAS",
-        "the 2nd Produce for orders gets TOPIC_AUTHORIZATION_FAILED",
+def trials_of(requests: list[RecordedRequest], scope: Scope | None = None) -> list[Trial]:
+    return planned(requests, requests, scope or Scope())[0]
+
+
+def lines(requests: list[RecordedRequest], scope: Scope | None = None) -> list[str]:
+    return [fault_line(trial.fault) for trial in trials_of(requests, scope)]
+
+
+def test_each_kind_of_fault_is_tried_once_before_any_is_tried_twice() -> None:
+    trials = trials_of(BILLING, Scope(can_kill_brokers=True, has_applications=True))
+    kinds = [(one.fault.api, one.fault.then, one.fault.when, one.fault.times) for one in trials]
+    first_round = len(set(kinds))
+    assert len(set(kinds[:first_round])) == first_round < len(kinds)
+    assert [trial.what for trial in trials[:9]] == [
+        "the response to the 1st Produce for bills is lost",
+        "the 1st Produce for bills gets TOPIC_AUTHORIZATION_FAILED",
+        "the group rebalances after the 1st Fetch for orders",
+        "the application is killed before the 1st Produce for bills",
+        "logs begin at a large offset, have gaps, and end with a transaction marker",
+        "a tombstone comes before the 1st Produce for orders",
+        "the application gets SIGTERM after the 1st Fetch for orders",
+        "the consumer is expelled before the 1st OffsetCommit for billing and orders",
+        "the application is killed after the 1st OffsetCommit for billing and orders",
     ]
-    assert [trial.what for trial in trials if trial.is_final] == [
-        trial.what for trial in trials if "FAILED" in trial.what or "REBALANCE" in trial.what
-    ]
+
+
+@pytest.mark.parametrize(
+    ("requests", "scope", "absent"),
+    [
+        (BILLING, Scope(), ["application", "broker killed"]),
+        ([ORDER], Scope(has_applications=True), ["application", "rebalance", "tombstone", "log"]),
+        (
+            [request for request in INPUT if request.api != "JoinGroup"],
+            Scope(has_applications=True),
+            ["application", "rebalance", "expelled"],
+        ),
+        (BILLING, Scope(only=["Fetch", "tombstone"]), ["Commit", "lost", "no key"]),
+    ],
+)
+def test_only_faults_that_can_happen_and_are_wanted(
+    requests: list[RecordedRequest], scope: Scope, absent: list[str]
+) -> None:
+    found = lines(requests, scope)
+    assert found
+    assert [word for word in absent if word in "".join(found)] == []
+
+
+def test_the_records_with_which_a_test_feeds_the_code_come_last() -> None:
+    requests = [sent("Produce", "feeder", topic="orders", partition=0), *BILLING[1:]]
+    feeding = [trial.feeds_code for trial in trials_of(requests)]
+    assert feeding == sorted(feeding)
+    assert {one.fault.client_id for one in trials_of(requests) if one.feeds_code} <= {
+        None,
+        "feeder",
+    }
+    assert any(feeding)
+
+
+def test_one_of_several_partitions_comes_late() -> None:
+    late = f'"Fetch", topic="orders", partition=0, then="response late", delay_ms={LATE_MS}'
+    assert late not in "".join(lines(BILLING))
+    other = sent("Produce", TEST_PRODUCER, topic="orders", partition=1)
+    assert f"kafka.fault({late}, times=None)" in lines([other, *BILLING])
 
 
 @pytest.mark.parametrize(
@@ -78,21 +128,21 @@ def test_names_that_are_new_in_each_run_are_matched_by_their_order() -> None:
             for name in ("orders", "bills", "orders")
         ]
 
-    trials, differing = planned(run("7f3a"), run("b2"))
+    trials, differing = planned(run("7f3a"), run("b2"), Scope())
     assert differing == []
     assert [
         (trial.what, trial.fault.after, trial.fault.topic)
         for trial in trials
         if trial.fault.then == "response lost"
     ] == [
-        ("the response to the 1st Produce for orders-7f3a is lost", 0, None),
-        ("the response to the 1st Produce for bills-7f3a is lost", 1, None),
-        ("the response to the 2nd Produce for orders-7f3a is lost", 2, None),
+        ("the response to the 1st Produce for orders-* is lost", 0, None),
+        ("the response to the 1st Produce for bills-* is lost", 1, None),
+        ("the response to the 2nd Produce for orders-* is lost", 2, None),
     ]
 
 
 def test_what_differs_from_run_to_run_is_told_and_not_tried() -> None:
-    trials, differing = planned([ORDER, ORDER, COMMIT], [ORDER])
+    trials, differing = planned([ORDER, ORDER, COMMIT], [ORDER], Scope())
     assert {trial.fault.after for trial in trials} == {0}
     assert {trial.fault.api for trial in trials} == {"Produce"}
     assert differing == [
@@ -101,11 +151,9 @@ def test_what_differs_from_run_to_run_is_told_and_not_tried() -> None:
     ]
 
 
-def test_brokers_are_killed_last_and_only_if_the_test_can_do_without_them() -> None:
-    requests = [ORDER, COMMIT, sent("CreateTopics", topic="orders")]
-    with_kills, without = (planned(requests, requests, can_kill=can)[0] for can in (True, False))
-    assert with_kills[: len(without)] == without
-    assert [trial.what for trial in with_kills[len(without) :]] == [
-        "a broker is killed when it has handled the 1st Produce for orders",
-        "a broker is killed when it has handled the 1st OffsetCommit for billing and orders",
-    ]
+def test_headings_are_short() -> None:
+    def run(suffix: str) -> list[RecordedRequest]:
+        return [sent("OffsetCommit", group=200 * "g", topic=f"{200 * 't'}-{suffix}")]
+
+    trials, _ = planned(run("7f3a"), run("b2"), Scope())
+    assert max(len(trial.what) for trial in trials) < 140

@@ -8,10 +8,14 @@ from klamm.common.faults.recorded import AffectedPartition, ReadStart
 from klamm.common.ids import Epoch, Offset, TopicPartition
 from klamm.common.log.record_batch import build_batch, read_header, read_records
 from klamm.common.log.records import ControlType, NewRecord, control_key
-from klamm.sweep.verdict import LINES_MAX, Batch, Evidence, verdict
+from klamm.sweep.verdict import LINES_MAX, Batch, Evidence, facts
 
 ORDERS = TopicPartition("orders", 0)
 OFFSETS, STATE = TopicPartition("__consumer_offsets", 0), TopicPartition("__transaction_state", 0)
+
+
+def verdict(evidence: Evidence) -> list[str]:
+    return [fact.text for fact in facts(evidence)]
 
 
 def stored(

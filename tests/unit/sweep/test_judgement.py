@@ -1,0 +1,148 @@
+"""Which failed runs are findings, and which are notes."""
+
+from collections import Counter
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from klamm.common.faults.fault import OBSERVER, TEST_PRODUCER, Fault
+from klamm.common.faults.recorded import RecordedRequest
+from klamm.sweep.errors import Error
+from klamm.sweep.judgement import Class, judged
+from klamm.sweep.runs import ApplicationRun, Run
+from klamm.sweep.trials import Trial
+from klamm.sweep.verdict import Fact, FactKind, TopicContents
+
+
+def sent(api: str, topic: str, client_id: str = "shop", *, is_done: bool = True) -> RecordedRequest:
+    return RecordedRequest(api, client_id, ({"topic": topic, "partition": 0},), is_done)
+
+
+REQUESTS = [sent("Produce", "in", TEST_PRODUCER), sent("Fetch", "in"), sent("Produce", "out")]
+REFUSED = [sent("Produce", "out", is_done=False)]
+LOOKED = [*REFUSED, sent("Fetch", "out", OBSERVER, is_done=False)]
+
+
+def run(error: Error | None, out: str = "ab", uncommitted: int = 0, **more: Any) -> Run:
+    """A run of a service that copies `a` and `b`. Each letter of `out` is a record."""
+    topics = {
+        "in": TopicContents(Counter([b"a", b"b"]), uncommitted, is_transactional=False),
+        "out": TopicContents(
+            Counter(letter.encode() for letter in out), 0, more.pop("is_transactional", False)
+        ),
+    }
+    return replace(Run(error, hits=1, took_s=1.0, requests=REQUESTS, topics=topics), **more)
+
+
+def trial(then: str, api: str | None = "Produce", **more: Any) -> Trial:
+    return Trial(Fault(api=api, then=then, times=1 if api else None), "it fails", None, **more)
+
+
+USUAL = 2 * [run(None)]
+DENIED, KILLED = trial("TOPIC_AUTHORIZATION_FAILED"), trial("application killed")
+TOMBSTONE, LOG = trial("tombstone"), trial("production log", None)
+CHECK = Error(text="AssertionError", is_check=True, is_in_test=True)
+TIMEOUT = Error(text="TimeoutError", is_timeout=True, is_in_test=True)
+OTHER = Error(text="AttributeError: 'NoneType' object has no attribute 'decode'")
+LOUD = Error(text="RuntimeError: not sent", causes="TopicAuthorizationFailedError: out")
+MISSING = [Fact(FactKind.MISSING, 'out does not have "a"')]
+
+CASES = {
+    "lost, and the test fails with any error": (
+        DENIED,
+        run(OTHER, "b", 2, facts=MISSING, requests=LOOKED),
+        Class.FINDING,
+    ),
+    "lost and committed, although the error was raised": (
+        DENIED,
+        run(LOUD, "b", facts=MISSING),
+        Class.FINDING,
+    ),
+    "raised, and not committed": (DENIED, run(LOUD, "", 2, facts=MISSING), Class.GAVE_UP),
+    "returned to a test that did not look at the data": (
+        DENIED,
+        run(CHECK, "b", facts=MISSING, requests=REFUSED),
+        Class.GAVE_UP,
+    ),
+    "a thread has stopped, and has said why": (
+        DENIED,
+        run(TIMEOUT, "", 2, output="Topic authorization failed"),
+        Class.GAVE_UP,
+    ),
+    "an application has stopped for good, and has said why": (
+        DENIED,
+        run(TIMEOUT, "", 2, applications=[ApplicationRun("shop", [LOUD], is_running=False)]),
+        Class.GAVE_UP,
+    ),
+    "an application runs, but is stuck": (
+        DENIED,
+        run(TIMEOUT, "", 2, applications=[ApplicationRun("shop", [LOUD])]),
+        Class.FINDING,
+    ),
+    "an application has recovered from the injected error": (
+        DENIED,
+        run(None, applications=[ApplicationRun("shop", [LOUD])]),
+        None,
+    ),
+    "an application has crashed with another error": (
+        TOMBSTONE,
+        run(None, applications=[ApplicationRun("shop", [OTHER])]),
+        Class.FINDING,
+    ),
+    "a fixture has failed": (DENIED, run(OTHER, phase="setup"), Class.SET_UP),
+    "the test's input was refused": (
+        trial("TOPIC_AUTHORIZATION_FAILED", feeds_code=True),
+        run(CHECK, "b"),
+        Class.SET_UP,
+    ),
+    "the test's own producer was refused": (
+        trial("TOPIC_AUTHORIZATION_FAILED", is_input=True),
+        run(CHECK, is_sent_by_test=True),
+        Class.SET_UP,
+    ),
+    "the fault has not happened": (DENIED, run(CHECK, hits=0), Class.IRREGULAR),
+    "lost in a crash": (KILLED, run(TIMEOUT, "b"), Class.FINDING),
+    "doubled in a crash": (KILLED, run(CHECK, "aab"), Class.AT_LEAST_ONCE),
+    "doubled in spite of transactions": (
+        KILLED,
+        run(CHECK, "aab", is_transactional=True),
+        Class.FINDING,
+    ),
+    "doubled in a shutdown": (trial("application stopped"), run(CHECK, "aab"), Class.FINDING),
+    "dies of a tombstone": (TOMBSTONE, run(OTHER, "", 3), Class.FINDING),
+    "is stuck at a tombstone": (TOMBSTONE, run(TIMEOUT, "", 3), Class.FINDING),
+    "the test dies of a tombstone": (TOMBSTONE, run(replace(OTHER, is_in_test=True)), Class.SET_UP),
+    "the test does not expect a tombstone's result": (TOMBSTONE, run(CHECK, "xab"), Class.SET_UP),
+    "the test waits for fewer results": (TOMBSTONE, run(TIMEOUT, "xab"), Class.SET_UP),
+    "the test expects results with keys": (trial("no key"), run(CHECK, "xy"), Class.SET_UP),
+    "waits for a marker": (LOG, run(TIMEOUT), Class.FINDING),
+    "stops at a gap": (LOG, run(CHECK, "a", 1), Class.FINDING),
+    "the test expects offset 0": (
+        LOG,
+        run(replace(CHECK, text="assert 5000000000 == 0"), "", 2),
+        Class.SET_UP,
+    ),
+}
+
+
+@pytest.mark.parametrize(("tried", "failed", "expected"), CASES.values(), ids=CASES)
+def test_the_class_of_a_failure(tried: Trial, failed: Run, expected: Class | None) -> None:
+    failure = judged(tried, failed, USUAL)
+    assert (failure and failure.class_) == expected
+
+
+@pytest.mark.parametrize(
+    ("usual", "out", "lines"),
+    [
+        ("ab", "bb", ['out lacks "a".', 'out has "b" more often than usual.']),
+        ("xy", "z", ["out has 1 records, and without the fault 2."]),
+        ("x", "z", []),
+    ],
+)
+def test_the_output_is_compared_as_far_as_runs_without_faults_agree(
+    usual: str, out: str, lines: list[str]
+) -> None:
+    failure = judged(KILLED, run(CHECK, out), [run(None, "ab", 1), run(None, usual)])
+    assert failure is not None
+    assert failure.facts == lines
