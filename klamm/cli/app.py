@@ -30,7 +30,7 @@ SECTIONS = {
         "events": (_HISTORY, "Show what has happened, and who or what caused it."),
         "why": (_HISTORY, "Show why a topic has its leaders, replicas and configs."),
         "console": ("klamm.cli.console", "Serve a web page that shows the cluster."),
-        "sweep": ("klamm.cli.sweep", "Find the request whose failure breaks a test."),
+        "sweep": ("klamm.cli.sweep", "Find the fault that breaks a test."),
         "tour": (
             "klamm.cli.tour",
             "Show that no record is lost when leaders fail.",

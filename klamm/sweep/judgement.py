@@ -69,8 +69,8 @@ class Failure:
 
 def judged(trial: Trial, run: Run, usual: Sequence[Run]) -> Failure | None:
     """The failure of a run with a fault; None if the test has passed, and no application has
-    crashed with another error than the injected one. `usual` are runs without faults."""
-    crashes = [error for _, error in run.crashes if not error.comes_from(trial.fault.then)]
+    crashed. `usual` are runs without faults."""
+    crashes = sorted((one for _, one in run.crashes), key=lambda e: e.comes_from(trial.fault.then))
     error = run.error or next(iter(crashes), None)
     if error is None:
         return None
@@ -88,7 +88,7 @@ def described(run: Run, data: Difference) -> list[str]:
         lines += data.lines
     if data.uncommitted and run.error is not None:
         lines.append(f"Input records that no group has committed: {data.uncommitted}.")
-    elif data.has_fewer and data.uncommitted == 0:
+    elif data.uncommitted == 0 and (data.has_fewer or (run.error and not data.has_output)):
         lines.append("All input is committed, so it will not be processed again.")
     for application in run.applications:
         if application.errors:
@@ -102,8 +102,9 @@ def _class(trial: Trial, run: Run, data: Difference, usual_s: float) -> Class:
     then, error, kinds = trial.fault.then, run.error, {fact.kind for fact in run.facts}
     if not run.hits:
         return Class.IRREGULAR
-    if error is None:  # An application has crashed.
-        return Class.FINDING
+    if error is None:  # An application has crashed, and the next process has done its work.
+        is_injected = all(crash.comes_from(then) for _, crash in run.crashes)
+        return Class.GAVE_UP if is_injected else Class.FINDING
     if run.phase != CALL or _has_hit_set_up(trial, run):
         return Class.SET_UP
     if then in faults.OF_LOGS:

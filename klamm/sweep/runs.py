@@ -130,7 +130,7 @@ def difference(usual: Sequence[Run], run: Run) -> Difference:
             doubled = [value_text(value) for value in values - expected if value in expected]
             wrong = [value_text(value) for value in values if value not in expected]
             lines += [f"{name} lacks {some(missing)}."] if missing else []
-            lines += [f"{name} has {some(doubled)} more often than usual."] if doubled else []
+            lines += [f"{name} has duplicates of {some(doubled)}."] if doubled else []
             lines += [f"{name} has {some(wrong)}, unlike without the fault."] if wrong else []
             fewer, more = fewer or bool(missing), more or bool(doubled)
             replaced = replaced or 0 < len(missing) <= len(wrong)

@@ -176,7 +176,7 @@ class _Plan:
         return kind.then != BROKER_KILLED or scope.can_kill_brokers
 
     def trials(self, kind: Kind) -> Iterator[Trial]:
-        """The faults of a kind: first those of the first request about each subject."""
+        """The faults of a kind: at the first request about each subject, the last, the others."""
         if kind.then == PRODUCTION_LOG:
             if self._inputs:
                 what = "logs begin at a large offset, have gaps, and end with a transaction marker"
@@ -185,15 +185,14 @@ class _Plan:
         if kind.then == RESPONSE_LATE:
             yield from self._late_partitions()
             return
-        candidates = [
-            (number, index, subject, similar)
-            for similar, requests in self._ours.items()
-            if similar[0] == kind.api
-            for number, (index, subject) in enumerate(
-                requests[: len(self._theirs.get(similar, ()))]
-            )
-        ]
-        for number, index, subject, similar in sorted(candidates, key=lambda row: row[:2]):
+        candidates = []
+        for similar, requests in self._ours.items():
+            count = min(len(requests), len(self._theirs.get(similar, ())))
+            for number, (index, subject) in enumerate(requests[:count]):
+                # At its last request, the code is in a state least like that at its first.
+                turn = 0 if number == 0 else 1 if number == count - 1 else number + 1
+                candidates += [(turn, number, index, subject, similar)] * (similar[0] == kind.api)
+        for _, number, index, subject, similar in sorted(candidates, key=lambda row: row[:3]):
             request, topic = self._requests[index], dict(subject[1]).get("topic")
             is_input = topic in self._inputs
             if not _applies(kind, request, is_input=is_input):

@@ -47,7 +47,7 @@ def test_the_sweep_finds_the_order_that_is_written_twice(tmp_path: Path) -> None
     sweep = (sys.executable, "-m", "klamm.cli", "sweep", "--seconds", str(TIMEOUT_S), "--")
     done = run(project, [*sweep, *test.split()])
     assert done.returncode == 1, done.stdout + done.stderr
-    assert "It breaks if the response to the 1st Produce for orders is lost" in done.stdout
+    assert "npm test fails if the response to the 1st Produce for orders is lost" in done.stdout
     source = project / "orders.test.js"
     source.write_text(source.read_text().replace("producer()", "producer({idempotent: true})"))
     done = run(project, [*sweep, *test.split()])

@@ -83,7 +83,7 @@ CASES = {
     "an application has recovered from the injected error": (
         DENIED,
         run(None, applications=[ApplicationRun("shop", [LOUD])]),
-        None,
+        Class.GAVE_UP,
     ),
     "an application has crashed with another error": (
         TOMBSTONE,
@@ -127,15 +127,16 @@ CASES = {
 
 
 @pytest.mark.parametrize(("tried", "failed", "expected"), CASES.values(), ids=CASES)
-def test_the_class_of_a_failure(tried: Trial, failed: Run, expected: Class | None) -> None:
+def test_the_class_of_a_failure(tried: Trial, failed: Run, expected: Class) -> None:
     failure = judged(tried, failed, USUAL)
-    assert (failure and failure.class_) == expected
+    assert failure is not None
+    assert failure.class_ == expected
 
 
 @pytest.mark.parametrize(
     ("usual", "out", "lines"),
     [
-        ("ab", "bb", ['out lacks "a".', 'out has "b" more often than usual.']),
+        ("ab", "bb", ['out lacks "a".', 'out has duplicates of "b".']),
         ("xy", "z", ["out has 1 records, and without the fault 2."]),
         ("x", "z", []),
     ],
