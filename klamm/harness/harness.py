@@ -53,6 +53,9 @@ class Harness:
         """The faults of requests that were injected since the last reset."""
         self.applications: list[ApplicationProcess] = []
         """The applications that were started since the last reset."""
+        self.extra_wait_s = 0.0
+        """Added to the timeouts of a test's waits. A sweep sets it, because a test has not allowed
+        for the time that a restart or a rebalance takes."""
         self.groups: dict[str, str] = {}
         """The last known state of each group that a test has asked about, for error messages."""
         self._queries: ControllerClient | None = None

@@ -381,7 +381,7 @@ def _test_routes(
         if condition.leader_not is not None:
             check_known("leader_not", condition.leader_not, harness.brokers)
         try:
-            async with asyncio.timeout(condition.timeout_s):
+            async with asyncio.timeout(condition.timeout_s + harness.extra_wait_s):
                 while True:
                     with suppress(KlammError):  # The condition is false if no node responds.
                         if await harness.call(_is_true(harness, condition, fault)):

@@ -46,8 +46,9 @@ def examine_data(kafka: Cluster) -> list[str]:
 class Watch:
     """One run of a test on a cluster, with a fault or without. It begins when this is created."""
 
-    def __init__(self, kafka: Cluster, fault: Fault | None) -> None:
-        """The fault's topic need not exist yet, and the fault outlives resets."""
+    def __init__(self, kafka: Cluster, fault: Fault | None, limit_s: float = 0.0) -> None:
+        """The fault's topic need not exist yet, and the fault outlives resets. With a fault, the
+        test's waits get half of the run's time limit in addition."""
         self._kafka, self._harness = kafka, kafka.harness
         self._service = service = kafka.harness.local.faults
         self._began_s = time.time()
@@ -59,6 +60,7 @@ class Watch:
         if fault is not None:
             self.injected = self._harness.run(service.add(fault, outlives_clear=True))
             self._harness.faults.append(self.injected)
+            self._harness.extra_wait_s = limit_s / 2
 
     def finish(self, run: Run, root: Path, *, was_empty: bool) -> None:
         """End the fault, and add to `run` what has happened in the cluster.
@@ -69,6 +71,7 @@ class Watch:
             was_empty: Whether the topics that existed before the run had no records.
         """
         kafka, harness = self._kafka, self._harness
+        harness.extra_wait_s = 0.0
         run.requests = harness.run(self._service.stop_recording())
         run.applications = [
             _application_run(one, self._failures_before.get(one, 0), root)

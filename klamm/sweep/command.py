@@ -103,7 +103,7 @@ def _run(
 ) -> Run:
     kafka, harness, result = programs.kafka, programs.kafka.harness, Run()
     kafka.reset()
-    watch, began_s = Watch(kafka, fault), time.monotonic()
+    watch, began_s = Watch(kafka, fault, limit_s or 0.0), time.monotonic()
     try:
         for command in programs.applications:
             started = harness.run(

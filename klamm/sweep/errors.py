@@ -45,10 +45,16 @@ _CHECK = re.compile(
 )
 _TIMEOUT = re.compile(r"(?<![a-zA-Z])TimeoutError|timed out after|Exceeded timeout", re.IGNORECASE)
 _ERROR = re.compile(
-    r"^(E\s+)?\s*([\w.$]*(Error|Exception|Exceeded)\w*( \[\w+\])?(:|$)|error: \S|panic: |Caused by)"
+    r"^(E\s+)?\s*([\w.$]*(Error|Exception|Exceeded)( \[\w+\])?(:|$)|error: \S|panic: |Caused by)"
     r"|^(E\s+)?_?queue\.Empty|^\s+\w+_test\.go:\d+: \S"
 )
-_CHAINED = ("The above exception was", "During handling of the above", "Caused by", "[cause]")
+_CHAINED = (
+    "The above exception was",
+    "During handling of the above",
+    "Caused by",
+    "[cause]",
+    "[errors]",
+)
 _PYTHON_PLACE = re.compile(r'File "([^"<]+)", line (\d+)|^(\S+\.py):(\d+): ')
 _OTHER_PLACE = re.compile(r"([\w./@-]+\.(?:[cm]?[jt]s|go|java|kt|scala|cs|rb|rs)):(?:line )?(\d+)")
 _HELPERS = {"klamm", "mock", "_pytest", "pluggy", "pytest_asyncio", *sys.stdlib_module_names}
@@ -167,7 +173,7 @@ def _place_in(lines: list[str], index: int) -> tuple[str, str]:
         if (found := _PYTHON_PLACE.search(line)) and found[3]:
             return found[3], found[4]
         if (found := _OTHER_PLACE.search(line)) and "node:" not in line:
-            return found[1].removeprefix("//"), found[2]
+            return re.sub("^/+", "/", found[1]), found[2]
     return "", ""
 
 

@@ -60,7 +60,7 @@ class SweptRun:
         """Begin as soon as the cluster is ready, and the fixtures that outlive the test are. Other
         fixtures can have parts of the application."""
         if self.watch is None and CLUSTER in self._item.stash:
-            self.watch = Watch(self._item.stash[CLUSTER], self._fault)
+            self.watch = Watch(self._item.stash[CLUSTER], self._fault, self._limit_s)
             if self.watch.injected is not None:
                 self.watch.injected.on_first_hit = partial(self._on_hit, threading.get_ident())
 

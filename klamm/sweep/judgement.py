@@ -77,7 +77,10 @@ def judged(trial: Trial, run: Run, usual: Sequence[Run]) -> Failure | None:
     data = difference(usual, run)
     class_ = _class(trial, run, data, max(one.took_s for one in usual))
     facts = described(run, data) if class_.is_finding else []
-    signature = error.place, re.sub(r"\d+", "", error.text), data.has_fewer, data.has_more
+    found = [(one.place, re.sub(r"\d+", "", one.text)) for one in (error, *crashes[:1])]
+    # All timeouts look alike, whatever has gone wrong.
+    then = trial.fault.then if error.is_timeout and not crashes else None
+    signature = found, then, data.has_fewer, data.has_more, data.uncommitted == 0
     return Failure(trial, class_, error, facts, run.timeline, run.by_fixtures, signature)
 
 

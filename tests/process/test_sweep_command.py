@@ -114,8 +114,8 @@ def test_it_finds_the_lost_response_and_repeats_it(tmp_path: Path) -> None:
 def test_it_kills_an_application(tmp_path: Path) -> None:
     (tmp_path / "copy_orders.py").write_text(COMMITS_FIRST)
     (tmp_path / "check.py").write_text(CHECK)
-    options = ("--topics", "orders:1:1,copies:1:1", "--brokers", "1", "--base-port", "0")
-    options += ("--application", f"{sys.executable} copy_orders.py")
+    options = ["--topics", "orders:1:1,copies:1:1", "--brokers", "1", "--base-port", "0"]
+    options += ["--application", f"{sys.executable} copy_orders.py"]
     fault = '{"api": "OffsetCommit", "then": "application killed"}'
     done = run(tmp_path, *options, "--fault", fault, "--", sys.executable, "check.py", status=1)
     assert "AssertionError: (0, 0)" in done.stderr

@@ -1,4 +1,6 @@
-from confluent_kafka import Producer
+from contextlib import closing
+
+from confluent_kafka import Consumer, Producer, TopicPartition
 from test_app import LABELS, place_orders
 
 
@@ -12,4 +14,12 @@ def test_it_gets_past_the_marker_of_a_transaction(kafka, start_app):
     del producer  # Otherwise the traceback keeps it, and it logs when the cluster ends.
     start_app()
     kafka.until(lambda: set(kafka.records("labels")) == LABELS | {"DATE"}, "all labels")
-    kafka.until(lambda: kafka.group("labeler").lag == 0, "no lag", timeout=5)
+    # Not `kafka.group`, whose lag leaves out a marker at the end.
+    with closing(Consumer({**kafka.client_settings, "group.id": "labeler"})) as looking:
+        partitions = [TopicPartition("orders", number) for number in range(2)]
+        ends = [looking.get_watermark_offsets(one, timeout=15)[1] for one in partitions]
+        kafka.until(
+            lambda: [one.offset for one in looking.committed(partitions, timeout=15)] == ends,
+            "offsets after the marker",
+            timeout=5,
+        )
