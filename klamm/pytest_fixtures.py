@@ -13,9 +13,9 @@ that one test uses together have the same cluster: that of the widest. With a ma
 of its own. If a test fails, the report shows what went wrong with the data, if that is certain, and
 what happened to the cluster during the test.
 
-`item.stash[CLUSTER]`, with the key from `klamm.sweep.plugin`, is the running cluster of a test. It
-is set before any fixture that depends on the cluster is set up: by the first `pytest_runtest_setup`
-hook if a wider fixture holds the cluster already, otherwise by one of these fixtures.
+`item.stash[CLUSTER]` is the running cluster of a test. It is set before any fixture that depends on
+the cluster is set up: by the first `pytest_runtest_setup` hook if a wider fixture holds the cluster
+already, otherwise by one of these fixtures.
 """
 
 import time
@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import pytest
 
-from klamm.sweep.plugin import CLUSTER, WIDE
+from klamm.sweep.fixture_names import CLUSTER, WIDE
 
 if TYPE_CHECKING:  # The import takes half a second, which tests without `kafka` do not need.
     from klamm.testing import AsyncCluster, Cluster

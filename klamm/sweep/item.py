@@ -23,7 +23,7 @@ from _pytest.runner import runtestprotocol
 from klamm.common.faults.fault import Fault
 from klamm.sweep import errors
 from klamm.sweep.cluster import OUTPUT_CHARACTERS_MAX, Watch
-from klamm.sweep.plugin import CLUSTER, WIDE
+from klamm.sweep.fixture_names import CLUSTER, WIDE
 from klamm.sweep.report import Report
 from klamm.sweep.runs import Run
 from klamm.sweep.search import search

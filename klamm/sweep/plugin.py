@@ -12,18 +12,13 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from klamm.sweep.fixture_names import FIXTURES
+
 if TYPE_CHECKING:  # As in `klamm.pytest_plugin`.
     from klamm.sweep.report import Report, Summary
-    from klamm.testing import Cluster
 
 SECONDS = 60.0
 
-WIDE = ("kafka_session", "kafka_module")
-"""The fixtures whose cluster outlives a test, the widest first."""
-FIXTURES = (*WIDE, "kafka")
-
-CLUSTER: "pytest.StashKey[Cluster]" = pytest.StashKey()
-"""In the stash of a test: the running cluster that it uses. `klamm.pytest_fixtures` sets it."""
 REPORTS = pytest.StashKey[list["Report"]]()
 FROM_WORKERS = pytest.StashKey[TemporaryDirectory[str]]()
 """Has the workers' files."""

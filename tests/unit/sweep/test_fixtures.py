@@ -14,7 +14,7 @@ from klamm.pytest_fixtures import _port
 
 HEAD = """
 import pytest
-from klamm.sweep.plugin import CLUSTER
+from klamm.sweep.fixture_names import CLUSTER
 
 @pytest.fixture(scope="session")
 def shop(kafka_session):

@@ -43,7 +43,8 @@ def test_that_fails(kafka):
 
 def test_imports():
     assert {name for name in sys.modules if name.startswith(("klamm.", "grpc", "confluent"))} == {
-        "klamm.pytest_plugin", "klamm.pytest_fixtures", "klamm.sweep", "klamm.sweep.plugin"
+        "klamm.pytest_plugin", "klamm.pytest_fixtures", "klamm.sweep", "klamm.sweep.plugin",
+        "klamm.sweep.fixture_names",
     }
 """
 

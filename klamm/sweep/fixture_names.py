@@ -1,0 +1,15 @@
+"""What the sweep knows of the fixtures in `klamm.pytest_fixtures`, which import this module."""
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:  # As in `klamm.pytest_plugin`.
+    from klamm.testing import Cluster
+
+WIDE = ("kafka_session", "kafka_module")
+"""The fixtures whose cluster outlives a test, the widest first."""
+FIXTURES = (*WIDE, "kafka")
+
+CLUSTER: "pytest.StashKey[Cluster]" = pytest.StashKey()
+"""In the stash of a test: the running cluster that it uses."""
