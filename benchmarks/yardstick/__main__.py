@@ -10,35 +10,33 @@ faults, or a proof does not hold.
 """
 
 import argparse
+import json
 import os
 import re
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from benchmarks.yardstick.bugs import HERE, Bug, install, read_bugs
 
 EXTRA_SECONDS_MAX = 300
 """What a run may take beyond the sweep's budget."""
 END_SECONDS_MAX = 30
-FAULT = re.compile(r"^\s*It breaks if (.*):$", re.MULTILINE)
 SUMMARY = re.compile(r"\b1 (passed|failed)(?:, \d+ warnings?)? in \d")
 
 
 @dataclass(frozen=True)
 class Run:
     """One run of pytest. `test` is "passed" or "failed", or else says why the test has no result.
-    `faults` are those that the sweep reports as findings."""
+    `report` is that of the sweep, from `--klamm-sweep-json`."""
 
     test: str
-    status: int | None = None
-    faults: tuple[str, ...] = ()
-
-    @property
-    def has_finding(self) -> bool:
-        return self.test == "passed" and self.status == 1
+    report: dict[str, Any] | None = None
 
 
 def run_pytest(bug: Bug, version: str, cache: Path, file: str, sweep_seconds: float = 0) -> Run:
@@ -55,6 +53,7 @@ def run_pytest(bug: Bug, version: str, cache: Path, file: str, sweep_seconds: fl
     command = [sys.executable, "-m", "pytest", "-q", "--color=no", str(bug.folder / file)]
     if sweep_seconds:
         command += ["--klamm-sweep", f"--klamm-sweep-seconds={sweep_seconds}", "--timeout=0"]
+        command.append(f"--klamm-sweep-json={output}.json")
     env = {**os.environ, "YARDSTICK_RELEASE": str(release)}
     with (
         output.open("w") as sink,
@@ -73,7 +72,10 @@ def run_pytest(bug: Bug, version: str, cache: Path, file: str, sweep_seconds: fl
     text = output.read_text()
     summary = SUMMARY.search(text)
     test = summary[1] if summary and status in (0, 1) else "error"
-    return Run(test, status, tuple(FAULT.findall(text)))
+    if not sweep_seconds or test != "passed":
+        return Run(test)
+    [report] = json.loads(Path(f"{output}.json").read_text())
+    return Run(test, report)
 
 
 def print_row(*cells: str) -> None:
@@ -89,29 +91,51 @@ def describe(bug: Bug) -> tuple[str, str, str]:
     return f"[{bug.name}]({bug.link})", f"{bug.package} {bug.old}, {bug.fixed}", bug.kind
 
 
-def sweep(bugs: list[Bug], cache: Path, seconds: float) -> bool:
+def sweep(bugs: list[Bug], cache: Path, seconds: float, jobs: int) -> bool:
     """Print the table of the sweeps. Returns whether all tests passed without faults."""
-    print_heading("old", "fixed", "it breaks if")
-    found, all_swept = 0, True
-    for bug in bugs:
-        old, fixed = (
-            run_pytest(bug, version, cache, "test_app.py", seconds)
-            for version in (bug.old, bug.fixed)
+    releases = [(bug, version) for bug in bugs for version in (bug.old, bug.fixed)]
+    for bug, version in releases:  # One after another: two bugs can share a release.
+        with suppress(subprocess.SubprocessError, OSError):  # `run_pytest` says why.
+            install(bug, version, cache)
+    print_heading("result", "the old release fails, and the fixed one passes, if", "other findings")
+    results = []
+    pool = ThreadPoolExecutor(jobs)
+    try:
+        runs = pool.map(
+            lambda one: run_pytest(one[0], one[1], cache, "test_app.py", seconds), releases
         )
-        swept = old.test == fixed.test == "passed"
-        all_swept &= swept
-        found += swept and old.has_finding and not fixed.has_finding
-        faults = [*old.faults[:1], *(f"fixed release: {fault}" for fault in fixed.faults[:1])]
-        results = outcome(old, "found", "missed"), outcome(fixed, "not clean", "clean")
-        print_row(*describe(bug), *results, "; ".join(faults))
+        for bug in bugs:
+            results.append(compared(bug, next(runs), next(runs)))
+            print_row(*describe(bug), *results[-1])
+    finally:
+        pool.shutdown(cancel_futures=True)
+    found = sum(result == "found" for result, _, _ in results)
     print(f"\n{found} of {len(bugs)} bugs are found in the old release and not in the fixed one.")
-    return all_swept
+    return not any(result.startswith("not swept") for result, _, _ in results)
 
 
-def outcome(run: Run, with_finding: str, without: str) -> str:
-    if run.test != "passed":
-        return f"not swept ({run.test})"
-    return with_finding if run.has_finding else without
+def compared(bug: Bug, old: Run, fixed: Run) -> tuple[str, str, str]:
+    """The result, the fault that shows the bug, and the numbers of findings with other outcomes.
+    Duplicates with a known cure do not count."""
+    if old.report is None or fixed.report is None:
+        return f"not swept ({old.test}, {fixed.test})", "", ""
+    counts = [
+        sum(one["fault"]["then"] not in bug.needs for one in failures(report, "finding"))
+        for report in (old.report, fixed.report)
+    ]
+    others = f"{counts[0]} old, {counts[1]} fixed"
+    # A fixed release may rightly give up with the error that it got.
+    harmless = {one["what"] for one in failures(fixed.report, "gave up")}
+    for result, class_, also in (("found", "finding", harmless), ("only a note", "gave up", ())):
+        for failure in failures(old.report, class_):
+            passes = failure["what"] in (*fixed.report["passed"], *also)
+            if failure["fault"]["then"] in bug.needs and passes:
+                return result, failure["what"], others
+    return "missed", "", others
+
+
+def failures(report: dict[str, Any], class_: str) -> list[dict[str, Any]]:
+    return [one for one in (*report["findings"], *report["notes"]) if one["class"] == class_]
 
 
 def prove(bugs: list[Bug], cache: Path) -> bool:
@@ -140,17 +164,21 @@ def main() -> int:
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help="of bugs.toml (default: all)")
     parser.add_argument("--proofs", action="store_true", help="run tests and proofs, do not sweep")
-    parser.add_argument("--seconds", type=float, default=120, help="for each sweep (default: 120)")
+    parser.add_argument("--seconds", type=float, default=240, help="for each sweep (default: 240)")
+    parser.add_argument("--jobs", type=int, default=2, help="sweeps at a time (default: 2)")
     arguments = parser.parse_args()
     if unknown := [name for name in arguments.names if name not in table]:
         parser.error(f"there is no bug {unknown[0]}; choose from {', '.join(table)}")
-    if arguments.seconds < 1:
-        parser.error("--seconds must be at least 1")
+    if arguments.seconds < 1 or arguments.jobs < 1:
+        parser.error("--seconds and --jobs must be at least 1")
     bugs = [table[name] for name in arguments.names or table]
     default = HERE.parents[1] / "build" / "yardstick"
     cache = Path(os.environ.get("YARDSTICK_CACHE") or default).resolve()
     try:
-        holds = prove(bugs, cache) if arguments.proofs else sweep(bugs, cache, arguments.seconds)
+        if arguments.proofs:
+            holds = prove(bugs, cache)
+        else:
+            holds = sweep(bugs, cache, arguments.seconds, arguments.jobs)
     except KeyboardInterrupt:
         return 130
     return 0 if holds else 1

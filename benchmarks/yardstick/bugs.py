@@ -25,6 +25,7 @@ class Bug:
     pins: list[str]
     link: str
     kind: Literal["consumer", "producer"]
+    needs: list[str]
     bug: str
 
     @property
