@@ -4,7 +4,7 @@ import json
 import shlex
 import shutil
 import signal
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -14,12 +14,41 @@ from klamm.cli.options import Output, OutputOption
 from klamm.common.errors import CommandError, UnreachableError
 from klamm.common.faults.fault import Fault, InvalidFaultError
 
+if TYPE_CHECKING:
+    from klamm.sweep.report import Report
+
 SECONDS = 120.0
 BROKERS = 3
 """With a single one, librdkafka 2.16 can need 45 s to find it again after a lost connection."""
 
 BREAKS, FAILS_ALREADY = 1, 2
 """Exit statuses."""
+
+ApplicationOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--application",
+        metavar="COMMAND",
+        help="Run this program beside the test, and kill it. Can be given several times.",
+    ),
+]
+OnlyOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--only",
+        metavar="NAME",
+        help="Try only faults of this API (Produce) or with this outcome (rebalance).",
+    ),
+]
+BasePortOption = Annotated[
+    int | None,
+    typer.Option(
+        "--base-port",
+        min=0,
+        max=65_535,
+        help="The first broker's port; 0 for any. By default 9092, if it is free.",
+    ),
+]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -38,33 +67,11 @@ def sweep(
         str | None,
         typer.Option("--fault", metavar="JSON", help="Run the command once, with this fault."),
     ] = None,
-    application: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--application",
-            metavar="COMMAND",
-            help="Run this program beside the test, and kill it. Can be given several times.",
-        ),
-    ] = None,
-    only: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--only",
-            metavar="NAME",
-            help="Try only faults of this API (Produce) or with this outcome (rebalance).",
-        ),
-    ] = None,
+    application: ApplicationOption = None,
+    only: OnlyOption = None,
     topics: TopicsOption = "",
     brokers: Annotated[int, typer.Option("--brokers", min=1, help="How many brokers.")] = BROKERS,
-    base_port: Annotated[
-        int | None,
-        typer.Option(
-            "--base-port",
-            min=0,
-            max=65_535,
-            help="The first broker's port; 0 for any. By default 9092, if it is free.",
-        ),
-    ] = None,
+    base_port: BasePortOption = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
     """Find the fault that breaks a test, in any language.
@@ -85,25 +92,43 @@ def sweep(
     applications = application or []
     _check([command, *map(_words, applications)], only or [])
     alone = None if fault is None else _parsed(fault)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # As with nohup.
-        signal.signal(signal.SIGHUP, signal.default_int_handler)
     options = [word for one in applications for word in ("--application", one)]
     options += ["--topics", topics] if topics else []
     options += ["--brokers", str(brokers)] if brokers != BROKERS else []
     options += ["--base-port", str(base_port)] if base_port else []
-    from klamm.sweep import command as swept
     from klamm.sweep.report import Report
 
     report = Report(shlex.join(command), command, options)
+    cluster = brokers, topics, base_port
+    _run(report, cluster, applications, alone, seconds, only or [], format_)
+    if report.findings:
+        raise typer.Exit(BREAKS)
+    raise typer.Exit(FAILS_ALREADY if report.unsuitable or report.later_failure else 0)
+
+
+def _run(
+    report: "Report",
+    cluster: tuple[int, str, int | None],
+    applications: list[str],
+    alone: Fault | None,
+    seconds: float,
+    only: list[str],
+    format_: Output,
+) -> None:
+    """Sweep, and print the report, also after Ctrl-C; or run once with the fault `alone`."""
+    from klamm.sweep import command as swept
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # As with nohup.
+        signal.signal(signal.SIGHUP, signal.default_int_handler)
     try:
-        with swept.running_cluster(brokers, topics, base_port) as (kafka, variables):
+        with swept.running_cluster(*cluster) as (kafka, variables):
             output.note(f"The cluster is up at {kafka.bootstrap_servers}.")
-            programs = swept.Programs(kafka, variables, command, applications)
+            programs = swept.Programs(kafka, variables, report.command, applications)
             if alone is not None:
                 raise typer.Exit(0 if swept.run_alone(programs, alone, output.note) else BREAKS)
             try:
-                swept.sweep(report, programs, seconds, only or (), output.note)
+                swept.sweep(report, programs, seconds, only, output.note)
             finally:
                 if format_ is Output.JSON:
                     output.write_json(report.to_dict())
@@ -111,9 +136,6 @@ def sweep(
                     typer.echo(report.text())
     except (CommandError, TimeoutError) as error:
         raise UnreachableError(str(error)) from error
-    if report.findings:
-        raise typer.Exit(BREAKS)
-    raise typer.Exit(FAILS_ALREADY if report.unsuitable or report.later_failure else 0)
 
 
 def _words(application: str) -> list[str]:

@@ -98,20 +98,10 @@ async def fault(
     Raises:
         ValueError: An argument is invalid. The message lists the valid values.
     """
-    new = Fault(
-        api=api,
-        topic=topic,
-        partition=partition,
-        group=group,
-        transactional_id=transactional_id,
-        client_id=client_id,
-        node=node,
-        then=then,
-        when=when,
-        delay_ms=delay_ms,
-        after=after,
-        times=times,
-    )
+    selectors = {"topic": topic, "partition": partition, "group": group, "node": node}
+    selectors |= {"transactional_id": transactional_id, "client_id": client_id}
+    outcome = {"then": then, "when": when, "delay_ms": delay_ms, "after": after, "times": times}
+    new = Fault.from_dict({"api": api, **selectors, **outcome})
     return await inject(harness, new)
 
 

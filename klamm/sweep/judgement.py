@@ -60,6 +60,9 @@ class Failure:
     """See `Run`."""
     signature: object = None
     """Equal for failures that look the same."""
+    is_past_waiting: bool = False
+    """Whether more time would not help: output is missing although its input is committed, or an
+    application has stopped for good."""
     is_repeated: bool = False
     """Whether it looks like an earlier finding, and was therefore not confirmed by another run."""
 
@@ -81,7 +84,9 @@ def judged(trial: Trial, run: Run, usual: Sequence[Run]) -> Failure | None:
     # All timeouts look alike, whatever has gone wrong.
     then = trial.fault.then if error.is_timeout and not crashes else None
     signature = found, then, data.has_fewer, data.has_more, data.uncommitted == 0
-    return Failure(trial, class_, error, facts, run.timeline, run.by_fixtures, signature)
+    is_past = data.has_fewer and data.uncommitted == 0
+    is_past |= any(one.errors and not one.is_running for one in run.applications)
+    return Failure(trial, class_, error, facts, run.timeline, run.by_fixtures, signature, is_past)
 
 
 def described(run: Run, data: Difference) -> list[str]:

@@ -49,10 +49,18 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="Try only the faults of this API (Produce) or with this outcome (rebalance). Can be "
         "given several times.",
     )
+    group.addoption(
+        "--klamm-sweep-json", metavar="FILE", help="Also write the sweep's report to this file."
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.stash[REPORTS] = []
+    file = config.getoption("klamm_sweep_json")
+    if file and (Path(file).is_dir() or not Path(file).parent.is_dir()):
+        raise pytest.UsageError(
+            f"--klamm-sweep-json: {file} must be a file in an existing directory"
+        )
     if only := config.getoption("klamm_sweep_only"):
         from klamm.sweep.trials import CHOICES
 
@@ -95,6 +103,10 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, None]:
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
+    file = session.config.getoption("klamm_sweep_json")
+    if file and not hasattr(session.config, "workerinput"):
+        reports = [summary.details for summary in _summaries(session.config)]
+        Path(file).write_text(json.dumps(reports, indent=2) + "\n")
     if session.exitstatus == pytest.ExitCode.OK:
         if any(summary.has_findings for summary in _summaries(session.config)):
             session.exitstatus = pytest.ExitCode.TESTS_FAILED

@@ -2,7 +2,7 @@
 
 import json
 import shlex
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import NamedTuple
 
@@ -42,6 +42,8 @@ class Summary(NamedTuple):
     has_findings: bool
     shared: Sequence[tuple[str, str]]
     """The findings that are left out of `text`, each after its class: see CURES."""
+    details: Mapping[str, object]
+    """See `Report.to_dict`."""
 
 
 @dataclass(slots=True)
@@ -61,6 +63,8 @@ class Report:
     tried: int = 0
     failures: list[Failure] = field(default_factory=list)
     """Every fault with which the test has failed."""
+    passed: list[str] = field(default_factory=list)
+    """The faults that have happened, and with which it has passed."""
     unnoticed: dict[str, list[str]] = field(default_factory=dict)
     """Faults with which the test passes, and what they have done to the data."""
     resent: dict[str, list[str]] = field(default_factory=dict)
@@ -88,7 +92,8 @@ class Report:
         for what, facts in [*self.resent.items()][:1]:
             passes = f"  {self.test} passes if {what}, but:\n    {facts[0]}"
             shared.append((Class.NOT_IDEMPOTENT.value, passes))
-        return Summary("\n".join(self._lines()), not self.unsuitable, bool(self.findings), shared)
+        text = "\n".join(self._lines())
+        return Summary(text, not self.unsuitable, bool(self.findings), shared, self.to_dict())
 
     def text(self) -> str:
         """The report as text, for the terminal."""
@@ -177,6 +182,7 @@ class Report:
             "tried": self.tried,
             "findings": [_to_dict(failure) for failure in self.findings],
             "notes": [_to_dict(one) for one in self.failures if not one.class_.is_finding],
+            "passed": self.passed,
             "unnoticed": self.unnoticed | self.resent,
             "applications_without_group": self.without_group,
             "differing_requests": self.differing,

@@ -93,6 +93,7 @@ class _Search:
         failure = judged(trial, once, self._usual)
         self._has_just_failed = failure is not None
         if failure is None:
+            report.passed += [trial.what] if once.hits else []
             self._note_harm(trial, once)
             return
         is_known = failure.class_ is Class.FINDING and any(
@@ -103,9 +104,11 @@ class _Search:
         elif failure.class_ is Class.FINDING or once.is_stopped:
             # Until it is confirmed, it is a note: Ctrl-C may come first.
             report.failures.append(failure.reclassed(Class.IRREGULAR))
-            again = judged(trial, self._run(trial, AGAIN_FACTOR * limit_s), self._usual)
+            limit_s *= 1 if failure.is_past_waiting else AGAIN_FACTOR
+            again = judged(trial, self._run(trial, limit_s), self._usual)
             report.failures.pop()
             if again is None and once.is_stopped:
+                report.passed.append(trial.what)
                 return  # It only needs more time.
             follows_failure = again is not None
             is_regular = again is not None and again.class_ is not Class.IRREGULAR
