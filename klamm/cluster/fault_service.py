@@ -60,6 +60,9 @@ class InjectedFault:
     """The number of requests that were recorded before the first hit."""
     on_first_hit: Callable[[], None] = lambda: None
     """Called in the service's event loop, while the request waits."""
+    is_meant: Callable[[Sequence[str]], bool] = lambda _: True
+    """Gets the topics that a matching request writes to. If it says no, the request is neither
+    counted nor affected."""
     waiting: list[Callable[[], None]] | None = field(default_factory=list)
     """One callback for each held request, which releases it. None after `release`."""
 
@@ -428,7 +431,8 @@ class FaultService:
         """Decide whether a fault affects a request that matches it. The decision is sent when the
         request may continue."""
         injected = self._faults.get(matched.fault)
-        happens = injected is not None and injected.count(broker.name)
+        topics = [row.topic for row in matched.affected]
+        happens = injected is not None and injected.is_meant(topics) and injected.count(broker.name)
         if injected is not None and happens:
             self._notice(matched.affected)
             if injected.hits == 1:

@@ -4,17 +4,18 @@ injects faults before their topics exist, and examines the data after a test."""
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from klamm.cluster.application import ApplicationProcess
 from klamm.cluster.fault_service import NOTICED_MAX, InjectedFault
 from klamm.common.errors import KlammError
-from klamm.common.faults.fault import Fault
 from klamm.common.faults.recorded import ReadStart
 from klamm.harness import status
 from klamm.sweep import errors
 from klamm.sweep.evidence import read_logs
 from klamm.sweep.runs import ApplicationRun, Run, topics_of
+from klamm.sweep.trials import Aiming, Trial
 from klamm.sweep.verdict import NOT_LOOKED_AT, Evidence, Fact, FactKind, contents, facts
 from klamm.testing import Cluster
 
@@ -46,7 +47,7 @@ def examine_data(kafka: Cluster) -> list[str]:
 class Watch:
     """One run of a test on a cluster, with a fault or without. It begins when this is created."""
 
-    def __init__(self, kafka: Cluster, fault: Fault | None, limit_s: float = 0.0) -> None:
+    def __init__(self, kafka: Cluster, trial: Trial | None, limit_s: float = 0.0) -> None:
         """The fault's topic need not exist yet, and the fault outlives resets. With a fault, the
         test's waits get half of the run's time limit in addition."""
         self._kafka, self._harness = kafka, kafka.harness
@@ -57,10 +58,21 @@ class Watch:
         service.noticed = [one for one in service.noticed if isinstance(one, ReadStart)]
         self._harness.run(service.start_recording())
         self.injected: InjectedFault | None = None
-        if fault is not None:
+        self._aiming: Aiming | None = None
+        if trial is not None:
+            fault = replace(trial.fault, after=trial.aim.after) if trial.aim else trial.fault
             self.injected = self._harness.run(service.add(fault, outlives_clear=True))
+            if trial.aim is not None:
+                self._aiming = Aiming(trial.aim)
+                self.injected.is_meant = self._aiming.is_meant
             self._harness.faults.append(self.injected)
             self._harness.extra_wait_s = limit_s / 2
+
+    @property
+    def matches(self) -> int:
+        """How many requests have matched the trial's fault so far."""
+        passed_over = self._aiming.passed_over if self._aiming else 0
+        return passed_over + (self.injected.matches if self.injected else 0)
 
     def finish(self, run: Run, root: Path, *, was_empty: bool) -> None:
         """End the fault, and add to `run` what has happened in the cluster.

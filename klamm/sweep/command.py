@@ -83,7 +83,7 @@ def sweep(
             say(f"{report.tried + 1} of {report.planned}: {trial.what}")
         before = trial
         with tempfile.TemporaryFile() as output:
-            return _run(programs, None if trial is None else trial.fault, limit_s, output)
+            return _run(programs, trial, limit_s, output)
 
     search(report, run, time.monotonic, seconds, only)
 
@@ -92,18 +92,18 @@ def run_alone(programs: Programs, fault: Fault, say: Callable[[str], None]) -> b
     """Run a command once with a fault, as long as it takes, and say what has happened to the
     cluster. Returns whether the command has passed, and no application has failed."""
     began_s = time.time()
-    result = _run(programs, fault, None, None)
+    result = _run(programs, Trial(fault, str(fault), fault), None, None)
     timeline = result.timeline or programs.kafka.timeline(began_s)
     say("\n".join((*described(result, Difference()), timeline)))
     return result.error is None and not result.crashes
 
 
 def _run(
-    programs: Programs, fault: Fault | None, limit_s: float | None, output: IO[bytes] | None
+    programs: Programs, trial: Trial | None, limit_s: float | None, output: IO[bytes] | None
 ) -> Run:
     kafka, harness, result = programs.kafka, programs.kafka.harness, Run()
     kafka.reset()
-    watch, began_s = Watch(kafka, fault, limit_s or 0.0), time.monotonic()
+    watch, began_s = Watch(kafka, trial, limit_s or 0.0), time.monotonic()
     try:
         for command in programs.applications:
             started = harness.run(

@@ -20,7 +20,6 @@ from typing import Any
 import pytest
 from _pytest.runner import runtestprotocol
 
-from klamm.common.faults.fault import Fault
 from klamm.sweep import errors
 from klamm.sweep.cluster import OUTPUT_CHARACTERS_MAX, Watch
 from klamm.sweep.fixture_names import CLUSTER, WIDE
@@ -43,13 +42,13 @@ class StillRunning(BaseException):
 class SweptRun:
     """One run of a test, as a plugin of pytest that is registered while it lasts."""
 
-    def __init__(self, item: pytest.Item, fault: Fault | None, limit_s: float) -> None:
+    def __init__(self, item: pytest.Item, trial: Trial | None, limit_s: float) -> None:
         """`limit_s` is for the test function."""
         self.result = Run()
         self.watch: Watch | None = None
         self.outlives_test = any(name in getattr(item, "fixturenames", ()) for name in WIDE)
         """Whether the cluster is that of the module or the session, which is not reset."""
-        self._item, self._fault, self._limit_s = item, fault, limit_s
+        self._item, self._trial, self._limit_s = item, trial, limit_s
         self._stopped_at: list[tuple[FrameType, int]] | None = None
 
     def forget_frames(self) -> None:
@@ -60,7 +59,7 @@ class SweptRun:
         """Begin as soon as the cluster is ready, and the fixtures that outlive the test are. Other
         fixtures can have parts of the application."""
         if self.watch is None and CLUSTER in self._item.stash:
-            self.watch = Watch(self._item.stash[CLUSTER], self._fault, self._limit_s)
+            self.watch = Watch(self._item.stash[CLUSTER], self._trial, self._limit_s)
             if self.watch.injected is not None:
                 self.watch.injected.on_first_hit = partial(self._on_hit, threading.get_ident())
 
@@ -79,9 +78,9 @@ class SweptRun:
     def pytest_runtest_call(self) -> Generator[None, Any, None]:
         """End the test function after the time limit."""
         self._begin()
-        if self.watch is not None and self.watch.injected is not None:
+        if self.watch is not None:
             # A fault that is set in the test does not see the requests of fixtures.
-            self.result.by_fixtures = self.watch.injected.matches
+            self.result.by_fixtures = self.watch.matches
         began_s = time.monotonic()
         yield from self._limited(self._limit_s)
         self.result.took_s = time.monotonic() - began_s
@@ -155,7 +154,7 @@ def sweep(item: pytest.Item, report: Report, seconds: float, only: Collection[st
 
 
 def _run(item: pytest.Item, trial: Trial | None, limit_s: float) -> Run:
-    run = SweptRun(item, None if trial is None else trial.fault, limit_s)
+    run = SweptRun(item, trial, limit_s)
     plugins = item.config.pluginmanager
     plugins.register(run)
     properties = len(item.user_properties)

@@ -171,6 +171,8 @@ class Report:
             )
         if failure.by_fixtures <= fault.after:
             fault = replace(fault, after=fault.after - failure.by_fixtures)
+        if (aim := failure.trial.aim) and not failure.by_fixtures:
+            return f"{fault_line(fault)}  # or, exactly: topic=NAME, after={aim.after}"
         return fault_line(fault)
 
     def to_dict(self) -> dict[str, object]:

@@ -5,7 +5,8 @@ Each kind of fault is tried once before any is tried twice.
 Requests are told apart by what they are about, and by their order among those like them, never by
 time: so the next run meets the same ones. Names that are new in each run, as `orders-7f3a`, stand
 for the first new topic, the second one, … Faults then do not name them, but count all requests of
-that API. Partitions are not told apart: a producer without keys chooses them anew in each run.
+that API; see also `Aim`. Partitions are not told apart: a producer without keys chooses them anew
+in each run.
 """
 
 import re
@@ -34,7 +35,7 @@ from klamm.common.faults.fault import (
     Fault,
 )
 from klamm.common.faults.recorded import RecordedRequest
-from klamm.sweep.runs import inputs, is_of_code, outputs
+from klamm.sweep.runs import inputs, is_of_code, outputs, topics_of
 
 LATE_MS = 1_000
 """By how much a late partition is late."""
@@ -107,6 +108,33 @@ Subject = tuple[str, tuple[Name, ...]]
 """An API, and whom and what a request of it is about."""
 
 
+class Aim(NamedTuple):
+    """Which Produce a fault is meant for, if it cannot name the topic. Its own count of all
+    requests is not enough: producers batch their records differently in each run."""
+
+    topic: int
+    """How many other topics the matching requests write to first."""
+    after: int
+    """How many requests for the topic are handled as usual."""
+
+
+class Aiming:
+    """Follows the matching requests of one run; see `Aim`."""
+
+    def __init__(self, aim: Aim) -> None:
+        self._aim = aim
+        self._topics: list[str] = []
+        self.passed_over = 0
+        """The number of requests for other topics."""
+
+    def is_meant(self, topics: Sequence[str]) -> bool:
+        """Whether the next request, which writes to these topics, is for the topic of the aim."""
+        self._topics = [*dict.fromkeys([*self._topics, *topics])]
+        is_meant = not topics or self._aim.topic in map(self._topics.index, topics)
+        self.passed_over += not is_meant
+        return is_meant
+
+
 @dataclass(frozen=True, slots=True)
 class Trial:
     """A fault to try."""
@@ -122,6 +150,7 @@ class Trial:
     feeds_code: bool = False
     """Whether that is the test's set-up for certain, because the code under test is another
     process, or writes its results elsewhere."""
+    aim: Aim | None = None
 
 
 class Scope(NamedTuple):
@@ -198,12 +227,14 @@ class _Plan:
             if not _applies(kind, request, is_input=is_input):
                 continue
             selectors = dict(self._lasting.intersection(subject[1]))
-            fault = _fault(self._requests, index, selectors, kind)
+            fault, before = _fault(self._requests, index, selectors, kind)
+            needs_aim = kind.api == "Produce" and "topic" not in selectors
+            aim = _aim(before, request, str(topic)) if needs_aim else None
             what = _sentence(kind, f"the {_ordinal(number + 1)} {self._request(subject)}")
             cause = similar, RESPONSE_LOST if kind.then == BROKER_KILLED else kind.then, kind.when
             is_input &= kind.api == "Produce" and kind.then not in ODD_RECORDS
             feeds = is_input and (self._scope.has_applications or bool(self._outputs))
-            yield Trial(fault, what, cause, is_input, feeds)
+            yield Trial(fault, what, cause, is_input, feeds, aim)
 
     def _late_partitions(self) -> Iterator[Trial]:
         """For each input that has records in several partitions: the first of them is late."""
@@ -247,6 +278,9 @@ class _Plan:
             words = re.findall(r"[^\W_]+[\W_]*|[\W_]+", text)
             while words and not any(other.startswith("".join(words)) for other in others):
                 words.pop()
+            if not words:
+                role = "input " if text in self._inputs else "output " * (text in self._outputs)
+                return f"the {role}{name[0].replace('_', ' ')}"
             text = f"{''.join(words)[:NAME_MAX]}*"
         return text if len(text) <= NAME_MAX + 1 else f"{text[:NAME_MAX]}…"
 
@@ -315,8 +349,9 @@ def _similar(requests: Sequence[RecordedRequest], lasting: Collection[Name]) -> 
 
 def _fault(
     requests: Sequence[RecordedRequest], index: int, selectors: dict[str, str], kind: Kind
-) -> Fault:
-    """The fault that begins with this request, with as few selectors as that needs."""
+) -> tuple[Fault, list[RecordedRequest]]:
+    """The fault that begins with this request, with as few selectors as that needs; and the
+    matching requests before it."""
 
     def selected(by: Mapping[str, str]) -> list[int]:
         return [
@@ -338,7 +373,15 @@ def _fault(
         fewer = {other: name for other, name in selectors.items() if other != field}
         if selected(fewer) == wanted:
             selectors = fewer
-    return Fault.from_dict({**kind._asdict(), **selectors, "after": wanted.index(index)})
+    before = [requests[number] for number in wanted if number < index]
+    return Fault.from_dict({**kind._asdict(), **selectors, "after": len(before)}), before
+
+
+def _aim(before: Sequence[RecordedRequest], request: RecordedRequest, topic: str) -> Aim | None:
+    """None if no other topic is written first, so that counting all requests is exact."""
+    topics = [*dict.fromkeys(name for one in (*before, request) for name in topics_of(one))]
+    after = sum(topic in topics_of(one) for one in before)
+    return Aim(topics.index(topic), after) if after < len(before) else None
 
 
 _SENTENCES = {

@@ -5,7 +5,7 @@ import pytest
 from klamm.common.faults.fault import TEST_PRODUCER
 from klamm.common.faults.recorded import RecordedRequest
 from klamm.sweep.report import fault_line
-from klamm.sweep.trials import LATE_MS, Scope, Trial, planned
+from klamm.sweep.trials import LATE_MS, Aim, Aiming, Scope, Trial, planned
 
 
 def sent(
@@ -157,3 +157,28 @@ def test_headings_are_short() -> None:
 
     trials, _ = planned(run("7f3a"), run("b2"), Scope())
     assert max(len(trial.what) for trial in trials) < 140
+
+
+def generated(suffix: str) -> list[RecordedRequest]:
+    """A run of a test whose names have nothing in common with those of another run."""
+    feeding = sent("Produce", topic=f"{suffix}1", partition=0)
+    result = sent("Produce", topic=f"{suffix}2", partition=0)
+    commit = sent("OffsetCommit", group=f"{suffix}3", topic=f"{suffix}1", partition=0)
+    return [feeding, feeding, sent("Fetch", topic=f"{suffix}1", partition=0), result, commit]
+
+
+def test_names_without_a_lasting_part_are_described() -> None:
+    trials, _ = planned(generated("a"), generated("b"), Scope())
+    assert {
+        "the response to the 1st Produce for the output topic is lost",
+        "the response to the 1st OffsetCommit for the group and the input topic is lost",
+    } <= {trial.what for trial in trials}
+
+
+@pytest.mark.parametrize("batches", [1, 2, 3])
+def test_a_topic_with_a_new_name_is_hit_however_other_topics_are_batched(batches: int) -> None:
+    trial = planned(generated("a"), generated("b"), Scope())[0][0]
+    assert (trial.fault.after, trial.aim) == (2, Aim(topic=1, after=0))
+    aiming = Aiming(Aim(topic=1, after=0))
+    topics = [*batches * ["c1"], "c2", "c1", "c2"]
+    assert [topic for topic in topics if aiming.is_meant([topic])] == ["c2", "c2"]
