@@ -4,6 +4,7 @@ Programs in all languages print their errors as they like, so that half is done 
 patterns choose which line is shown, and tell an error that a fault has caused from other errors.
 """
 
+import linecache
 import re
 import sys
 import traceback
@@ -112,11 +113,15 @@ def of_exception(
     """
     frames = [*(stopped_at or traceback.walk_tb(error.__traceback__))]
     frames = [one for one in frames if not _is_helper(one[0])]
+    frames = [one for one in frames if _package(one[0]) not in _CLIENTS] or frames
     is_timeout = stopped_at is not None or isinstance(error, TimeoutError)
     if is_timeout:  # The line that waits says more than how a library waits.
         frames = [one for one in frames if _LIBRARIES[0] not in one[0].f_code.co_filename] or frames
     file = _shortened(frames[-1][0].f_code.co_filename, root) if frames else ""
     text, *causes = (_line(one) for one in _with_causes(error))
+    if frames and text == "AssertionError":  # pytest explains only the asserts in test modules.
+        source = linecache.getline(frames[-1][0].f_code.co_filename, frames[-1][1]).strip()
+        text += f": {source}" if source.startswith("assert") else ""
     return Error(
         text=text,
         place=f"{file}:{frames[-1][1]}" if frames else "",
@@ -132,7 +137,7 @@ def is_test_calling_client(frames: Sequence[FrameType]) -> bool:
     `frames` is its stack, the innermost frame first."""
     for frame in frames:
         package = _package(frame)
-        if package not in (*_CLIENTS, "threading"):
+        if package not in (*_CLIENTS, "threading", "concurrent"):
             return package != "klamm" and _is_test(frame.f_code.co_filename)
     return False
 

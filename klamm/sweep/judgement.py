@@ -135,7 +135,7 @@ def _has_hit_set_up(trial: Trial, run: Run) -> bool:
     if trial.fault.is_of_consumers or trial.fault.then in faults.OF_LOGS:
         return False
     if trial.fault.api in ("CreateTopics", "CreatePartitions", "DeleteTopics"):
-        return is_in_fixture
+        return is_in_fixture or run.is_sent_by_test
     return trial.feeds_code or (trial.is_input and (is_in_fixture or run.is_sent_by_test))
 
 

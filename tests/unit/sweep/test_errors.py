@@ -1,11 +1,13 @@
 """The error of a failed run, with its file and line."""
 
+import runpy
 import unittest
 from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from confluent_kafka.admin import AdminClient
 
 from klamm.sweep.errors import in_output, names, of_exception
 
@@ -22,6 +24,20 @@ def test_a_check_is_placed_in_the_test_and_not_in_its_helper(check: Callable[[],
     error = of_exception(raised.value, ROOT)
     assert (error.is_check, error.is_in_test) == (True, True)
     assert error.place == f"test_errors.py:{check.__code__.co_firstlineno}"
+
+
+def test_an_error_of_a_kafka_client_is_placed_at_its_caller() -> None:
+    with pytest.raises(ValueError, match="non-empty list") as raised:
+        AdminClient({"log_level": 0}).create_topics([])
+    assert of_exception(raised.value, ROOT).place.startswith("test_errors.py:")
+
+
+def test_an_assert_without_a_message_is_quoted(tmp_path: Path) -> None:
+    (mixin := tmp_path / "mixin.py").write_text("assert [] == ['a']")
+    with pytest.raises(AssertionError) as raised:
+        runpy.run_path(str(mixin))
+    error = of_exception(raised.value, tmp_path)
+    assert str(error) == "mixin.py:1: AssertionError: assert [] == ['a']"
 
 
 def test_an_error_is_recognized_in_its_causes() -> None:

@@ -101,6 +101,11 @@ CASES = {
         run(CHECK, is_sent_by_test=True),
         Class.SET_UP,
     ),
+    "the test itself has created a topic": (
+        trial("response lost", "CreateTopics"),
+        run(Error(text="KafkaException: Broker transport failure"), is_sent_by_test=True),
+        Class.SET_UP,
+    ),
     "the fault has not happened": (DENIED, run(CHECK, hits=0), Class.IRREGULAR),
     "lost in a crash": (KILLED, run(TIMEOUT, "b"), Class.FINDING),
     "doubled in a crash": (KILLED, run(CHECK, "aab"), Class.AT_LEAST_ONCE),
