@@ -12,7 +12,7 @@ import threading
 import time
 import traceback
 from collections.abc import Collection, Generator, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from types import FrameType
 from typing import Any
@@ -50,6 +50,8 @@ class SweptRun:
         """Whether the cluster is that of the module or the session, which is not reset."""
         self._item, self._trial, self._limit_s = item, trial, limit_s
         self._stopped_at: list[tuple[FrameType, int]] | None = None
+        self._fixtures: list[tuple[Any, Any]] = []
+        """The definitions and requests of this run's own fixtures."""
 
     def forget_frames(self) -> None:
         """The frames have the test's local variables; see `_forget_error`."""
@@ -69,9 +71,10 @@ class SweptRun:
         self.result.is_sent_by_test = errors.is_test_calling_client(frames)
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_fixture_setup(self, fixturedef: Any) -> Generator[None, Any, None]:
+    def pytest_fixture_setup(self, fixturedef: Any, request: Any) -> Generator[None, Any, None]:
         if fixturedef.scope == "function":
             self._begin()
+            self._fixtures.append((fixturedef, request))
         yield
 
     @pytest.hookimpl(hookwrapper=True)
@@ -82,7 +85,8 @@ class SweptRun:
             # A fault that is set in the test does not see the requests of fixtures.
             self.result.by_fixtures = self.watch.matches
         began_s = time.monotonic()
-        yield from self._limited(self._limit_s)
+        with self._limited(self._limit_s):
+            yield
         self.result.took_s = time.monotonic() - began_s
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
@@ -93,10 +97,23 @@ class SweptRun:
                 root = self._item.config.rootpath
                 self.watch.finish(self.result, root, was_empty=not self.outlives_test)
         finally:
-            yield from self._limited(self._limit_s + TEARDOWN_S)
+            with self._limited(self._limit_s + TEARDOWN_S):
+                yield
+            self._end_fixtures()
 
-    def _limited(self, limit_s: float) -> Generator[None, Any, None]:
-        """The body of a hook wrapper, which stops the hook after a time."""
+    def _end_fixtures(self) -> None:
+        """If a fixture ends with StillRunning or CancelledError, pytest does not end the others,
+        and would give their values to all later runs."""
+        while self._fixtures:
+            definition, request = self._fixtures.pop()
+            if definition.cached_result is not None:
+                ignored = Exception, StillRunning, asyncio.CancelledError  # The run has failed.
+                with suppress(*ignored), self._limited(self._limit_s + TEARDOWN_S):
+                    definition.finish(request)
+
+    @contextmanager
+    def _limited(self, limit_s: float) -> Iterator[None]:
+        """Stop the block after a time."""
 
         def stop(_: int, frame: FrameType | None) -> None:
             if not self.result.is_stopped:

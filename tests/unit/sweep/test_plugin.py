@@ -104,3 +104,27 @@ def test_a_sweep_of_nothing_says_so(run: Pytest) -> None:
 
 def test_an_unknown_fault_is_named(run: Pytest) -> None:
     run("", "--klamm-sweep-only=Metadata", expected=pytest.ExitCode.USAGE_ERROR)
+
+
+def test_a_fixture_that_hangs_in_its_teardown_does_not_let_others_outlive_the_run(
+    run: Pytest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("klamm.sweep.item.TEARDOWN_S", 0.0)
+    tests = """
+RUNS = []
+
+@pytest.fixture
+def basket():
+    return []
+
+@pytest.fixture
+def shop():
+    yield
+    time.sleep(10 if len(RUNS) == 1 else 0)  # It hangs; the sweep ends it at once.
+
+def test_it(kafka, basket, shop):
+    RUNS.append(kafka)
+    basket.append("pear")
+    assert basket == ["pear"]
+"""
+    assert "left out" in run(tests, "--klamm-sweep", "--klamm-sweep-seconds=0.2")
