@@ -14,7 +14,7 @@ from klamm.common.faults.recorded import ReadStart
 from klamm.harness import status
 from klamm.sweep import errors
 from klamm.sweep.evidence import read_logs
-from klamm.sweep.runs import ApplicationRun, Run, topics_of
+from klamm.sweep.runs import ApplicationRun, Run, has_deleted_topics, topics_of
 from klamm.sweep.trials import Aiming, Trial
 from klamm.sweep.verdict import NOT_LOOKED_AT, Evidence, Fact, FactKind, contents, facts
 from klamm.testing import Cluster
@@ -98,7 +98,7 @@ class Watch:
             old = set() if was_empty else self._topics_before
             run.topics = {name: one for name, one in contents(evidence).items() if name not in old}
         if self.injected is None:
-            run.can_kill = self._can_lose_a_broker()
+            run.can_kill = self._can_lose_a_broker(run)
             return
         run.hits, run.requests_before = self.injected.hits, self.injected.recorded_before
         if run.error is not None or run.crashes:
@@ -106,9 +106,11 @@ class Watch:
         harness.run(self._service.remove(self.injected))
         harness.faults = [fault for fault in harness.faults if fault is not self.injected]
 
-    def _can_lose_a_broker(self) -> bool:
+    def _can_lose_a_broker(self, run: Run) -> bool:
         """Whether all partitions have enough replicas, and the test itself has done nothing to the
-        cluster."""
+        cluster. The replicas of a topic that it has deleted are not known."""
+        if has_deleted_topics(run):
+            return False
         with suppress(KlammError):
             return not any(at_s >= self._began_s for at_s, _ in [*self._harness.actions]) and all(
                 len(partition.replicas) >= REPLICAS_MIN

@@ -20,7 +20,7 @@ from enum import StrEnum
 from klamm.common.faults import fault as faults
 from klamm.sweep import errors
 from klamm.sweep.errors import Error
-from klamm.sweep.runs import CALL, Difference, Run, difference, topics_of
+from klamm.sweep.runs import CALL, Difference, Run, difference, has_deleted_topics, topics_of
 from klamm.sweep.trials import Trial
 from klamm.sweep.verdict import FactKind
 
@@ -117,7 +117,7 @@ def _class(trial: Trial, run: Run, data: Difference, usual_s: float) -> Class:
         return Class.SET_UP
     if then in faults.OF_LOGS:
         return _after_unusual_log(then, run, error, data, usual_s)
-    if FactKind.RESENT in kinds:
+    if FactKind.RESENT in kinds or _has_resent_to_deleted_topic(trial, run, error):
         return Class.NOT_IDEMPOTENT
     if FactKind.MISSING in kinds and data.has_fewer and data.uncommitted == 0:
         return Class.FINDING  # Whatever the code has said about it.
@@ -157,6 +157,16 @@ def _after_unusual_log(
     is_known = data.has_output or data.uncommitted is not None
     is_through = then in faults.ODD_RECORDS and is_known and not has_lost and not data.uncommitted
     return Class.SET_UP if is_through else Class.FINDING
+
+
+def _has_resent_to_deleted_topic(trial: Trial, run: Run, error: Error) -> bool:
+    """Whether the requests show the duplicates that a log, which is gone, would have shown."""
+    if (trial.fault.api, trial.fault.then) != ("Produce", faults.RESPONSE_LOST):
+        return False
+    is_idempotent = any(request.api == "InitProducerId" for request in run.requests)
+    later = run.requests[run.requests_before :]
+    has_resent = any(request.api == "Produce" and request.is_done for request in later)
+    return has_deleted_topics(run) and error.is_check and has_resent and not is_idempotent
 
 
 def _has_given_up(trial: Trial, run: Run, error: Error, data: Difference) -> bool:

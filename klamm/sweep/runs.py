@@ -72,6 +72,11 @@ def topics_of(request: RecordedRequest) -> list[str]:
     return [*dict.fromkeys(str(place["topic"]) for place in request.places if "topic" in place)]
 
 
+def has_deleted_topics(run: Run) -> bool:
+    """Whether topics were deleted before their records could be looked at."""
+    return any(request.api == "DeleteTopics" for request in run.requests)
+
+
 def inputs(requests: Sequence[RecordedRequest]) -> set[str]:
     """The topics from which the code under test gets its work: it has fetched their records, and
     they were written by the fixture, or before it had fetched anything else."""

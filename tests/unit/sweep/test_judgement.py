@@ -21,6 +21,7 @@ def sent(api: str, topic: str, client_id: str = "shop", *, is_done: bool = True)
 
 REQUESTS = [sent("Produce", "in", TEST_PRODUCER), sent("Fetch", "in"), sent("Produce", "out")]
 REFUSED = [sent("Produce", "out", is_done=False)]
+DELETED = [sent("Produce", "out"), sent("DeleteTopics", "out")]
 LOOKED = [*REFUSED, sent("Fetch", "out", OBSERVER, is_done=False)]
 
 
@@ -105,6 +106,16 @@ CASES = {
         trial("response lost", "CreateTopics"),
         run(Error(text="KafkaException: Broker transport failure"), is_sent_by_test=True),
         Class.SET_UP,
+    ),
+    "sent again, to a topic that the test deletes": (
+        trial("response lost"),
+        run(CHECK, requests=DELETED, topics={}),
+        Class.NOT_IDEMPOTENT,
+    ),
+    "sent again by an idempotent producer": (
+        trial("response lost"),
+        run(CHECK, requests=[sent("InitProducerId", ""), *DELETED], topics={}),
+        Class.FINDING,
     ),
     "the fault has not happened": (DENIED, run(CHECK, hits=0), Class.IRREGULAR),
     "lost in a crash": (KILLED, run(TIMEOUT, "b"), Class.FINDING),
