@@ -126,7 +126,18 @@ def _class(trial: Trial, run: Run, data: Difference, usual_s: float) -> Class:
     is_unavoidable = then in (faults.MEMBER_EXPELLED, faults.APPLICATION_KILLED)
     if is_unavoidable and data.has_more and not data.has_fewer and not data.is_transactional:
         return Class.AT_LEAST_ONCE
-    return Class.FINDING
+    return Class.SET_UP if _is_only_uncommitted(trial, run, error, data) else Class.FINDING
+
+
+def _is_only_uncommitted(trial: Trial, run: Run, error: Error, data: Difference) -> bool:
+    """Whether a check has failed although no record is harmed: the test expects a commit that was
+    refused, or a position that a rebalance has taken from a consumer that never commits."""
+    if not error.is_check or run.crashes or data.lines:
+        return False
+    if trial.fault.api == "OffsetCommit":
+        return data.has_output and bool(data.uncommitted)
+    commits = any(request.api in ("OffsetCommit", "TxnOffsetCommit") for request in run.requests)
+    return trial.fault.then in faults.OF_GROUPS and not commits
 
 
 def _has_hit_set_up(trial: Trial, run: Run) -> bool:

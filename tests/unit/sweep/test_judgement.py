@@ -43,6 +43,7 @@ def trial(then: str, api: str | None = "Produce", **more: Any) -> Trial:
 USUAL = 2 * [run(None)]
 DENIED, KILLED = trial("TOPIC_AUTHORIZATION_FAILED"), trial("application killed")
 TOMBSTONE, LOG = trial("tombstone"), trial("production log", None)
+COMMIT, REBALANCE = trial("REBALANCE_IN_PROGRESS", "OffsetCommit"), trial("rebalance", "Fetch")
 CHECK = Error(text="AssertionError", is_check=True, is_in_test=True)
 TIMEOUT = Error(text="TimeoutError", is_timeout=True, is_in_test=True)
 OTHER = Error(text="AttributeError: 'NoneType' object has no attribute 'decode'")
@@ -115,6 +116,15 @@ CASES = {
     "sent again by an idempotent producer": (
         trial("response lost"),
         run(CHECK, requests=[sent("InitProducerId", ""), *DELETED], topics={}),
+        Class.FINDING,
+    ),
+    "the test expects the commit that was refused": (COMMIT, run(CHECK, "ab", 2), Class.SET_UP),
+    "the commit never comes": (COMMIT, run(TIMEOUT, "ab", 2), Class.FINDING),
+    "the commit was refused, and output lacks": (COMMIT, run(CHECK, "a", 2), Class.FINDING),
+    "reads again what it never commits": (REBALANCE, run(CHECK), Class.SET_UP),
+    "has committed, and the test misses something": (
+        REBALANCE,
+        run(CHECK, requests=[*REQUESTS, sent("OffsetCommit", "in")]),
         Class.FINDING,
     ),
     "the fault has not happened": (DENIED, run(CHECK, hits=0), Class.IRREGULAR),
