@@ -24,8 +24,9 @@ from klamm.sweep.runs import CALL, Difference, Run, difference, has_deleted_topi
 from klamm.sweep.trials import Trial
 from klamm.sweep.verdict import FactKind
 
-WAITED_S, WAITED_FACTOR = 2.0, 2.0
-"""A test has waited for something if it took WAITED_S and WAITED_FACTOR times its usual time."""
+WAITED_S, WAITED_FACTOR = 2.0, 1.25
+"""A test has waited for something if it took WAITED_S and WAITED_FACTOR times its usual time. The
+first run is no measure for that, because it also imports modules and fills caches."""
 
 _LARGE_OFFSET = re.compile(rf"\b{faults.PRODUCTION_LOG_START // 1_000_000}\d{{6}}\b")
 
@@ -78,7 +79,7 @@ def judged(trial: Trial, run: Run, usual: Sequence[Run]) -> Failure | None:
     if error is None:
         return None
     data = difference(usual, run)
-    class_ = _class(trial, run, data, max(one.took_s for one in usual))
+    class_ = _class(trial, run, data, usual[-1].took_s)
     facts = described(run, data) if class_.is_finding else []
     found = [(one.place, re.sub(r"\d+", "", one.text)) for one in (error, *crashes[:1])]
     # All timeouts look alike, whatever has gone wrong.

@@ -142,6 +142,11 @@ CASES = {
     "the test does not expect a tombstone's result": (TOMBSTONE, run(CHECK, "xab"), Class.SET_UP),
     "the test waits for fewer results": (TOMBSTONE, run(TIMEOUT, "xab"), Class.SET_UP),
     "the test expects results with keys": (trial("no key"), run(CHECK, "xy"), Class.SET_UP),
+    "the test has waited 3 s for a consumer that is stuck": (
+        trial("null header"),
+        run(CHECK, "xy", 2, took_s=3.5),
+        Class.FINDING,
+    ),
     "waits for a marker": (LOG, run(TIMEOUT), Class.FINDING),
     "stops at a gap": (LOG, run(CHECK, "a", 1), Class.FINDING),
     "the test expects offset 0": (
