@@ -174,7 +174,10 @@ def planned(
         if plan.allows(kind)
         for turn, trial in enumerate(sorted(plan.trials(kind), key=lambda one: one.feeds_code))
     ]
-    return [trial for _, trial in sorted(ranked, key=lambda row: row[0])], [*plan.differences()]
+    distinct: dict[object, Trial] = {}
+    for _, trial in sorted(ranked, key=lambda row: row[0]):
+        distinct.setdefault((trial.fault, trial.aim), trial)  # A request can name several topics.
+    return [*distinct.values()], [*dict.fromkeys(plan.differences())]
 
 
 def has_joined(requests: Sequence[RecordedRequest]) -> bool:

@@ -182,3 +182,11 @@ def test_a_topic_with_a_new_name_is_hit_however_other_topics_are_batched(batches
     aiming = Aiming(Aim(topic=1, after=0))
     topics = [*batches * ["c1"], "c2", "c1", "c2"]
     assert [topic for topic in topics if aiming.is_meant([topic])] == ["c2", "c2"]
+
+
+def test_a_request_for_two_new_topics_is_tried_once() -> None:
+    def run(suffix: str) -> list[RecordedRequest]:
+        places = ({"topic": f"orders-{suffix}"}, {"topic": f"bills-{suffix}"})
+        return [RecordedRequest("CreateTopics", "shop", places, is_done=True)]
+
+    assert len(planned(run("a"), run("b"), Scope())[0]) == 1
