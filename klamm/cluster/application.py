@@ -31,6 +31,9 @@ OUTPUT_BYTES_MAX = 1024 * 1024
 
 NAME_CHARACTERS_MAX = 40
 
+_GUARD = ("sh", "-c", 'read _; kill -s KILL -- "-$0"')
+"""Kills a process group when its standard input ends: when this process was killed itself."""
+
 
 class Failure(NamedTuple):
     """A process has ended by itself, with an exit status other than 0."""
@@ -128,7 +131,7 @@ class ApplicationProcess:
 
     async def _supervise(self, process: asyncio.subprocess.Process, since: int) -> None:
         while True:
-            status = await process.wait()
+            status = await _wait_guarded(process)
             is_signalled = self._is_signalled
             self._signal(signal.SIGKILL)  # Its children.
             self._process = None
@@ -183,3 +186,15 @@ class ApplicationProcess:
 
     def _note(self, what: str) -> None:
         self.events.append((time.time(), f"application {self.name} {what}"))
+
+
+async def _wait_guarded(process: asyncio.subprocess.Process) -> int:
+    """Wait for the exit status of a process, which must not outlive this one."""
+    guard = await asyncio.create_subprocess_exec(
+        *_GUARD, str(process.pid), stdin=asyncio.subprocess.PIPE, start_new_session=True
+    )
+    status = await process.wait()
+    with suppress(ProcessLookupError):
+        guard.kill()
+    await guard.wait()
+    return status

@@ -1,6 +1,8 @@
 """The code under test as a process: `kafka.application`."""
 
 import os
+import select
+import subprocess
 import sys
 from pathlib import Path
 
@@ -9,6 +11,7 @@ import pytest
 from klamm.cluster.application import RESTARTS_MAX
 from klamm.common.errors import StartError
 from klamm.testing import Cluster
+from tests.deadline import DEADLINE_S
 
 pytestmark = pytest.mark.process
 
@@ -74,3 +77,29 @@ def test_sigterm_reaches_the_children_and_a_reset_kills_all(kafka: Cluster, tmp_
 def test_a_program_that_does_not_exist_is_named(kafka: Cluster) -> None:
     with pytest.raises(StartError, match=r"no-such-program does not start\. No such file"):
         kafka.application("no-such-program")
+
+
+KILLED_TEST = """
+import os, signal
+from klamm.testing import Cluster
+
+with Cluster() as kafka:
+    shop = kafka.application("sh -c 'echo ready; exec sleep 1000 > pipe'")
+    kafka.until(lambda: shop.output)
+    input()
+    os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+def test_an_application_does_not_outlive_a_test_that_is_killed(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "pipe")
+    command, variables = (
+        [sys.executable, "-c", KILLED_TEST],
+        {**os.environ, "TMPDIR": str(tmp_path)},
+    )
+    with (
+        subprocess.Popen(command, cwd=tmp_path, env=variables, stdin=subprocess.PIPE) as test,
+        (tmp_path / "pipe").open() as pipe,
+    ):
+        test.communicate(b"\n", DEADLINE_S)
+        assert select.select([pipe], [], [], DEADLINE_S)[0], "its end of the pipe is closed"
