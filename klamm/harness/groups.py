@@ -50,7 +50,7 @@ async def group(harness: Harness, name: str) -> Group:
     Raises:
         ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
     """
-    described, lag = await _request(harness, lambda client: groups.backlog(client, name))
+    described, lag = await observe(harness, lambda client: groups.backlog(client, name))
     now = Group(groups.snake_case(described.state), len(described.members), lag)
     harness.groups[name] = f"group {name}: {now.state}, {now.members} members, lag {now.lag}"
     return now
@@ -112,7 +112,7 @@ async def _take_partitions(harness: Harness, group: str, *, expels: bool) -> Non
 
 async def coordinator(harness: Harness, group: str) -> str:
     """The name of the broker that coordinates a consumer group. The group need not exist."""
-    found = await _request(harness, lambda client: client.coordinator(CoordinatorType.GROUP, group))
+    found = await observe(harness, lambda client: client.coordinator(CoordinatorType.GROUP, group))
     return f"broker-{found.broker_id}"
 
 
@@ -131,7 +131,7 @@ async def configure_group(harness: Harness, /, name: str, **config: str | int) -
         for key, value in config.items()
     ]
     resource = configs.Resource(configs.ResourceType.GROUP, name)
-    await _request(harness, lambda client: configs.alter(client, resource, changes))
+    await observe(harness, lambda client: configs.alter(client, resource, changes))
 
 
 async def share_group(harness: Harness, name: str) -> list[SharedRecord]:
@@ -158,6 +158,7 @@ async def share_group(harness: Harness, name: str) -> list[SharedRecord]:
     return sorted(unfinished, key=lambda record: (record.topic, record.partition, record.offset))
 
 
-async def _request(harness: Harness, work: Callable[[KafkaClient], Awaitable[Result]]) -> Result:
+async def observe(harness: Harness, work: Callable[[KafkaClient], Awaitable[Result]]) -> Result:
+    """Run `work` with a client of the brokers whose requests no fault affects."""
     servers = harness.local.bootstrap_servers
     return await KafkaClient.call(servers, TIMEOUT_S, harness.security, work, client_id=OBSERVER)

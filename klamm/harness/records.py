@@ -5,13 +5,13 @@ the controllers name the leaders, and each leader must know its epoch and what i
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
 from heapq import merge
 from typing import Any
 
-from klamm.admin import transactions
-from klamm.admin.kafka_client import RETRY_PAUSE_S, Address, KafkaClient, check
+from klamm.admin import offsets, transactions
+from klamm.admin.kafka_client import RETRY_PAUSE_S, Address, KafkaClient, Place, check
 from klamm.admin.offsets import CLIENT_REPLICA_ID, Timestamp
 from klamm.admin.records import PARTITION_BYTES_MAX, StoredRecord, decode_batches
 from klamm.common.config.listeners import parse_address
@@ -25,6 +25,7 @@ from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsTopic,
 )
 from klamm.harness import status
+from klamm.harness.groups import observe
 from klamm.harness.harness import Harness
 from klamm.v1 import metadata_pb2
 
@@ -90,6 +91,28 @@ async def records(harness: Harness, topic: str, *fields: str, text: bool = True)
         return [_selected(record, fields, is_text=text) for record in stored]
     except UnicodeDecodeError as error:
         raise ValueError(f"a record of {topic} is not text ({error}): use text=False") from None
+
+
+async def empty_partitions(harness: Harness) -> set[Place]:
+    """The partitions without records, except those of internal topics."""
+    places = [
+        (topic.name, row.partition)
+        for topic in await status.topics(harness)
+        for row in topic.partitions
+        if not topic.name.startswith("__")
+    ]
+
+    async def find(client: KafkaClient) -> set[Place]:
+        starts = await offsets.find(client, places, Timestamp.EARLIEST)
+        ends = await offsets.find(client, places, Timestamp.LATEST)
+        return {place for place in starts if starts[place] == ends.get(place)}
+
+    return await observe(harness, find)
+
+
+async def delete_records(harness: Harness, places: Iterable[Place]) -> None:
+    """Delete all records of these partitions, except where the topic is compacted."""
+    await observe(harness, lambda client: offsets.delete_records(client, dict.fromkeys(places, -1)))
 
 
 async def _read_topic(

@@ -11,7 +11,7 @@ from klamm.cluster.application import ApplicationProcess
 from klamm.cluster.fault_service import NOTICED_MAX, InjectedFault
 from klamm.common.errors import KlammError
 from klamm.common.faults.recorded import ReadStart
-from klamm.harness import status
+from klamm.harness import records, status
 from klamm.sweep import errors
 from klamm.sweep.evidence import read_logs
 from klamm.sweep.runs import ApplicationRun, Run, has_deleted_topics, topics_of
@@ -119,14 +119,27 @@ class Watch:
             )
         return False
 
-    def delete_new_topics(self) -> None:
-        """For a cluster that is not reset: let the next run find what this one has found. The
-        committed offsets of a topic go with it."""
-        self._kafka.heal()
-        names = {topic.name for topic in self._kafka.topics()} - self._topics_before
-        if new := [name for name in names if not name.startswith("__")]:
-            with suppress(KlammError):  # The test's own clean-up may be under way.
-                self._kafka.delete_topics(*new)
+
+class Leftovers:
+    """For a cluster that is not reset: what a run adds to it. It begins when this is created."""
+
+    def __init__(self, kafka: Cluster) -> None:
+        self._kafka = kafka
+        self._topics = {topic.name for topic in kafka.topics()}
+        self._empty = kafka.harness.run(records.empty_partitions(kafka.harness))
+
+    def remove(self) -> None:
+        """Delete new topics with their committed offsets, and the records of partitions that were
+        empty. Records after older ones cannot be deleted."""
+        kafka, harness = self._kafka, self._kafka.harness
+        kafka.heal()
+        names = {topic.name for topic in kafka.topics()} - self._topics
+        with suppress(KlammError):  # The test's own clean-up may be under way.
+            if new := [name for name in names if not name.startswith("__")]:
+                kafka.delete_topics(*new)
+        with suppress(KlammError):
+            if filled := self._empty - harness.run(records.empty_partitions(harness)):
+                harness.run(records.delete_records(harness, filled))
 
 
 def _application_run(application: ApplicationProcess, skipped: int, root: Path) -> ApplicationRun:

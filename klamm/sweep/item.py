@@ -21,7 +21,7 @@ import pytest
 from _pytest.runner import runtestprotocol
 
 from klamm.sweep import errors
-from klamm.sweep.cluster import OUTPUT_CHARACTERS_MAX, Watch
+from klamm.sweep.cluster import OUTPUT_CHARACTERS_MAX, Leftovers, Watch
 from klamm.sweep.fixture_names import CLUSTER, WIDE
 from klamm.sweep.report import Report
 from klamm.sweep.runs import Run
@@ -46,6 +46,7 @@ class SweptRun:
         """`limit_s` is for the test function."""
         self.result = Run()
         self.watch: Watch | None = None
+        self.leftovers: Leftovers | None = None
         self.outlives_test = any(name in getattr(item, "fixturenames", ()) for name in WIDE)
         """Whether the cluster is that of the module or the session, which is not reset."""
         self._item, self._trial, self._limit_s = item, trial, limit_s
@@ -61,6 +62,8 @@ class SweptRun:
         """Begin as soon as the cluster is ready, and the fixtures that outlive the test are. Other
         fixtures can have parts of the application."""
         if self.watch is None and CLUSTER in self._item.stash:
+            if self.outlives_test:
+                self.leftovers = Leftovers(self._item.stash[CLUSTER])
             self.watch = Watch(self._item.stash[CLUSTER], self._trial, self._limit_s)
             if self.watch.injected is not None:
                 self.watch.injected.on_first_hit = partial(self._on_hit, threading.get_ident())
@@ -191,8 +194,8 @@ def _run(item: pytest.Item, trial: Trial | None, limit_s: float) -> Run:
         if CLUSTER in item.stash:
             del item.stash[CLUSTER]
         _forget_error()
-    if run.watch is not None and run.outlives_test:
-        run.watch.delete_new_topics()
+    if run.leftovers is not None:
+        run.leftovers.remove()
     return run.result
 
 

@@ -81,7 +81,8 @@ def test_with_a_topic_of_its_own(servers, kafka_session):
         assert shop.read(consumer) == "two pears"
     finally:
         consumer.close()
-    assert kafka_session.topics("kept")
+    kafka_session.produce("kept", "one")
+    assert kafka_session.records("kept") == ["one"]
 """
 
 
