@@ -23,7 +23,7 @@ CURES = {
     Class.NOT_IDEMPOTENT: (
         "A producer is not idempotent, so it stores records twice when it retries. Set "
         "enable.idempotence=true (kafka-python and aiokafka: enable_idempotence=True; KafkaJS: "
-        "idempotent: true; Sarama: Producer.Idempotent)."
+        "idempotent: true; Sarama: Producer.Idempotent), and leave retries to the client."
     ),
     Class.AT_LEAST_ONCE: (
         "A consumer gets records again that it could not commit, and writes their results twice. "

@@ -70,7 +70,7 @@ class FactKind(Enum):
     MISSING = auto()
     """A refused record is in no log."""
     RESENT = auto()
-    """A producer that is not idempotent has stored its own retry."""
+    """A producer that is not idempotent has stored a retry."""
     READ_AGAIN = auto()
     """A client has read records again, because it could not commit."""
     UNCHECKED = auto()
@@ -366,7 +366,7 @@ def _repeated(
             and len(equal) == 2
             and equal[0].header.producer_id == NO_PRODUCER_ID
         ):
-            # An application has got an error, and has sent a new record, maybe elsewhere.
+            # An application, or KafkaJS by itself, has sent a new record, maybe elsewhere.
             other = next(one for one in equal if (one.place, one.record.offset) != (place, same[0]))
             later_ms = other.record.timestamp_ms - created_ms
             where = "" if other.place == place else f" of {other.place}"
@@ -377,7 +377,7 @@ def _repeated(
                 )
     if sent_anew:
         more = f"; the same for {len(sent_anew) - 1} more" if len(sent_anew) > 1 else ""
-        yield Fact(FactKind.OTHER, f"{place} has {sent_anew[0]}{more}: {why}.")
+        yield Fact(FactKind.RESENT, f"{place} has {sent_anew[0]}{more}: {why}.")
     if twice:
         text = f"{place} has records twice, {some(twice)}: {why}, and the client sent it again."
         yield Fact(FactKind.RESENT, text)

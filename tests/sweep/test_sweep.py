@@ -26,5 +26,8 @@ def test_the_sweep_finds_only_bugs(service: Path) -> None:
     )
     told = done.stdout.partition("what breaks if Kafka fails")[2]
     broken, _, repaired = told.partition("[repaired]: ")
-    assert "It breaks if" in broken, done.stdout
+    if service.stem == "payments":  # Its own retry looks like that of KafkaJS.
+        assert "[broken] fails if the response to the 1st Produce" in told, done.stdout
+    else:
+        assert "It breaks if" in broken, done.stdout
     assert repaired.startswith(("none of ", "no findings")), done.stdout

@@ -8,7 +8,7 @@ from klamm.common.faults.recorded import AffectedPartition, ReadStart
 from klamm.common.ids import Epoch, Offset, TopicPartition
 from klamm.common.log.record_batch import build_batch, read_header, read_records
 from klamm.common.log.records import ControlType, NewRecord, control_key
-from klamm.sweep.verdict import LINES_MAX, Batch, Evidence, facts
+from klamm.sweep.verdict import LINES_MAX, Batch, Evidence, FactKind, facts
 
 ORDERS = TopicPartition("orders", 0)
 OFFSETS, STATE = TopicPartition("__consumer_offsets", 0), TopicPartition("__transaction_state", 0)
@@ -79,6 +79,8 @@ def test_a_client_has_sent_records_again() -> None:
 
 
 def test_an_application_has_sent_a_record_again() -> None:
+    again = Evidence(logs={ORDERS: [stored(0, "a"), stored(1, "a", at_ms=25)]}, noticed=(LOST,))
+    assert [fact.kind for fact in facts(again)] == [FactKind.RESENT]
     (line,) = said(LOST, stored(0, "a"), stored(1, "a", at_ms=25))
     assert line == (
         'orders-0 has "a" at offset 0, and an equal record is at offset 1, created 20 ms later: '
