@@ -10,6 +10,7 @@ from pathlib import Path
 from klamm.cluster.application import ApplicationProcess
 from klamm.cluster.fault_service import NOTICED_MAX, InjectedFault
 from klamm.common.errors import KlammError
+from klamm.common.faults.fault import OBSERVER
 from klamm.common.faults.recorded import ReadStart
 from klamm.harness import records, status
 from klamm.sweep import errors
@@ -56,6 +57,7 @@ class Watch:
         self._topics_before = {topic.name for topic in kafka.topics()}
         self._failures_before = {one: len(one.failures) for one in self._harness.applications}
         service.noticed = [one for one in service.noticed if isinstance(one, ReadStart)]
+        self._noticed_before = len(service.noticed)
         self._harness.run(service.start_recording())
         self.injected: InjectedFault | None = None
         self._aiming: Aiming | None = None
@@ -85,6 +87,10 @@ class Watch:
         kafka, harness = self._kafka, self._harness
         harness.extra_wait_s = 0.0
         run.requests = harness.run(self._service.stop_recording())
+        noticed = self._service.noticed[self._noticed_before :]
+        run.reads = [
+            one for one in noticed if isinstance(one, ReadStart) and one.client_id != OBSERVER
+        ]
         run.applications = [
             _application_run(one, self._failures_before.get(one, 0), root)
             for one in harness.applications

@@ -22,7 +22,7 @@ from klamm.sweep import errors
 from klamm.sweep.errors import Error
 from klamm.sweep.runs import CALL, Difference, Run, difference, has_deleted_topics, topics_of
 from klamm.sweep.trials import Trial
-from klamm.sweep.verdict import FactKind
+from klamm.sweep.verdict import FactKind, some
 
 WAITED_S, WAITED_FACTOR = 2.0, 1.25
 """A test has waited for something if it took WAITED_S and WAITED_FACTOR times its usual time. The
@@ -95,6 +95,8 @@ def described(run: Run, data: Difference) -> list[str]:
     lines = [fact.text for fact in run.facts]
     if not any(fact.kind in (FactKind.MISSING, FactKind.RESENT) for fact in run.facts):
         lines += data.lines
+    if data.read_again and not data.has_output:
+        lines.append(f"The consumer has read records of {some(data.read_again)} again.")
     if data.uncommitted and run.error is not None:
         lines.append(f"Input records that no group has committed: {data.uncommitted}.")
     elif data.uncommitted == 0 and (data.has_fewer or (run.error and not data.has_output)):
@@ -125,7 +127,9 @@ def _class(trial: Trial, run: Run, data: Difference, usual_s: float) -> Class:
     if _has_given_up(trial, run, error, data):
         return Class.GAVE_UP
     is_unavoidable = then in (faults.MEMBER_EXPELLED, faults.APPLICATION_KILLED)
-    if is_unavoidable and data.has_more and not data.has_fewer and not data.is_transactional:
+    # Results that are not in Kafka cannot be counted.
+    is_doubled = data.has_more or (data.read_again and not data.has_output and error.is_check)
+    if is_unavoidable and is_doubled and not data.has_fewer and not data.is_transactional:
         return Class.AT_LEAST_ONCE
     return Class.SET_UP if _is_only_uncommitted(trial, run, error, data) else Class.FINDING
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from klamm.common.faults.fault import OBSERVER, TEST_PRODUCER
-from klamm.common.faults.recorded import RecordedRequest
+from klamm.common.faults.recorded import ReadStart, RecordedRequest
 from klamm.sweep.errors import Error
 from klamm.sweep.verdict import Fact, TopicContents, some, value_text
 
@@ -50,6 +50,8 @@ class Run:
     """How many requests that match the fault were sent before the test function began."""
     is_sent_by_test: bool = False
     """Whether the test's own code was waiting in a Kafka client when the fault happened."""
+    reads: Sequence[ReadStart] = ()
+    """Where clients have begun to read."""
     timeline: str = ""
     facts: Sequence[Fact] = ()
     """What went wrong with the data."""
@@ -113,6 +115,8 @@ class Difference(NamedTuple):
     runs without faults leave some, too."""
     has_output: bool = False
     """Whether runs without faults have an output that can be compared."""
+    read_again: Sequence[str] = ()
+    """The partitions whose records the code has read again from the same offset."""
 
 
 def difference(usual: Sequence[Run], run: Run) -> Difference:
@@ -151,6 +155,7 @@ def difference(usual: Sequence[Run], run: Run) -> Difference:
         is_transactional=any(topic.is_transactional for topic in run.topics.values()),
         uncommitted=_uncommitted(run) if commits else None,
         has_output=bool(comparable),
+        read_again=() if any(map(_read_again, usual)) else _read_again(run),
     )
 
 
@@ -167,3 +172,17 @@ def _written(run: Run, lasting: Collection[str]) -> dict[str, Counter[bytes | No
 def _uncommitted(run: Run) -> int | None:
     read = inputs(run.requests) & run.topics.keys()
     return sum(run.topics[topic].uncommitted for topic in read) if read else None
+
+
+def _read_again(run: Run) -> list[str]:
+    fetches = (one for one in run.requests if one.api == "Fetch" and one.is_done)
+    places = (place for one in fetches if is_of_code(one) for place in one.places)
+    served = Counter((place["topic"], place["partition"]) for place in places)
+    starts = Counter((one.topic, one.partition, one.offset) for one in run.reads)
+    return sorted(
+        {
+            f"{topic}-{partition}"
+            for (topic, partition, _), count in starts.items()
+            if count > 1 and served[topic, partition] > 1
+        }
+    )

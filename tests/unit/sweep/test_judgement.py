@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from klamm.common.faults.fault import OBSERVER, TEST_PRODUCER, Fault
-from klamm.common.faults.recorded import RecordedRequest
+from klamm.common.faults.recorded import ReadStart, RecordedRequest
 from klamm.sweep.errors import Error
 from klamm.sweep.judgement import Class, judged
 from klamm.sweep.runs import ApplicationRun, Run
@@ -178,3 +178,19 @@ def test_the_output_is_compared_as_far_as_runs_without_faults_agree(
     failure = judged(KILLED, run(CHECK, out), [run(None, "ab", 1), run(None, usual)])
     assert failure is not None
     assert failure.facts == lines
+
+
+@pytest.mark.parametrize(
+    ("error", "second_start", "expected"),
+    [(CHECK, 0, Class.AT_LEAST_ONCE), (CHECK, 1, Class.FINDING), (TIMEOUT, 0, Class.FINDING)],
+)
+def test_a_consumer_without_output_is_expelled(
+    error: Error, second_start: int, expected: Class
+) -> None:
+    once, start = [*REQUESTS[:2], sent("OffsetCommit", "in")], ReadStart("shop", "in", 0, 0)
+    usual = run(None, "", requests=once, reads=[start])
+    reads = [start, replace(start, offset=second_start)]
+    failed = run(error, "", requests=[*once, sent("Fetch", "in")], reads=reads)
+    failure = judged(trial("member expelled", "Fetch"), failed, [usual, usual])
+    assert failure is not None
+    assert failure.class_ == expected
