@@ -11,7 +11,7 @@ from klamm.common.faults.fault import OF_GROUPS
 from klamm.sweep.judgement import Class, Failure, judged
 from klamm.sweep.report import Report
 from klamm.sweep.runs import Run, difference
-from klamm.sweep.trials import Scope, Trial, has_joined, planned
+from klamm.sweep.trials import DENIED, Scope, Trial, has_joined, planned
 from klamm.sweep.verdict import FactKind
 
 RUN_S, RUN_FACTOR = 5.0, 2.0
@@ -67,6 +67,8 @@ def search(
             break
         if trial.cause not in searching.failed:  # The same mistake, with another request.
             searching.try_out(trial)
+            if last := searching.follow_up(trial, trials[number + 1 :]):
+                searching.try_out(last)
         if report.later_failure:
             break
     report.is_complete = True
@@ -118,6 +120,15 @@ class _Search:
             self.failed.add(trial.cause)
         if follows_failure:
             self._check_without_fault(failure)
+
+    def follow_up(self, trial: Trial, later: Sequence[Trial]) -> Trial | None:
+        """If the code has given up after its first Produce was refused: the fault for its last one.
+        The code may have ignored the error, and the client have refused the next record at once."""
+        report, is_refusal = self._report, trial.fault.then == DENIED
+        last = report.failures[-1] if report.failures and not report.later_failure else None
+        if is_refusal and last and (last.trial, last.class_) == (trial, Class.GAVE_UP):
+            return next((one for one in later if one.cause == trial.cause), None)
+        return None
 
     def _check_without_fault(self, last: Failure) -> None:
         """A failed run may leave something behind that lets all later runs fail."""

@@ -42,7 +42,9 @@ LATE_MS = 1_000
 NAME_MAX = 30
 """How many characters of a name are shown."""
 
-_LOADING, _DENIED = "COORDINATOR_LOAD_IN_PROGRESS", "TOPIC_AUTHORIZATION_FAILED"
+DENIED = "TOPIC_AUTHORIZATION_FAILED"
+"""The final error of a Produce."""
+_LOADING = "COORDINATOR_LOAD_IN_PROGRESS"
 _TOO_FEW = "NOT_ENOUGH_REPLICAS"
 """Not NOT_LEADER_OR_FOLLOWER: that also refuses the requests that are under way, so it would not
 show what happens if later records overtake a retry."""
@@ -66,7 +68,7 @@ class Kind(NamedTuple):
 
 KINDS = (
     Kind("Produce", RESPONSE_LOST),
-    Kind("Produce", _DENIED),
+    Kind("Produce", DENIED),
     Kind("Fetch", REBALANCE),
     Kind("Produce", APPLICATION_KILLED, BEFORE),
     Kind(None, PRODUCTION_LOG, times=None),

@@ -82,8 +82,15 @@ def test_a_failure_that_does_not_repeat_is_a_note_with_its_error_and_its_line() 
 def test_code_that_gives_up_is_a_note() -> None:
     denied = Error(text="KafkaException: Topic authorization failed", place="shop.py:3")
     report = swept(only_with(FINAL, Run(denied, hits=1)))
-    assert (classes(report), report.findings) == ([Class.GAVE_UP], [])
+    assert (classes(report), report.findings) == (2 * [Class.GAVE_UP], [])
     assert f'shop.py:3: {denied.text}\n    kafka.fault("Produce", then="{FINAL}")' in report.text()
+
+
+def test_an_ignored_error_is_found_although_the_client_refuses_the_next_record() -> None:
+    refused = Run(Error(text="KafkaException: Topic authorization failed"), hits=1)
+    runs = {(FINAL, 0): refused, (FINAL, 1): FAILED}
+    report = swept(lambda fault: runs.get((fault.then, fault.after), Run(hits=1)), seconds=4.0)
+    assert classes(report) == [Class.GAVE_UP, Class.FINDING]
 
 
 def test_further_faults_with_the_same_failure_take_one_run_and_three_lines() -> None:
