@@ -44,6 +44,8 @@ Sarama name the error that they get: in lower case, and with nothing but letters
 _CHECK = re.compile(
     r"Assertion\w*Error|ERR_ASSERTION|^E\s+(assert|Failed:) |^\s*expect\(|^\s*Error:\s+Not equal"
 )
+_VALUE = re.compile(r"^\s*(expected|received|actual)[a-z ]*: ", re.IGNORECASE)
+"""Jest and testify print the values of a failed check on the next lines."""
 _TIMEOUT = re.compile(r"(?<![a-zA-Z])TimeoutError|timed out after|Exceeded timeout", re.IGNORECASE)
 _ERROR = re.compile(
     r"^(E\s+)?\s*([\w.$]*(Error|Exception|Exceeded)( \[\w+\])?(:|$)|error: \S|panic: |Caused by)"
@@ -158,8 +160,9 @@ def in_output(output: str, otherwise: str, root: PurePath) -> Error:
     is_chained = not checks and any(mark in output for mark in _CHAINED)
     file, number = _place_in(lines, index)
     file = _shortened(file, root)
+    values = [line for line in lines[index + 1 : index + 5] if checks and _VALUE.search(line)]
     return Error(
-        text=re.sub(r"^E\s+", "", lines[index]).strip(),
+        text="; ".join(re.sub(r"^E\s+", "", line).strip() for line in (lines[index], *values)),
         place=f"{file}:{number}" if file else "",
         causes="\n".join(lines[other] for other in errors if is_chained),
         is_check=bool(checks),

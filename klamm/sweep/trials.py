@@ -271,7 +271,8 @@ class _Plan:
 
     def _request(self, subject: Subject) -> str:
         api, names = subject
-        shown = (self._name(name) for name in names if name[0] != "client_id")
+        # With a third name, the heading of a TxnOffsetCommit would not fit into a line.
+        shown = [self._name(name) for name in names if name[0] != "client_id"][:2]
         about = " and ".join(dict.fromkeys(shown))
         return f"{api} for {about}" if about else api
 

@@ -96,6 +96,13 @@ java.lang.IllegalStateException: not sent
 Caused by: org.apache.kafka.common.errors.TopicAuthorizationException: Not authorized
 \tat shop.Shop.send(Shop.java:44)
 """
+JEST = """\
+    expect(received).toHaveLength(expected)
+
+    Expected length: 2
+    Received length: 102
+      at Object.<anonymous> (src/shop.spec.js:8:34)
+"""
 GO = "--- FAIL: TestOrder (0.10s)\n    shop_test.go:17: got 0 records\nFAIL\n"
 
 
@@ -105,6 +112,7 @@ GO = "--- FAIL: TestOrder (0.10s)\n    shop_test.go:17: got 0 records\nFAIL\n"
         (PYTHON, "check.py:9: TimeoutError", False),
         (PYTEST, "tests/test_shop.py:12: assert [] == ['a']", False),
         (NODE, "orders.test.js:21: AssertionError [ERR_ASSERTION]", False),
+        (JEST, "src/shop.spec.js:8: expect(received).toHaveLength(expected); Expected l", False),
         (JAVA, "Shop.java:44: Caused by: org.apache.kafka", True),
         (GO, "shop_test.go:17: ", False),
         ("first\nno order\n", "exit status 1: no order", False),
