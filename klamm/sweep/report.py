@@ -75,6 +75,8 @@ class Report:
     """Requests that not every run sends."""
     left: list[str] = field(default_factory=list)
     """Faults for which there was no time."""
+    without_hit: int = 0
+    """How many faults were tried, but did not happen, because their request did not come."""
     later_failure: str = ""
     """The error of a later run without faults. Such a failure ends the sweep."""
 
@@ -136,6 +138,8 @@ class Report:
     def _left_out(self) -> Iterator[str]:
         if self.left:
             yield f"{_counted(len(self.left), 'fault')} for lack of time"
+        if self.without_hit:
+            yield f"{_counted(self.without_hit, 'fault')} whose request did not come"
         if self.without_group:
             yield f"killing {_listed(self.without_group)}, which has not joined a consumer group"
         if self.differing:
@@ -188,6 +192,7 @@ class Report:
             "unnoticed": self.unnoticed | self.resent,
             "applications_without_group": self.without_group,
             "differing_requests": self.differing,
+            "without_hit": self.without_hit,
             "no_time_for": self.left,
             "later_failure_without_faults": self.later_failure,
         }

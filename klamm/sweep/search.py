@@ -92,6 +92,7 @@ class _Search:
         limit_s = self._limit_s + (REBALANCE_S if trial.fault.then in OF_GROUPS else 0)
         once = self._run(trial, limit_s)
         report.tried += 1
+        report.without_hit += not once.hits and once.error is None
         failure = judged(trial, once, self._usual)
         self._has_just_failed = failure is not None
         if failure is None:

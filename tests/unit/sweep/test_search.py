@@ -108,6 +108,11 @@ def test_a_producer_that_is_not_idempotent_is_explained_once_for_all_tests() -> 
     assert "It breaks if" not in text
 
 
+def test_a_fault_that_has_not_happened_is_told() -> None:
+    text = swept(only_with(LOST, Run(hits=0))).text()
+    assert text.endswith("Left out: 2 faults whose request did not come.")
+
+
 def test_what_was_left_out_is_one_line() -> None:
     report = swept(lambda _: Run(hits=1), seconds=6.0)
     assert report.text().splitlines() == [
