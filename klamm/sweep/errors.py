@@ -134,12 +134,14 @@ def of_exception(
     )
 
 
-def is_test_calling_client(frames: Sequence[FrameType]) -> bool:
+def is_test_calling_client(frames: Sequence[FrameType], api: str | None) -> bool:
     """Whether a thread is in a file of tests, or in a Kafka client that such a file has called.
-    `frames` is its stack, the innermost frame first."""
+    `frames` is its stack, the innermost frame first; `api` is that of the request."""
+    # Admin clients return futures. A future for a Produce may well be from the code under test.
+    waits = ("threading",) if api == "Produce" else ("threading", "concurrent")
     for frame in frames:
         package = _package(frame)
-        if package not in (*_CLIENTS, "threading", "concurrent"):
+        if package not in (*_CLIENTS, *waits):
             return package != "klamm" and _is_test(frame.f_code.co_filename)
     return False
 

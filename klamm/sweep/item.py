@@ -71,7 +71,8 @@ class SweptRun:
     def _on_hit(self, test_thread: int) -> None:
         frame = sys._current_frames().get(test_thread)  # noqa: SLF001
         frames = [one for one, _ in traceback.walk_stack(frame)] if frame else []
-        self.result.is_sent_by_test = errors.is_test_calling_client(frames)
+        api = self._trial.fault.api if self._trial else None
+        self.result.is_sent_by_test = errors.is_test_calling_client(frames, api)
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: Any, request: Any) -> Generator[None, Any, None]:

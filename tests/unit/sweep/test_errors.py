@@ -3,13 +3,17 @@
 import runpy
 import unittest
 from collections.abc import Callable
+from concurrent.futures import Future
+from inspect import currentframe
 from pathlib import Path
+from traceback import walk_stack
+from types import FrameType
 from unittest.mock import Mock
 
 import pytest
 from confluent_kafka.admin import AdminClient
 
-from klamm.sweep.errors import in_output, names, of_exception
+from klamm.sweep.errors import in_output, is_test_calling_client, names, of_exception
 
 ROOT = Path(__file__).parent
 
@@ -38,6 +42,16 @@ def test_an_assert_without_a_message_is_quoted(tmp_path: Path) -> None:
         runpy.run_path(str(mixin))
     error = of_exception(raised.value, tmp_path)
     assert str(error) == "mixin.py:1: AssertionError: assert [] == ['a']"
+
+
+@pytest.mark.parametrize(("api", "expected"), [("CreateTopics", True), ("Produce", False)])
+def test_a_test_that_waits_for_a_future(api: str, expected: bool) -> None:
+    future: Future[None] = Future()
+    frames: list[FrameType] = []
+    future.add_done_callback(lambda _: frames.extend(one for one, _ in walk_stack(currentframe())))
+    future.set_result(None)
+    in_future = [one for one in frames if one.f_code.co_name != "<lambda>"]
+    assert is_test_calling_client(in_future, api) == expected
 
 
 def test_an_error_is_recognized_in_its_causes() -> None:
