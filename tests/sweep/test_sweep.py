@@ -1,8 +1,16 @@
-"""`pytest --klamm-sweep` finds the bug of each service, and none in the repaired ones."""
+"""`pytest --klamm-sweep` finds the bug of each service, and none in the repaired ones.
 
+To sweep each repaired service ten times, and to keep the machine busy with that:
+
+    SWEEPS=10 pytest -n 5 tests/sweep/test_sweep.py
+"""
+
+import json
+import os
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -15,19 +23,31 @@ SERVICES = sorted(
 )
 
 
-@pytest.mark.parametrize("service", SERVICES, ids=lambda path: path.stem)
-def test_the_sweep_finds_only_bugs(service: Path) -> None:
+def swept(service: Path, variant: str, directory: Path, seconds: int) -> tuple[Any, str]:
+    """The report about a variant of a service, and pytest's output."""
+    file = directory / "report.json"
+    options = ("-p", "no:cacheprovider", "-o", "klamm_controllers=1", "-k", variant)
+    sweep = ("--klamm-sweep", f"--klamm-sweep-seconds={seconds}", f"--klamm-sweep-json={file}")
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--klamm-sweep", service],
+        [sys.executable, "-m", "pytest", *options, *sweep, service],
         capture_output=True,
         text=True,
         timeout=PROCESSES_S,
         check=False,
     )
-    told = done.stdout.partition("what breaks if Kafka fails")[2]
-    broken, _, repaired = told.partition("[repaired]: ")
-    if service.stem == "payments":  # Its own retry looks like that of KafkaJS.
-        assert "[broken] fails if the response to the 1st Produce" in told, done.stdout
-    else:
-        assert "It breaks if" in broken, done.stdout
-    assert repaired.startswith(("none of ", "no findings")), done.stdout
+    [report] = json.loads(file.read_text())
+    assert report["tried"], done.stdout
+    return report, done.stdout
+
+
+@pytest.mark.parametrize("service", SERVICES, ids=lambda path: path.stem)
+def test_the_bug_is_a_finding(service: Path, tmp_path: Path) -> None:
+    report, output = swept(service, "broken", tmp_path, 90)
+    assert "finding" in [finding["class"] for finding in report["findings"]], output
+
+
+@pytest.mark.parametrize("service", SERVICES, ids=lambda path: path.stem)
+@pytest.mark.parametrize("repetition", range(int(os.environ.get("SWEEPS", "1"))))
+def test_nothing_is_found_after_the_repair(service: Path, repetition: int, tmp_path: Path) -> None:
+    report, output = swept(service, "repaired", tmp_path, 60)
+    assert report["findings"] == [], output
