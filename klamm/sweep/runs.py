@@ -175,14 +175,15 @@ def _uncommitted(run: Run) -> int | None:
 
 
 def _read_again(run: Run) -> list[str]:
-    fetches = (one for one in run.requests if one.api == "Fetch" and one.is_done)
-    places = (place for one in fetches if is_of_code(one) for place in one.places)
-    served = Counter((place["topic"], place["partition"]) for place in places)
-    starts = Counter((one.topic, one.partition, one.offset) for one in run.reads)
-    return sorted(
-        {
-            f"{topic}-{partition}"
-            for (topic, partition, _), count in starts.items()
-            if count > 1 and served[topic, partition] > 1
-        }
-    )
+    """Brokers do not report a read that begins at the offset of the Fetch before it. But that shows
+    if a partition has served more responses than it has got batches."""
+
+    def count(api: str) -> Counter[str]:
+        done = (one for one in run.requests if one.api == api and one.is_done)
+        places = (place for one in done if one.client_id != OBSERVER for place in one.places)
+        return Counter(f"{one.get('topic')}-{one.get('partition')}" for one in places)
+
+    served, written = count("Fetch"), count("Produce")
+    starts = Counter((f"{one.topic}-{one.partition}", one.offset) for one in run.reads)
+    twice = {name for (name, _), times in starts.items() if times > 1 and served[name] > 1}
+    return sorted(twice | {name for name in written if served[name] > written[name]})

@@ -181,13 +181,19 @@ def test_the_output_is_compared_as_far_as_runs_without_faults_agree(
 
 
 @pytest.mark.parametrize(
-    ("error", "second_start", "expected"),
-    [(CHECK, 0, Class.AT_LEAST_ONCE), (CHECK, 1, Class.FINDING), (TIMEOUT, 0, Class.FINDING)],
+    ("error", "batches", "second_start", "expected"),
+    [
+        (CHECK, 2, 0, Class.AT_LEAST_ONCE),
+        (CHECK, 1, 1, Class.AT_LEAST_ONCE),
+        (CHECK, 2, 1, Class.FINDING),
+        (TIMEOUT, 2, 0, Class.FINDING),
+    ],
 )
 def test_a_consumer_without_output_is_expelled(
-    error: Error, second_start: int, expected: Class
+    error: Error, batches: int, second_start: int, expected: Class
 ) -> None:
-    once, start = [*REQUESTS[:2], sent("OffsetCommit", "in")], ReadStart("shop", "in", 0, 0)
+    once = [*batches * REQUESTS[:1], sent("Fetch", "in"), sent("OffsetCommit", "in")]
+    start = ReadStart("shop", "in", 0, 0)
     usual = run(None, "", requests=once, reads=[start])
     reads = [start, replace(start, offset=second_start)]
     failed = run(error, "", requests=[*once, sent("Fetch", "in")], reads=reads)
