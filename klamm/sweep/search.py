@@ -100,7 +100,8 @@ class _Search:
             self._note_harm(trial, once)
             return
         is_known = failure.class_ is Class.FINDING and any(
-            other.signature == failure.signature for other in report.findings
+            (other.class_, other.signature) == (Class.FINDING, failure.signature)
+            for other in report.findings
         )
         if is_known and not once.is_stopped:
             failure = replace(failure, is_repeated=True)

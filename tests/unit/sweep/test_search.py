@@ -99,6 +99,11 @@ def test_further_faults_with_the_same_failure_take_one_run_and_three_lines() -> 
     assert report.text().count("It fails in the same way if") == 2
 
 
+def test_a_finding_is_not_a_repetition_of_one_with_a_known_cure() -> None:
+    runs = {LOST: replace(FAILED, facts=[TWICE]), FINAL: FAILED}
+    assert "It breaks if" in swept(lambda fault: runs.get(fault.then, Run(hits=1))).text()
+
+
 def test_a_producer_that_is_not_idempotent_is_explained_once_for_all_tests() -> None:
     failing = swept(only_with(LOST, replace(FAILED, facts=[TWICE])))
     passing = swept(only_with(LOST, Run(hits=1, facts=[TWICE])))
