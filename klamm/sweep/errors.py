@@ -163,8 +163,11 @@ def in_output(output: str, otherwise: str, root: PurePath) -> Error:
     file, number = _place_in(lines, index)
     file = _shortened(file, root)
     values = [line for line in lines[index + 1 : index + 5] if checks and _VALUE.search(line)]
+    parts = [re.sub(r"^E\s+", "", line).strip() for line in (lines[index], *values)]
+    if not values and parts[0].endswith(":"):  # The message goes on in the next line.
+        parts = [" ".join([parts[0], *(line.strip() for line in lines[index + 1 : index + 2])])]
     return Error(
-        text="; ".join(re.sub(r"^E\s+", "", line).strip() for line in (lines[index], *values)),
+        text=re.sub(r" *\t\s*", " ", "; ".join(parts)).replace(":; ", ": "),
         place=f"{file}:{number}" if file else "",
         causes="\n".join(lines[other] for other in errors if is_chained),
         is_check=bool(checks),
@@ -175,6 +178,9 @@ def in_output(output: str, otherwise: str, root: PurePath) -> Error:
 
 def _place_in(lines: list[str], index: int) -> tuple[str, str]:
     """Python names the place before the error, pytest and other languages after it."""
+    trace = lines[index - 1] if index else ""  # As testify prints it.
+    if "Error Trace:" in trace and (found := _OTHER_PLACE.search(trace)):
+        return found[1], found[2]
     if not lines[index].startswith("E "):
         for line in reversed(lines[:index]):
             if (found := _PYTHON_PLACE.search(line)) and found[1] and not _of_helper(found[1]):

@@ -117,6 +117,12 @@ JEST = """\
     Received length: 102
       at Object.<anonymous> (src/shop.spec.js:8:34)
 """
+TESTIFY = """\
+    shop_test.go:17:
+        \tError Trace:\t/project/shop_test.go:17
+        \tError:      \tReceived unexpected error:
+        \t            \tThe client is not authorized to access this topic
+"""
 GO = "--- FAIL: TestOrder (0.10s)\n    shop_test.go:17: got 0 records\nFAIL\n"
 
 
@@ -127,6 +133,7 @@ GO = "--- FAIL: TestOrder (0.10s)\n    shop_test.go:17: got 0 records\nFAIL\n"
         (PYTEST, "tests/test_shop.py:12: assert [] == ['a']", False),
         (NODE, "orders.test.js:21: AssertionError [ERR_ASSERTION]", False),
         (JEST, "src/shop.spec.js:8: expect(received).toHaveLength(expected); Expected l", False),
+        (TESTIFY, "shop_test.go:17: Error: Received unexpected error: The client is not", True),
         (JAVA, "Shop.java:44: Caused by: org.apache.kafka", True),
         (GO, "shop_test.go:17: ", False),
         ("first\nno order\n", "exit status 1: no order", False),
