@@ -26,6 +26,9 @@ _MESSAGES = (
 )
 """Kafka's messages for those of argparse."""
 
+_FOR_ZOOKEEPER = ("zookeeper", "authorizer-properties")
+"""Options of former releases of Kafka, which many scripts still have."""
+
 
 class _Once(argparse.Action):
     """Stores the value of an option that may be set only once."""
@@ -121,6 +124,11 @@ class ToolParser(argparse.ArgumentParser):
         known = self._option_string_actions
         if f"--{name}" in known:
             return f"--{name}"
+        if name in _FOR_ZOOKEEPER:
+            self.fail(
+                f"{name} is not a recognized option, as in Kafka 4: write --bootstrap-server with "
+                "the address of a running broker instead, such as localhost:9092."
+            )
         found = [option for option in known if option.startswith(f"--{name}")]
         if len(found) != 1:
             self.fail(f"{name} is not a recognized option")

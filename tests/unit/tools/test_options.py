@@ -142,6 +142,17 @@ def test_wrong_options_are_refused(line: str) -> None:
         _parse(line)
 
 
+@pytest.mark.parametrize(
+    "line", ["--list --zookeeper zk:2181", "-zookeeper=zk", "--authorizer-properties a=b"]
+)
+def test_options_for_zookeeper_say_what_to_write(
+    line: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit, match="1"):
+        _parse(line)
+    assert "write --bootstrap-server" in capsys.readouterr().err
+
+
 def test_bootstrap_servers_are_read_as_kafka_does() -> None:
     found = bootstrap_addresses("INTERNAL://one:9092, [::1]:9093,:9094,PLAINTEXT://:9095")
 
