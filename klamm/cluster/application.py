@@ -13,8 +13,8 @@ import shlex
 import signal
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,6 +22,9 @@ from klamm.common.errors import StartError
 
 STOP_S = 10.0
 """After SIGTERM, an application has this time to end. Then it is killed, as by `docker stop`."""
+
+POLL_S = 0.02
+"""How often to look whether the children of a stopped process have ended."""
 
 RESTARTS_MAX = 3
 """An application that has failed more often than this is not started again."""
@@ -74,7 +77,9 @@ class ApplicationProcess:
         self._last_output = ""
         self._process: asyncio.subprocess.Process | None = None
         self._supervising: asyncio.Task[None] | None = None
-        self._is_wanted = self._is_signalled = False
+        self._starting = asyncio.Lock()
+        self._is_wanted = False
+        self._signalled: signal.Signals | None = None
 
     @property
     def is_running(self) -> bool:
@@ -97,17 +102,17 @@ class ApplicationProcess:
         Raises:
             StartError: The program or the directory does not exist, or the application is closed.
         """
-        if self._output.closed:
-            raise StartError(f"The application {self.name} is closed.")
-        if not self.is_running:
-            self._is_wanted = True
-            # Shielded: a process that is started must be supervised, or nobody would end it.
-            await asyncio.shield(self._start())
+        # Shielded: a process that is started must be supervised, or nobody would end it.
+        await asyncio.shield(self._start())
 
     async def _start(self) -> None:
-        since = self._output_bytes()
-        process = await self._execute()
-        self._supervising = asyncio.create_task(self._supervise(process, since), name="application")
+        async with self._starting:
+            if self._output.closed:
+                raise StartError(f"The application {self.name} is closed.")
+            if not self.is_running:
+                self._is_wanted, since = True, self._output_bytes()
+                supervising = self._supervise(await self._execute(), since)
+                self._supervising = asyncio.create_task(supervising, name="application")
 
     async def _execute(self) -> asyncio.subprocess.Process:
         try:
@@ -123,7 +128,7 @@ class ApplicationProcess:
         except OSError as error:
             why = f"{error.strerror}: {error.filename}" if error.filename else error.strerror
             raise StartError(f"The application {self.name} does not start. {why}.") from None
-        self._is_signalled = False
+        self._signalled = None
         self._note("started")
         if not self._is_wanted:  # It was ended meanwhile.
             self._signal(signal.SIGKILL)
@@ -131,10 +136,13 @@ class ApplicationProcess:
 
     async def _supervise(self, process: asyncio.subprocess.Process, since: int) -> None:
         while True:
-            status = await _wait_guarded(process)
-            is_signalled = self._is_signalled
-            self._signal(signal.SIGKILL)  # Its children.
-            self._process = None
+            async with _guarded(process):
+                status = await process.wait()
+                while self._signalled is signal.SIGTERM and _has_processes(process.pid):  # noqa: ASYNC110
+                    await asyncio.sleep(POLL_S)  # Only a parent can wait for a process.
+                is_signalled = self._signalled is not None
+                self._signal(signal.SIGKILL)  # Its children.
+                self._process = None
             if not is_signalled:
                 self._note(f"ended by itself, with exit status {status}")
                 self.failures += [Failure(status, self.output(since))] if status else []
@@ -167,8 +175,9 @@ class ApplicationProcess:
 
     async def end(self, number: signal.Signals) -> None:
         """Like `interrupt`, but wait until the process has ended, and do not start it again."""
-        self._is_wanted = False
-        self.interrupt(number)
+        async with self._starting:
+            self._is_wanted = False
+            self.interrupt(number)
         if self._supervising is not None:
             await asyncio.shield(self._supervising)
 
@@ -180,7 +189,7 @@ class ApplicationProcess:
 
     def _signal(self, number: signal.Signals) -> None:
         if self._process is not None:
-            self._is_signalled = True
+            self._signalled = number
             with suppress(ProcessLookupError, PermissionError):  # macOS: only zombies are left.
                 os.killpg(self._process.pid, number)
 
@@ -188,13 +197,28 @@ class ApplicationProcess:
         self.events.append((time.time(), f"application {self.name} {what}"))
 
 
-async def _wait_guarded(process: asyncio.subprocess.Process) -> int:
-    """Wait for the exit status of a process, which must not outlive this one."""
+@asynccontextmanager
+async def _guarded(process: asyncio.subprocess.Process) -> AsyncIterator[None]:
+    """During the block, the group of a process cannot outlive this process."""
     guard = await asyncio.create_subprocess_exec(
         *_GUARD, str(process.pid), stdin=asyncio.subprocess.PIPE, start_new_session=True
     )
-    status = await process.wait()
+    yield
     with suppress(ProcessLookupError):
         guard.kill()
     await guard.wait()
-    return status
+
+
+def _has_processes(group: int) -> bool:
+    """Whether a process of this group has not ended."""
+    try:
+        os.killpg(group, 0)
+    except (ProcessLookupError, PermissionError):
+        return False
+    # In a container, often nobody removes the zombies whose parent has ended.
+    states = []
+    for directory in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError, ValueError):
+            state, _, its_group, *_ = (directory / "stat").read_bytes().rpartition(b")")[2].split()
+            states += [state] if int(its_group) == group else []
+    return set(states) != {b"Z"}

@@ -1,5 +1,6 @@
 """The code under test as a process: `kafka.application`."""
 
+import asyncio
 import os
 import select
 import subprocess
@@ -8,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.cluster.application import RESTARTS_MAX
+from klamm.cluster.application import RESTARTS_MAX, ApplicationProcess
 from klamm.common.errors import StartError
 from klamm.testing import Cluster
 from tests.deadline import DEADLINE_S
@@ -72,6 +73,23 @@ def test_sigterm_reaches_the_children_and_a_reset_kills_all(kafka: Cluster, tmp_
     kafka.reset()
     with pytest.raises(ProcessLookupError):
         os.kill(int(other.output), 0)
+
+
+def test_a_child_may_finish_its_work_when_sigterm_has_ended_its_parent(kafka: Cluster) -> None:
+    # The child goes on only when its parent is gone, as with `npm start`.
+    last_work = "while kill -0 $PPID; do sleep 0.01; done; sleep 0.05; echo committed; exit"
+    child = f"trap '{last_work}' TERM; echo ready; while :; do sleep 0.01; done"
+    shop = kafka.application(["sh", "-c", 'sh -c "$0"; :', child])
+    kafka.until(lambda: shop.output)
+    shop.stop()
+    assert shop.output.split()[-1] == "committed"
+
+
+async def test_starts_at_the_same_time_make_one_process() -> None:
+    shop = ApplicationProcess(["sleep", "5"], os.environ, None, lambda: asyncio.sleep(0))
+    await asyncio.gather(shop.start(), shop.start(), shop.start())
+    assert [what for _, what in shop.events] == ["application sleep 5 started"]
+    await shop.close()
 
 
 def test_a_program_that_does_not_exist_is_named(kafka: Cluster) -> None:
