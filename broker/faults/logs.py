@@ -15,6 +15,7 @@ from typing import Any
 
 from broker.api.context import BrokerServices, RequestContext
 from broker.faults.affected import topic_name
+from broker.replica import admission
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker
 from klamm.common.errors import ApiError
@@ -74,6 +75,7 @@ async def change(
             for partition in _led(services, [place]):
                 with suppress(ApiError, CorruptBatchError):
                     if 0 < len(row.records or b"") <= BATCH_BYTES_MAX:
+                        _check(services, partition, row.records)
                         row.records = _changed(partition, context, row.records, then)
                         is_marked = not peek_header(row.records).is_transactional
                         marked += [place] if is_marked and then == PRODUCTION_LOG else []
@@ -110,6 +112,12 @@ async def _begin_at_large_offset(partition: Partition) -> None:
         partition.delete_before(start)
 
 
+def _check(services: BrokerServices, partition: Partition, batch: memoryview) -> None:
+    """Raises: ApiError: The broker will refuse the batch, so no part of it may be appended."""
+    config, wall_ms = partition.config, services.clock.wall_ms()
+    admission.admit(admission.prepare(batch, config, wall_ms, is_exact=False), config, wall_ms)
+
+
 def _changed(
     partition: Partition, context: RequestContext, batch: memoryview, then: str
 ) -> memoryview:
@@ -126,11 +134,11 @@ def _changed(
     if not records:
         return batch
     if then == TOMBSTONE:
-        partition.append_own(_batch([records[0]._replace(value=None)]))
+        partition.append_as_leader(_batch([records[0]._replace(value=None)]), needs_in_sync=True)
         return batch
     if then == PRODUCTION_LOG:
         for record in records[:-1]:
-            partition.append_own(_batch([record]))
+            partition.append_as_leader(_batch([record]), needs_in_sync=True)
             partition.end_transaction(MARKER)
         return _batch(records[-1:])
     if then != NO_KEY:

@@ -169,6 +169,17 @@ def test_a_production_log_begins_at_a_large_offset_and_has_gaps(kafka: Cluster) 
         assert kafka.records("orders", "offset", "value") == expected
 
 
+@pytest.mark.parametrize(("api", "then"), [(None, "production log"), ("Produce", "tombstone")])
+def test_a_fault_stores_nothing_of_a_refused_batch(
+    kafka: Cluster, api: str | None, then: str
+) -> None:
+    kafka.create_topic("orders", cleanup_policy="compact")
+    kafka.fault(api, then=then, times=None)
+    with pytest.raises(RuntimeError, match="INVALID_RECORD"):
+        kafka.produce("orders", "no key", "none either", linger_ms=100)
+    assert kafka.records("orders") == []
+
+
 def test_a_marker_at_the_end_of_a_log_is_no_lag(kafka: Cluster) -> None:
     kafka.fault(then="production log", times=None)
     with reading(kafka, CLASSIC) as reader:
