@@ -151,7 +151,8 @@ def _has_hit_set_up(trial: Trial, run: Run) -> bool:
     if trial.fault.is_of_consumers or trial.fault.then in faults.OF_LOGS:
         return False
     if trial.fault.api in ("CreateTopics", "CreatePartitions", "DeleteTopics"):
-        return is_in_fixture or run.is_sent_by_test
+        has_raised = run.error is not None and not run.error.is_check
+        return is_in_fixture or (run.is_sent_by_test and has_raised)
     return trial.feeds_code or (trial.is_input and (is_in_fixture or run.is_sent_by_test))
 
 

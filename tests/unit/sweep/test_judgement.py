@@ -127,6 +127,11 @@ CASES = {
         run(CHECK, requests=[*REQUESTS, sent("OffsetCommit", "in")]),
         Class.FINDING,
     ),
+    "a check about a topic that a file of tests has created": (
+        trial("response lost", "CreateTopics"),
+        run(CHECK, is_sent_by_test=True),
+        Class.FINDING,
+    ),
     "the fault has not happened": (DENIED, run(CHECK, hits=0), Class.IRREGULAR),
     "lost in a crash": (KILLED, run(TIMEOUT, "b"), Class.FINDING),
     "doubled in a crash": (KILLED, run(CHECK, "aab"), Class.AT_LEAST_ONCE),
