@@ -21,7 +21,6 @@ from klamm.common.faults.fault import (
     BEFORE,
     BROKER_KILLED,
     MEMBER_EXPELLED,
-    NO_KEY,
     NULL_HEADER,
     OBSERVER,
     ODD_RECORDS,
@@ -77,7 +76,6 @@ KINDS = (
     *(Kind(api, MEMBER_EXPELLED, BEFORE) for api in ("OffsetCommit", "TxnOffsetCommit")),
     *(Kind(api, APPLICATION_KILLED) for api in ("OffsetCommit", "EndTxn")),
     Kind("Produce", NULL_HEADER),
-    Kind("Produce", NO_KEY),
     Kind("Produce", _TOO_FEW),
     *(Kind(api, "REBALANCE_IN_PROGRESS") for api in ("OffsetCommit", "TxnOffsetCommit")),
     *(Kind(api, _LOADING, times=3) for api in ("OffsetCommit", "TxnOffsetCommit", "EndTxn")),
@@ -398,7 +396,6 @@ _SENTENCES = {
     APPLICATION_KILLED: "the application is killed {when} {request}",
     APPLICATION_STOPPED: "the application gets SIGTERM {when} {request}",
     TOMBSTONE: "a tombstone comes before {request}",
-    NO_KEY: "the records of {request} have no key",
     NULL_HEADER: "the records of {request} have a header without a value",
 }
 

@@ -65,7 +65,7 @@ def test_each_kind_of_fault_is_tried_once_before_any_is_tried_twice() -> None:
             Scope(has_applications=True),
             ["application", "rebalance", "expelled"],
         ),
-        (BILLING, Scope(only=["Fetch", "tombstone"]), ["Commit", "lost", "no key"]),
+        (BILLING, Scope(only=["Fetch", "tombstone"]), ["Commit", "lost", "null header"]),
     ],
 )
 def test_only_faults_that_can_happen_and_are_wanted(
