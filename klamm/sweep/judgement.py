@@ -2,7 +2,7 @@
 
     FINDING          records are lost, wrong, doubled or stuck, and the code went on
     NOT_IDEMPOTENT   records are doubled by a producer's own retry        ┐ findings with a cure,
-    AT_LEAST_ONCE    records are doubled after a crash or an expulsion    ┘ which is told once
+    AT_LEAST_ONCE    records are doubled after a crash or a rebalance     ┘ which is told once
     GAVE_UP          the code has stopped with the error that it got      ┐
     SET_UP           the fault has hit the test, not the code under test  ├ notes
     IRREGULAR        the failure does not repeat                          ┘
@@ -126,10 +126,10 @@ def _class(trial: Trial, run: Run, data: Difference, usual_s: float) -> Class:
         return Class.FINDING  # Whatever the code has said about it.
     if _has_given_up(trial, run, error, data):
         return Class.GAVE_UP
-    is_unavoidable = then in (faults.MEMBER_EXPELLED, faults.APPLICATION_KILLED)
+    is_allowed = then in (*faults.OF_GROUPS, faults.APPLICATION_KILLED)
     # Results that are not in Kafka cannot be counted.
     is_doubled = data.has_more or (data.read_again and not data.has_output and error.is_check)
-    if is_unavoidable and is_doubled and not data.has_fewer and not data.is_transactional:
+    if is_allowed and is_doubled and not data.has_fewer and not data.is_transactional:
         return Class.AT_LEAST_ONCE
     return Class.SET_UP if _is_only_uncommitted(trial, run, error, data) else Class.FINDING
 

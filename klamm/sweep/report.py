@@ -26,7 +26,7 @@ CURES = {
         "idempotent: true; Sarama: Producer.Idempotent), and leave retries to the client."
     ),
     Class.AT_LEAST_ONCE: (
-        "A consumer gets records again that it could not commit, and writes their results twice. "
+        "A consumer gets records again that it had not committed, and processes them twice. "
         "Commit offsets in the transaction that writes the results; or, if at least once is "
         "enough, let the test accept duplicates."
     ),
