@@ -54,7 +54,9 @@ def search(
     names = [application.name for application in usual[0].applications]
     if not has_joined(usual[0].requests):
         report.without_group = names
-    scope = Scope(all(one.can_kill for one in usual), bool(names), only)
+    # An application knows only one broker's address, and could not start again without that broker.
+    can_kill = not names and all(one.can_kill for one in usual)
+    scope = Scope(can_kill, bool(names), only)
     trials, report.differing = planned(usual[0].requests, usual[1].requests, scope)
     if not trials:
         report.unsuitable = _why_no_trials(report, only)

@@ -118,6 +118,13 @@ def test_a_fault_that_has_not_happened_is_told() -> None:
     assert text.endswith("Left out: 2 faults whose request did not come.")
 
 
+@pytest.mark.parametrize("applications", [[], [ApplicationRun("shop")]])
+def test_no_broker_is_killed_under_an_application(applications: list[ApplicationRun]) -> None:
+    report, passing = Report("test_shop"), Run(requests=ORDERS, hits=1, can_kill=True)
+    search(report, lambda *_: replace(passing, applications=applications), lambda: 0.0, 100.0)
+    assert any("a broker is killed" in what for what in report.passed) == (not applications)
+
+
 def test_what_was_left_out_is_one_line() -> None:
     report = swept(lambda _: Run(hits=1), seconds=6.0)
     assert report.text().splitlines() == [
