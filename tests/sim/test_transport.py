@@ -124,7 +124,7 @@ def simulated(story: Story) -> list[object]:
     async def main(simulated_loop: loop.SimulatedLoop) -> list[object]:
         network = Network(simulated_loop, random.Random(0), lambda _: None)
         server = network.servers[2] = Server(network, 2, "2.1")
-        server.add_registered_method_handlers("Test", HANDLERS)
+        server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("Test", HANDLERS),))
 
         async def stop() -> None:
             del network.servers[2]
