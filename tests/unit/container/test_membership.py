@@ -1,8 +1,7 @@
 """How a cluster begins in ZooKeeper's place, and how brokers find it. No controller runs here."""
 
 import asyncio
-import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from klamm import server
+from klamm.cluster.ports import PortLocks, choose_ports
 from klamm.common.config.sources import Given
 from klamm.common.errors import StartError
 from klamm.container import membership
@@ -25,12 +25,18 @@ NEW = Request(starts=True, needs_id=True)
 CONNECT = Given("zookeeper.connect", "zk:2181", "KAFKA_ZOOKEEPER_CONNECT")
 
 
+LOCKS = PortLocks()
+
+
+@pytest.fixture(autouse=True)
+def unlocks_ports() -> Iterator[None]:
+    yield
+    LOCKS.close()
+
+
 def free_ports(count: int) -> list[int]:
-    sockets = [socket.create_server(("", 0)) for _ in range(count)]
-    ports = [each.getsockname()[1] for each in sockets]
-    for each in sockets:
-        each.close()
-    return ports
+    """Ports that no other test gets, and that Linux does not pick for outgoing connections."""
+    return [*choose_ports(0, count, LOCKS)[:count]]
 
 
 class Servers:
