@@ -3,6 +3,7 @@ those of Apache Kafka 4.4 have printed."""
 
 import io
 import json
+import pkgutil
 import re
 import shlex
 import sys
@@ -14,11 +15,17 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Producer
 
+from klamm import tools
 from klamm.testing import Cluster
 from klamm.tools import command
 from tests.deadline import PROCESSES_S
 
 pytestmark = [pytest.mark.process, pytest.mark.klamm(controllers=1, brokers=1)]
+
+# pytest parses Klamm's modules when they are imported. In Python 3.11 that can fail while a
+# cluster's thread formats a traceback (https://github.com/python/cpython/issues/106905).
+for module in pkgutil.iter_modules(tools.__path__):
+    import_module(f"klamm.tools.{module.name}")
 
 Run = Callable[..., str]
 READ = f"console-consumer --timeout-ms {PROCESSES_S * 1_000:.0f}"
