@@ -13,8 +13,8 @@ import shlex
 import signal
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -132,17 +132,22 @@ class ApplicationProcess:
         self._note("started")
         if not self._is_wanted:  # It was ended meanwhile.
             self._signal(signal.SIGKILL)
+        self._guard = await asyncio.create_subprocess_exec(
+            *_GUARD, str(self._process.pid), stdin=asyncio.subprocess.PIPE, start_new_session=True
+        )
         return self._process
 
     async def _supervise(self, process: asyncio.subprocess.Process, since: int) -> None:
         while True:
-            async with _guarded(process):
-                status = await process.wait()
-                while self._signalled is signal.SIGTERM and _has_processes(process.pid):  # noqa: ASYNC110
-                    await asyncio.sleep(POLL_S)  # Only a parent can wait for a process.
-                is_signalled = self._signalled is not None
-                self._signal(signal.SIGKILL)  # Its children.
-                self._process = None
+            status = await process.wait()
+            while self._signalled is signal.SIGTERM and _has_processes(process.pid):  # noqa: ASYNC110
+                await asyncio.sleep(POLL_S)  # Only a parent can wait for a process.
+            is_signalled = self._signalled is not None
+            self._signal(signal.SIGKILL)  # Its children.
+            self._process = None
+            with suppress(ProcessLookupError):
+                self._guard.kill()
+            await self._guard.wait()
             if not is_signalled:
                 self._note(f"ended by itself, with exit status {status}")
                 self.failures += [Failure(status, self.output(since))] if status else []
@@ -195,18 +200,6 @@ class ApplicationProcess:
 
     def _note(self, what: str) -> None:
         self.events.append((time.time(), f"application {self.name} {what}"))
-
-
-@asynccontextmanager
-async def _guarded(process: asyncio.subprocess.Process) -> AsyncIterator[None]:
-    """During the block, the group of a process cannot outlive this process."""
-    guard = await asyncio.create_subprocess_exec(
-        *_GUARD, str(process.pid), stdin=asyncio.subprocess.PIPE, start_new_session=True
-    )
-    yield
-    with suppress(ProcessLookupError):
-        guard.kill()
-    await guard.wait()
 
 
 def _has_processes(group: int) -> bool:

@@ -120,4 +120,6 @@ def test_an_application_does_not_outlive_a_test_that_is_killed(tmp_path: Path) -
         (tmp_path / "pipe").open() as pipe,
     ):
         test.communicate(b"\n", DEADLINE_S)
-        assert select.select([pipe], [], [], DEADLINE_S)[0], "its end of the pipe is closed"
+        closing = select.poll()
+        closing.register(pipe)
+        assert closing.poll(DEADLINE_S * 1_000), "its end of the pipe is closed"
