@@ -15,7 +15,10 @@ from pathlib import Path
 import httpx
 import pytest
 from selenium import webdriver
-from selenium.common.exceptions import StaleElementReferenceException
+from selenium.common.exceptions import (
+    ElementNotInteractableException,
+    StaleElementReferenceException,
+)
 from selenium.webdriver.chrome.options import Options
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
@@ -79,8 +82,8 @@ def until(condition: Callable[[], object], what: str) -> None:
         try:
             if condition():
                 return
-        except StaleElementReferenceException:
-            pass  # The page has just replaced the button.
+        except (StaleElementReferenceException, ElementNotInteractableException):
+            pass  # The page has just replaced the button, or does not show it yet.
         if time.monotonic() >= deadline_s:
             raise TimeoutError(what)
 
@@ -265,7 +268,11 @@ def test_the_page_says_why_a_partition_has_its_leader(page: webdriver.Chrome) ->
         page.switch_to.active_element.send_keys(key)
         return str(page.switch_to.active_element.accessible_name)
 
-    page.find_element(By.CSS_SELECTOR, "[aria-label='records of payments']").send_keys(Keys.TAB)
+    def leave_first_topic() -> bool:
+        page.find_element(By.CSS_SELECTOR, "[aria-label='records of payments']").send_keys(Keys.TAB)
+        return True
+
+    until(leave_first_topic, "the button of a topic")
     keys = Keys.TAB, Keys.TAB, Keys.END, Keys.LEFT
     assert list(map(type_key, keys)) == ["records of shown", "shown-0", "shown-5", "shown-4"]
     type_key(Keys.ENTER)
