@@ -183,7 +183,9 @@ class ZooKeeperServer:
             if is_empty and is_first and self._state.version:
                 self._store(replace(self._state, cluster_id=random_cluster_id()))
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._must_share.wait(), SHARE_S)
+                # Not `wait_for`: in Python 3.11 it loses a cancellation if the event is set, too.
+                async with asyncio.timeout(SHARE_S):
+                    await self._must_share.wait()
 
     async def _share(self) -> bool:
         """Exchange states with the others. Returns whether all have said that they know no
