@@ -61,7 +61,7 @@ producer = Producer(servers)
 producer.produce("orders", "two pears")
 producer.flush()
 while not os.path.exists("pids") or len(open("pids").read().split()) < 2:
-    time.sleep(0.02)
+    time.sleep(0.02)  # Polls for the application's second start; the test has a timeout.
 call("/api/wait", {"group": "copy", "members": 1, "lag_max": 0})
 call("/api/groups/copy/rebalance")
 call("/api/applications/1/stop")

@@ -37,7 +37,7 @@ import pytest
 def test_own_fixture(kafka):
     assert kafka == "elsewhere:9092"
 
-@pytest.mark.xfail(strict=True)
+@pytest.mark.xfail(strict=True)  # Fails on purpose, so that Klamm's hooks see a failure.
 def test_that_fails(kafka):
     assert not kafka
 
