@@ -8,5 +8,6 @@
         test_app.py       its test, which knows nothing of the bug and passes with both releases
         proof.py          provokes the bug: fails with the old release, passes with the fixed one
 
-The tests run in Klamm's environment, and the applications in that of the release.
+The tests run in Klamm's environment, and the applications in that of the release. Cases repeat each
+other on purpose: each stands alone, so that a change for one bug cannot alter the test of another.
 """
