@@ -8,8 +8,8 @@
     IRREGULAR        the failure does not repeat                          ┘
 
 What has happened to records and commits decides first, then what the test has looked at, and last
-whether its error is the injected one. The type of an exception decides nothing: a lost record can
-end a test with any error.
+whether its error is the injected one. A lost record can end a test with any error, so no type of
+exception rules out a finding. Some rules do tell a failed check or a timeout from other errors.
 """
 
 import re
