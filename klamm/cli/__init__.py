@@ -3,13 +3,12 @@
     app ── cluster    up, down, kill, stop, pause, resume, start, status
         ├─ roll       restarts all nodes, one by one
         ├─ quorum     describe, transfer, add, …   ╮   with format, join ──▶ own_process
-        ├─ brokers    list, unregister             │
+        ├─ brokers    list                         │
         ├─ features   describe, upgrade, downgrade │
         ├─ topics     create, list, describe, …    ├─▶ connection (options) ─▶ target ─▶ gRPC
         ├─ metadata   dump, backup, restore        │
         ├─ history    events, why                  ╯
         ├─ records    produce, consume             ╮
-        ├─ groups     list, describe, reset        │
         ├─ reassign   plans with `moves`           ├─▶ klamm.admin ─▶ Kafka's protocol
         ├─ acls       check                        ╯
         ├─ console    serves klamm.http

@@ -48,12 +48,11 @@ SECTIONS = {
         "topics": ("klamm.cli.topics", "Create, list, describe and delete topics."),
         "produce": (_RECORDS, "Produce the lines of standard input as records."),
         "consume": (_RECORDS, "Consume records, and print one per line."),
-        "groups": ("klamm.cli.groups", "List, describe and reset consumer groups."),
         "reassign": ("klamm.cli.reassign", "Move partitions to other brokers."),
         "acls": ("klamm.cli.acls", "Show what a user may do, and which ACL decides."),
     },
     "Brokers and controllers": {
-        "brokers": ("klamm.cli.brokers", "List and unregister brokers."),
+        "brokers": ("klamm.cli.brokers", "List the brokers."),
         "quorum": ("klamm.cli.quorum.group", "Describe and change the controllers' quorum."),
         "format": (_JOIN, "Format the data directory of a new controller."),
         "join": (_JOIN, "Start a controller that joins a running quorum."),
@@ -124,7 +123,7 @@ app = typer.Typer(
     klamm kill broker-1           # no acknowledged record is lost
     klamm down
 
-    Kafka's own commands do the rest: kafka-configs, kafka-acls, kafka-transactions, …
+    Kafka's own commands do the rest: kafka-consumer-groups, kafka-configs, kafka-acls, …
 
     --dir, --controller or --bootstrap-server select a cluster. By default, commands use the local
     one. Exit status: 0 success, 1 failure, 2 wrong usage, 3 the cluster cannot be reached.""",

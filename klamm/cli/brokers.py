@@ -1,6 +1,6 @@
-"""`klamm brokers …`: lists and unregisters brokers."""
+"""`klamm brokers list`."""
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Any
 
 import typer
 
@@ -11,7 +11,6 @@ from klamm.cli.options import Output, OutputOption
 from klamm.common.config.listeners import format_address
 
 if TYPE_CHECKING:
-    from klamm.v1 import admin_pb2 as admin
     from klamm.v1 import metadata_pb2 as metadata
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="Brokers.")
@@ -19,7 +18,7 @@ app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="Brokers.")
 
 @app.callback()
 def _brokers() -> None:
-    """List and unregister brokers."""
+    """List the brokers. `kafka-cluster unregister` removes one."""
 
 
 @app.command("list")
@@ -44,36 +43,6 @@ def list_(connection: Connection, format_: OutputOption = Output.TABLE) -> None:
         output.write_json(brokers)
     else:
         write_brokers(brokers)
-
-
-@app.command("unregister")
-@pass_connection
-def unregister(
-    connection: Connection,
-    id_: Annotated[int, typer.Option("--id", min=0, help="The broker's node.id.")],
-    format_: OutputOption = Output.TABLE,
-) -> None:
-    """Unregister a broker that will not come back, as `kafka-cluster unregister` does.
-
-    Its replicas remain assigned to it: move them with `klamm reassign` first. A broker that is
-    running registers again.
-
-    \b
-    klamm brokers unregister --id 3
-    """
-
-    async def question(controllers: Controllers) -> "admin.UnregisterBrokerResponse":
-        from klamm.v1 import admin_pb2 as admin
-
-        timeout_ms = connection.timeout_ms
-        request = admin.UnregisterBrokerRequest(broker_id=id_, timeout_ms=timeout_ms)
-        return await controllers.unregister_broker(request, timeout_ms=timeout_ms)
-
-    answer = connection.ask(question)
-    if format_ is Output.JSON:
-        output.write_json(output.message_json(answer))
-    else:
-        typer.echo(f"Broker {id_} is no longer registered.")
 
 
 def write_brokers(brokers: list[dict[str, Any]]) -> None:

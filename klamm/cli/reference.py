@@ -38,7 +38,7 @@ _HEAD = """\
 `klamm COMMAND --help` shows the same descriptions. Results go to standard output, and messages to
 standard error. This page is generated from `klamm/cli` by `make docs`.
 
-[Kafka's commands](kafka-commands.md) do the rest: configs, ACLs, users, quotas, transactions.
+[Kafka's commands](kafka-commands.md) do the rest: groups, configs, ACLs, quotas, transactions.
 
 ## Selecting a cluster
 

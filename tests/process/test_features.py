@@ -25,6 +25,7 @@ from klamm.common.metadata.features import (
 from klamm.v1 import metadata_pb2 as metadata
 from tests.deadline import PROCESSES_S
 from tests.process import other_version
+from tests.process.commands import kafka_command
 from tests.process.test_versions import Versions
 
 pytestmark = pytest.mark.process
@@ -46,6 +47,10 @@ class Cluster:
     async def command(self, *words: str, status: int = 0) -> None:
         command = [*words, "--dir", str(self.directory), "--timeout", str(CALL_S)]
         assert await asyncio.to_thread(run, command) == status
+
+    async def unregister(self, broker_id: int) -> None:
+        words = ("unregister", "-b", self.cluster.bootstrap_servers, "--id", str(broker_id))
+        await asyncio.to_thread(kafka_command, "kafka-cluster", *words)
 
     async def broker_epoch(self) -> int:
         """The epoch of a registered broker; -1 if it is not registered."""
@@ -120,8 +125,7 @@ async def rolled(cluster: Cluster, versions: Versions, capfd: pytest.CaptureFixt
     await nodes.start_node("broker-1")
     await cluster.features(*UPGRADE, status=1)
     assert "broker 2 does not support the feature later.version" in capfd.readouterr().err
-    await cluster.command("brokers", "unregister", "--id", "2")
-    assert capfd.readouterr().out == "Broker 2 is no longer registered.\n"
+    await cluster.unregister(2)
     await nodes.stop_node("controller-2")
     await cluster.features(*UPGRADE, status=1)
     assert "controller 102 does not respond" in capfd.readouterr().err
@@ -140,7 +144,7 @@ async def upgraded(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
 async def unregister_a_running_broker(cluster: Cluster) -> None:
     """It registers again."""
     former = await cluster.broker_epoch()
-    await cluster.command("brokers", "unregister", "--id", "1")
+    await cluster.unregister(1)
 
     async def back() -> bool:
         return await cluster.broker_epoch() > former

@@ -1,7 +1,6 @@
 """Consumer groups of real clients, while their coordinators are killed."""
 
 import asyncio
-import json
 import time
 from collections.abc import Callable
 
@@ -9,7 +8,7 @@ import aiokafka
 import confluent_kafka
 import kafka
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from broker.coordination.led_partitions import partition_of
@@ -185,14 +184,11 @@ def test_the_lag_is_exported_for_partitions_of_all_brokers(cluster: Running) -> 
     until(lambda: lag() == RECORDS - 15 * PARTITIONS, "the lag without deleted records")
 
 
-def test_group_commands(cluster: Running) -> None:
+def test_klamm_consume_commits_the_offsets_of_its_group(cluster: Running) -> None:
     produce(cluster, "told")
-    where = ("--dir", str(cluster.directory))
     reading = ("consume", "told", "--group", "teller", "--from-beginning", "-n", str(RECORDS))
-    status, said, _ = klamm(*reading, *where)
+    status, said, _ = klamm(*reading, "--dir", str(cluster.directory))
     assert (status, len(said.split())) == (0, RECORDS)
-    for to, lag in (("latest", 0), ("earliest", RECORDS)):
-        assert klamm("groups", "reset", "teller", "--to", to, "--topic", "told", *where)[0] == 0
-        _, said, _ = klamm("groups", "describe", "teller", "-o", "json", *where)
-        assert sum(partition["lag"] for partition in json.loads(said)["partitions"]) == lag
-    assert "teller" in klamm("groups", "list", *where)[1]
+    admin = AdminClient({**cluster.client_settings})
+    (listed,) = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions("teller")]).values()
+    assert sum(place.offset for place in listed.result(PROCESSES_S).topic_partitions) == RECORDS

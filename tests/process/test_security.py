@@ -263,7 +263,7 @@ def test_commands(node: SecuredNode) -> None:
     assert "AUTHORIZATION_FAILED" in why
     kafka_command("kafka-acls", *where, "--remove", "--force", *topics)
     config.write_text(config.read_text().replace("admin-secret", "wrong"))
-    for command in (("topics", "list"), ("groups", "list"), ("acls", "check", *asked)):
+    for command in (("topics", "list"), ("acls", "check", *asked)):
         status, _, why = klamm(*command, *where)
         assert (status, "admin could not log in" in why) == (1, True), why
     assert sent(producer, "from dave", "daves") == "TOPIC_AUTHORIZATION_FAILED"

@@ -84,9 +84,9 @@ def test_klamm_says_that_a_change_may_have_happened(three: Cluster, then: str) -
 
 
 def test_a_query_without_a_response_has_changed_nothing(three: Cluster) -> None:
-    with three.fault("ListGroups", then="response held", times=None):
+    with three.fault("ListPartitionReassignments", then="response held", times=None):
         status, _, complaint = klamm(
-            *("groups", "list", "--timeout", "1"),
+            *("reassign", "--list", "--timeout", "1"),
             *("--bootstrap-server", three.bootstrap_servers),
         )
     assert status == 3

@@ -84,7 +84,6 @@ def test_help_and_up_import_no_large_libraries(module: str) -> None:
         "", "up", "down", "status", "kill", "stop", "pause", "resume", "start", "produce",
         "consume", "console", "tour", "topics", "topics create", "topics list", "topics describe",
         "topics delete", "reassign",
-        "groups list", "groups describe", "groups reset",
         "brokers list", "quorum describe", "quorum transfer",
         "roll", "metadata dump", "metadata backup", "metadata restore", "quorum recover",
         "config reference",

@@ -118,18 +118,6 @@ def test_a_refusal_prints_the_controllers_reason(
     assert capsys.readouterr().err == f"klamm: {why} (INVALID_UPDATE_VERSION).\n"
 
 
-def test_the_error_names_the_command_that_unregisters_a_missing_broker(
-    controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
-) -> None:
-    words = ["brokers", "unregister", "--id", "3"]
-    assert run([*words, *HERE], controllers.network()) == 0
-    assert controllers.asked[0].broker_id == 3
-    assert capsys.readouterr().out == "Broker 3 is no longer registered.\n"
-    controllers.refusal = ApiError(ErrorCode.BROKER_ID_NOT_REGISTERED, "no broker 3 is registered")
-    assert run([*words, *HERE], controllers.network()) == 1
-    assert "no broker 3 is registered" in capsys.readouterr().err
-
-
 @pytest.mark.parametrize(
     "words",
     [

@@ -146,7 +146,7 @@ async def test_idle_partitions_are_sent_only_once(tmp_path: Path) -> None:
     rows = [sum(len(topic.partitions) for topic in request.topics) for request in asked]
     assert rows[0] == 50
     assert sum(rows[1:]) <= 4, "partitions without new records were fetched again and again"
-    # Registered anew, as after `klamm brokers unregister`: the leader lets nobody into an ISR who
+    # Registered anew, as after `kafka-cluster unregister`: the leader lets nobody into an ISR who
     # has last fetched under the former epoch.
     epochs.append(EPOCHS[TWO] + 1)
     count = len(asked)
