@@ -1,10 +1,8 @@
 """The `klamm` command.
 
     app ── cluster    up, down, kill, stop, pause, resume, start, status
-        ├─ roll       restarts all nodes, one by one
         ├─ quorum     describe, transfer, add, …   ╮   with format, join ──▶ own_process
         ├─ brokers    list                         │
-        ├─ features   describe, upgrade, downgrade │
         ├─ topics     create, list, describe, …    ├─▶ connection (options) ─▶ target ─▶ gRPC
         ├─ metadata   dump, backup, restore        │
         ├─ history    events, why                  ╯

@@ -42,7 +42,6 @@ SECTIONS = {
         "pause": (_CLUSTER, "Pause a node's process (SIGSTOP)."),
         "resume": (_CLUSTER, "Let a paused node continue (SIGCONT)."),
         "start": (_CLUSTER, "Start a node that is down."),
-        "roll": ("klamm.cli.roll", "Restart all nodes, one by one, without downtime."),
     },
     "Topics and records": {
         "topics": ("klamm.cli.topics", "Create, list, describe and delete topics."),
@@ -56,7 +55,6 @@ SECTIONS = {
         "quorum": ("klamm.cli.quorum.group", "Describe and change the controllers' quorum."),
         "format": (_JOIN, "Format the data directory of a new controller."),
         "join": (_JOIN, "Start a controller that joins a running quorum."),
-        "features": ("klamm.cli.features", "Show and change the levels of features."),
         "metadata": ("klamm.cli.metadata", "Dump, back up and restore the cluster's metadata."),
         "config": ("klamm.cli.config", "Print all configuration keys."),
     },

@@ -11,7 +11,6 @@
     cluster_file    reads and writes cluster.json
     state           remembers the directories of started clusters, so that commands find them
     credentials     the certificates of a cluster with TLS, signed by its `certificate_authority`
-    roll            restarts the nodes one by one
     network         simulates network partitions; relay: the proxy in front of the controllers
     application     the process of the code under test
     fault_service   counts the requests that each fault affects

@@ -171,7 +171,7 @@ def _check_features(options: argparse.Namespace) -> None:
         elif name == METADATA_VERSION and number.isdecimal() and int(number) != KNOWN[name]:
             command.no_effect(f"--feature {text}", has_always)
         elif _feature(text)[1] != KNOWN[name]:
-            raise ToolError(f"A new cluster has {name}={KNOWN[name]}: `klamm features` changes it.")
+            raise ToolError(f"A new cluster has {name}={KNOWN[name]}: UpdateFeatures changes it.")
 
 
 def _initial_controllers(

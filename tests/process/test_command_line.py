@@ -224,24 +224,14 @@ def test_a_node_is_paused_stopped_and_started(terminal: Terminal) -> None:
     assert "There is no broker-9" in terminal.type("kill", "broker-9", status=1).stderr
 
 
-def test_klamm_roll_restarts_all_nodes(terminal: Terminal) -> None:
-    """One after the other, while the cluster serves."""
+def test_the_leadership_is_transferred(terminal: Terminal) -> None:
     former = terminal.json("quorum", "describe")["leader_id"]
-    target, heir, *_ = (controller for controller in CONTROLLERS if controller != former)
+    target = next(controller for controller in CONTROLLERS if controller != former)
     done = terminal.json("quorum", "transfer", "--to", CONTROLLERS[target])
     assert (done["former_leader_id"], done["leader_id"]) == (former, target)
     assert terminal.json("quorum", "describe")["leader_id"] == target
     refused = terminal.type("quorum", "transfer", "--to", "9", status=1).stderr
     assert "controller 9 is not a voter; 101, 102, 103 are" in refused
-    before = {row["pid"] for kind in ("controllers", "brokers") for row in terminal.file[kind]}
-    said = terminal.type("roll", timeout_s=150).stdout.splitlines()
-    assert said[2] == f"{CONTROLLERS[min(former, heir)]} leads"
-    assert said[3] == f"{CONTROLLERS[target]} restarted"
-    assert sorted(name for name in said if "restarted" in name) == [
-        f"{kind}-{node} restarted" for kind in ("broker", "controller") for node in (1, 2, 3)
-    ]
-    after = {row["pid"] for kind in ("controllers", "brokers") for row in terminal.file[kind]}
-    assert not before & after
 
 
 def test_a_second_cluster_in_the_same_directory_is_refused(terminal: Terminal) -> None:

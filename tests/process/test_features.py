@@ -12,16 +12,16 @@ import pytest
 from kafka.admin import KafkaAdminClient
 from kafka.errors import KafkaError
 
-from klamm.cli.app import run
 from klamm.cluster.cluster import LocalCluster
 from klamm.cluster.layout import NodeKind
 from klamm.common.controller_client.client import ControllerClient
-from klamm.common.errors import StartError
+from klamm.common.errors import ApiError, StartError
 from klamm.common.metadata.features import (
     METADATA_VERSION,
     METADATA_VERSION_LEVEL,
     METADATA_VERSION_MIN,
 )
+from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from tests.deadline import PROCESSES_S
 from tests.process import other_version
@@ -30,23 +30,33 @@ from tests.process.test_versions import Versions
 
 pytestmark = pytest.mark.process
 
-UPGRADE = ("upgrade", "--feature", f"{other_version.FEATURE}=1")
-CALL_S = 30.0
+CALL_MS = 30_000
 
 
 class Cluster:
-    """Runs commands for a cluster, and reads its logs."""
+    """Sends requests to a cluster."""
 
-    def __init__(self, directory: Path, cluster: LocalCluster) -> None:
-        self.directory = directory
+    def __init__(self, cluster: LocalCluster) -> None:
         self.cluster = cluster
 
-    async def features(self, *words: str, status: int = 0) -> None:
-        await self.command("features", *words, status=status)
+    async def upgrade(self, *, validate_only: bool = False) -> int:
+        """Ask for level 1 of the later version's feature. Returns the level before.
 
-    async def command(self, *words: str, status: int = 0) -> None:
-        command = [*words, "--dir", str(self.directory), "--timeout", str(CALL_S)]
-        assert await asyncio.to_thread(run, command) == status
+        Raises:
+            ApiError: It is refused.
+        """
+        update = admin.FeatureUpdate(
+            feature=other_version.FEATURE, level=1, upgrade_type=admin.FEATURE_UPGRADE_TYPE_UPGRADE
+        )
+        request = admin.UpdateFeaturesRequest(
+            updates=[update], validate_only=validate_only, timeout_ms=CALL_MS
+        )
+        client = ControllerClient(self.cluster.controller_addresses)
+        try:
+            answer = await client.update_features(request, timeout_ms=CALL_MS)
+        finally:
+            await client.close()
+        return answer.features[0].level_before
 
     async def unregister(self, broker_id: int) -> None:
         words = ("unregister", "-b", self.cluster.bootstrap_servers, "--id", str(broker_id))
@@ -86,19 +96,17 @@ def by_kafka(bootstrap_servers: str) -> int:
         client.close()
 
 
-async def test_a_cluster_is_upgraded_to_a_later_version(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str]
-) -> None:
+async def test_a_cluster_is_upgraded_to_a_later_version(tmp_path: Path) -> None:
     versions = Versions()
     directory = tmp_path / "dir"
     opened = LocalCluster.open(
         directory, controllers=3, brokers=2, base_port=0, command=versions.command
     )
     async with opened as nodes:
-        cluster = Cluster(directory, nodes)
+        cluster = Cluster(nodes)
         await nodes.start()
-        await rolled(cluster, versions, capfd)
-        await upgraded(cluster, capfd)
+        await rolled(cluster, versions)
+        await upgraded(cluster)
         await unregister_a_running_broker(cluster)
         versions.of[NodeKind.CONTROLLER] = other_version.PRESENT
         await nodes.stop_node("controller-3")
@@ -108,37 +116,36 @@ async def test_a_cluster_is_upgraded_to_a_later_version(
         assert "Traceback" not in path.read_text()
 
 
-async def rolled(cluster: Cluster, versions: Versions, capfd: pytest.CaptureFixture[str]) -> None:
+async def rolled(cluster: Cluster, versions: Versions) -> None:
     """Restart one node after the other with the new version. Broker 2 does not return."""
     nodes = cluster.cluster
-    await cluster.features(*UPGRADE, status=1)
-    assert "does not support the feature later.version" in capfd.readouterr().err
+    with pytest.raises(ApiError, match="does not support the feature later"):
+        await cluster.upgrade()
     versions.of[NodeKind.CONTROLLER] = other_version.LATER
     for node_id in (1, 2, 3):
         await nodes.stop_node(f"controller-{node_id}")
         await nodes.start_node(f"controller-{node_id}")
-    await cluster.features(*UPGRADE, status=1)
-    assert "broker 1 does not support the feature later.version" in capfd.readouterr().err
+    with pytest.raises(ApiError, match="broker 1 does not support the feature later"):
+        await cluster.upgrade()
     await nodes.stop_node("broker-2")
     versions.of[NodeKind.BROKER] = other_version.LATER
     await nodes.stop_node("broker-1")
     await nodes.start_node("broker-1")
-    await cluster.features(*UPGRADE, status=1)
-    assert "broker 2 does not support the feature later.version" in capfd.readouterr().err
+    with pytest.raises(ApiError, match="broker 2 does not support the feature later"):
+        await cluster.upgrade()
     await cluster.unregister(2)
     await nodes.stop_node("controller-2")
-    await cluster.features(*UPGRADE, status=1)
-    assert "controller 102 does not respond" in capfd.readouterr().err
+    with pytest.raises(ApiError, match="controller 102 does not respond"):
+        await cluster.upgrade()
     await nodes.start_node("controller-2")
 
 
-async def upgraded(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+async def upgraded(cluster: Cluster) -> None:
     servers = cluster.cluster.bootstrap_servers
     assert await asyncio.to_thread(by_kafka, servers) == METADATA_VERSION_LEVEL
-    await cluster.features(*UPGRADE, "--dry-run")
-    assert capfd.readouterr().out == "later.version can be upgraded to 1.\n"
-    await cluster.features(*UPGRADE)
-    assert capfd.readouterr().out == "later.version was upgraded to 1.\n"
+    assert await cluster.upgrade(validate_only=True) == 0
+    assert await cluster.upgrade() == 0
+    assert await cluster.upgrade() == 1
 
 
 async def unregister_a_running_broker(cluster: Cluster) -> None:

@@ -311,14 +311,6 @@ class ControllerClient:
             timeout_ms,
         )
 
-    async def describe_features(
-        self, request: metadata.DescribeFeaturesRequest, timeout_ms: int = TIMEOUT_MS
-    ) -> metadata.DescribeFeaturesResponse:
-        return await self._query(
-            lambda node, timeout: node.metadata.DescribeFeatures(request, timeout=timeout),
-            timeout_ms,
-        )
-
     async def describe_quorum(
         self, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.MetadataServiceDescribeQuorumResponse:

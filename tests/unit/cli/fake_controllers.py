@@ -30,7 +30,6 @@ class FakeControllers:
     quorum: DescribeQuorumResponse = field(default_factory=DescribeQuorumResponse)
     responder_id: int = HEADER.responder_id
     """The controller that responds to DescribeQuorum. `quorum` may be the leader's state."""
-    features: list[metadata.Feature] = field(default_factory=list)
     watch_ends: Exception = field(
         default_factory=lambda: AssertionError("a dump ends where the log ended as it began")
     )
@@ -39,7 +38,7 @@ class FakeControllers:
     backups: list[bytes] = field(default_factory=list)
     """The chunks of each attempt of a backup."""
     refusal: KlammError | None = None
-    """The error for a transfer or an update of features."""
+    """The error for a transfer."""
 
     def network(self) -> Network:
         def connect(addresses: Sequence[str]) -> "FakeControllers":
@@ -75,31 +74,6 @@ class FakeControllers:
             raise self.refusal
         return admin.TransferLeadershipResponse(
             former_leader_id=2, leader_id=request.voter_id, leader_epoch=4, took_ms=7
-        )
-
-    async def describe_features(
-        self, request: metadata.DescribeFeaturesRequest, timeout_ms: int
-    ) -> metadata.DescribeFeaturesResponse:
-        self._hear(request)
-        return metadata.DescribeFeaturesResponse(header=HEADER, features=self.features)
-
-    async def update_features(
-        self, request: admin.UpdateFeaturesRequest, timeout_ms: int
-    ) -> admin.UpdateFeaturesResponse:
-        self._hear(request)
-        if self.refusal is not None:
-            raise self.refusal
-        before = {feature.name: feature.finalized_level for feature in self.features}
-        return admin.UpdateFeaturesResponse(
-            features=[
-                admin.UpdatedFeature(
-                    feature=update.feature,
-                    level_before=before.get(update.feature, 0),
-                    level=update.level,
-                )
-                for update in request.updates
-            ],
-            committed_offset=HEADER.offset,
         )
 
     async def describe_cluster(

@@ -85,7 +85,7 @@ def test_help_and_up_import_no_large_libraries(module: str) -> None:
         "consume", "console", "tour", "topics", "topics create", "topics list", "topics describe",
         "topics delete", "reassign",
         "brokers list", "quorum describe", "quorum transfer",
-        "roll", "metadata dump", "metadata backup", "metadata restore", "quorum recover",
+        "metadata dump", "metadata backup", "metadata restore", "quorum recover",
         "config reference",
     ],
 )  # fmt: skip

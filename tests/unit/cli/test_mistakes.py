@@ -65,7 +65,7 @@ def test_a_file_in_the_place_of_a_directory(
     assert path.read_text() == "mine"
 
 
-@pytest.mark.parametrize("words", [["down"], ["kill", "broker-1"], ["roll"]])
+@pytest.mark.parametrize("words", [["down"], ["kill", "broker-1"]])
 def test_down_needs_a_directory_if_several_clusters_run(
     words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -119,7 +119,7 @@ def test_the_id_of_a_broker_is_refused(tmp_path: Path, capsys: pytest.CaptureFix
         assert ("has the id 2, too" in capsys.readouterr().err) is is_told
 
 
-@pytest.mark.parametrize("words", [["roll"], ["kill", "broker-1"], ["start", "broker-1"]])
+@pytest.mark.parametrize("words", [["kill", "broker-1"], ["start", "broker-1"]])
 def test_nodes_without_a_supervisor_cannot_be_started(
     words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
