@@ -93,9 +93,8 @@ async def describe(
     return configs
 
 
-async def of_brokers(client: KafkaClient) -> dict[str, str] | None:
-    """The configuration of one of the brokers, with "" for unset keys; None if this user may not
-    see it."""
+async def is_klamm(client: KafkaClient) -> bool:
+    """Whether the brokers are Klamm's. False if this user may not see their configuration."""
 
     def request(broker_id: int) -> DescribeConfigsRequest:
         own = DescribeConfigsResource(
@@ -106,14 +105,9 @@ async def of_brokers(client: KafkaClient) -> dict[str, str] | None:
     answers = await client.ask_all(ApiKey.DESCRIBE_CONFIGS, request)
     result = answers[min(answers)].results[0]
     if result.error_code == ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
-        return None
+        return False
     check(result)
-    return {row.name: row.value or "" for row in result.configs}
-
-
-async def is_klamm(client: KafkaClient) -> bool:
-    """Whether the brokers are Klamm's. False if this user may not see their configuration."""
-    return any(name.startswith("klamm.") for name in await of_brokers(client) or ())
+    return any(row.name.startswith("klamm.") for row in result.configs)
 
 
 async def describe_topics(client: KafkaClient, topics: Iterable[str]) -> dict[str, list[Config]]:

@@ -172,7 +172,7 @@ def failure(
     known = error.code() in ErrorCode.__members__.values()
     word = ErrorCode(error.code()).name if known else error.name()
     if word.endswith("_AUTHORIZATION_FAILED"):
-        return CommandError(f"{error.str()} ({word}). `klamm acls check` shows what a user may do.")
+        return CommandError(f"{error.str()} ({word}). `kafka-acls --list` shows what users may do.")
     return CommandError(f"{error.str()} ({word}).")
 
 

@@ -7,8 +7,7 @@
         ├─ metadata   dump, backup, restore        │
         ├─ history    events, why                  ╯
         ├─ records    produce, consume             ╮
-        ├─ reassign   plans with `moves`           ├─▶ klamm.admin ─▶ Kafka's protocol
-        ├─ acls       check                        ╯
+        ├─ reassign   plans with `moves`           ┴─▶ klamm.admin ─▶ Kafka's protocol
         ├─ console    serves klamm.http
         ├─ sweep      runs klamm.sweep with a command
         ├─ config     reference
@@ -18,7 +17,6 @@
     network      interfaces for network access, which tests replace
     diagnosis    explains why the controllers do not respond
     log_files    reads the metadata log from a node's files
-    acl_words    describes ACLs in sentences
     output       prints tables, JSON and messages
     reference    generates docs/reference/command-line.md
 

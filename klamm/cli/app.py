@@ -48,7 +48,6 @@ SECTIONS = {
         "produce": (_RECORDS, "Produce the lines of standard input as records."),
         "consume": (_RECORDS, "Consume records, and print one per line."),
         "reassign": ("klamm.cli.reassign", "Move partitions to other brokers."),
-        "acls": ("klamm.cli.acls", "Show what a user may do, and which ACL decides."),
     },
     "Brokers and controllers": {
         "brokers": ("klamm.cli.brokers", "List the brokers."),

@@ -53,10 +53,6 @@ class Connection:
             self.directory, self.controller, self.bootstrap_server, self.command_config
         )
 
-    def check_target(self) -> None:
-        """Raise the errors of `target` now, before the command checks or reads anything else."""
-        _ = self.target
-
     def ask(
         self,
         question: Callable[[Controllers], Awaitable[Answer]],

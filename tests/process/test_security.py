@@ -247,10 +247,7 @@ def test_commands(node: SecuredNode) -> None:
     kafka_command("kafka-acls", *where, "--add", *rule, "--producer")
     producer = Producer(node.confluent("SCRAM-SHA-256", "dave"))
     assert sent(producer, "from dave", "daves") is None
-    asked = ("--user", "dave", "--topic", "daves", "--operation", "write")
-    assert klamm("acls", "check", *asked, *where)[0] == 0
     kafka_command("kafka-acls", *where, "--remove", "--force", *rule, "--operation", "Write")
-    assert klamm("acls", "check", *asked, *where)[0] == 1
     config = Path(where[-1])
     as_dave = config.read_text().replace("admin-secret", "dave-secret").replace("admin", "dave")
     (node.directory / "dave.properties").write_text(
@@ -263,7 +260,7 @@ def test_commands(node: SecuredNode) -> None:
     assert "AUTHORIZATION_FAILED" in why
     kafka_command("kafka-acls", *where, "--remove", "--force", *topics)
     config.write_text(config.read_text().replace("admin-secret", "wrong"))
-    for command in (("topics", "list"), ("acls", "check", *asked)):
+    for command in (("topics", "list"), ("reassign", "--list")):
         status, _, why = klamm(*command, *where)
         assert (status, "admin could not log in" in why) == (1, True), why
     assert sent(producer, "from dave", "daves") == "TOPIC_AUTHORIZATION_FAILED"

@@ -12,7 +12,6 @@ Source: Kafka's StandardAuthorizer.
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from enum import Enum
 from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 
@@ -57,27 +56,6 @@ class Requester(NamedTuple):
     principal: str
     host: str
     """The client's IP address."""
-
-
-class Reason(Enum):
-    """The reason for a decision."""
-
-    SUPER_USER = "super.users"
-    ACL = "an ACL"
-    NO_ACLS = "allow.everyone.if.no.acl.found"
-    """The resource has no ACLs."""
-    NOT_ALLOWED = "no ACL allows it"
-
-
-class Decision(NamedTuple):
-    allowed: bool
-    reason: Reason
-    entry: AccessControlEntry | None = None
-    """The ACL that decided."""
-
-
-_SUPER_USER = Decision(True, Reason.SUPER_USER)
-_NOT_ALLOWED = Decision(False, Reason.NOT_ALLOWED)
 
 
 class _Index:
@@ -136,7 +114,7 @@ class Authorizer:
         key = (who, operation, resource_type, name)
         allowed = self._cache.get(key)
         if allowed is None:
-            allowed = self._decide(who, operation, self._entries(resource_type, name)).allowed
+            allowed = self._decide(who, operation, self._entries(resource_type, name))
             if len(self._cache) >= CACHED_MAX:
                 self._cache.clear()
             if len(name) <= CACHED_NAME_CHARACTERS_MAX:
@@ -150,20 +128,7 @@ class Authorizer:
         self._update_index()
         entries = self._entries(resource_type, name)
         operations = OPERATIONS[resource_type]
-        return [
-            operation for operation in operations if self._decide(who, operation, entries).allowed
-        ]
-
-    def explain(
-        self,
-        who: Requester,
-        operation: AclOperation,
-        resource_type: AclResourceType,
-        name: str = CLUSTER,
-    ) -> Decision:
-        """The same decision as `allows`, with the reason."""
-        self._update_index()
-        return self._decide(who, operation, self._entries(resource_type, name))
+        return [operation for operation in operations if self._decide(who, operation, entries)]
 
     def allows_any(
         self, who: Requester, operation: AclOperation, resource_type: AclResourceType
@@ -197,7 +162,7 @@ class Authorizer:
             index = self._by_type.get(resource_type, _Index())
             of_all = index.literal.get(ANYTHING, ())
             allowed = self._cache[key] = all(
-                self._decide(who, operation, entries).allowed
+                self._decide(who, operation, entries)
                 for entries in (
                     of_all,
                     *(tuple(index.of(name)) for name in index.literal),
@@ -228,19 +193,15 @@ class Authorizer:
 
     def _decide(
         self, who: Requester, operation: AclOperation, entries: Sequence[AccessControlEntry]
-    ) -> Decision:
-        """Decide by `entries`, the ACLs that match the resource."""
+    ) -> bool:
+        """Whether `entries`, the ACLs that match a resource, allow the operation."""
         if who.principal in self._config.super_users:
-            return _SUPER_USER
+            return True
         if not entries:
-            return Decision(self._config.allows_without_acls, Reason.NO_ACLS)
-        for entry in entries:
-            if _denies(entry, who, operation):
-                return Decision(False, Reason.ACL, entry)
-        for entry in entries:
-            if _allows(entry, who, operation):
-                return Decision(True, Reason.ACL, entry)
-        return _NOT_ALLOWED
+            return self._config.allows_without_acls
+        if any(_denies(entry, who, operation) for entry in entries):
+            return False
+        return any(_allows(entry, who, operation) for entry in entries)
 
 
 def _fits(entry: AccessControlEntry, who: Requester) -> bool:
@@ -254,7 +215,7 @@ def _is_in(host: str, network: str) -> bool:
     try:
         return ip_address(host) in ip_network(network, strict=False)
     except ValueError:
-        return False  # `klamm acls check` without an address.
+        return False  # The host is not an IP address.
 
 
 def _denies(entry: AccessControlEntry, who: Requester, operation: AclOperation) -> bool:
