@@ -39,7 +39,7 @@ PROBE_TIMEOUT_MS = 2_000
 
 
 def check_unformatted_directory(config: ControllerConfig, path: Path, files: Files) -> None:
-    """Check the directory at `path` before it is opened.
+    """Refuse an empty directory of a single voter, or mark that of any other voter as new.
 
     Raises:
         StartError: It is empty and the node could begin a second cluster, or it cannot be written.
@@ -109,7 +109,7 @@ def _not_writable(path: Path, error: OSError) -> StartError:
 
 
 def _refuse_second_cluster(config: ControllerConfig, path: Path) -> None:
-    """Begin a new cluster only on request.
+    """Refuse to start as the only voter with an empty directory, unless that was asked for.
 
     The first voter of a quorum may still be configured as its only voter after others were added.
     If it lost its disk, it would otherwise lead a second cluster with the same id, and what that

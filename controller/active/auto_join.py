@@ -37,14 +37,15 @@ RESPONSE_MARGIN_MS = 2_000
 
 
 class AutoJoin:
-    """Runs on a controller with `controller.quorum.auto.join.enable`."""
+    """Asks the leader to make this controller a voter, until it is one."""
 
     def __init__(self, quorum: Quorum, config: QuorumConfig, transport: Transport) -> None:
         self._quorum = quorum
         self._config = config
         self._transport = transport
         self._silent_in_epoch = NO_EPOCH
-        """The epoch of the last attempt, if the voter with this id was silent then."""
+        """The epoch of the last attempt, if the old voter with this node's id did not fetch
+        then."""
         self.obstacle = ""
         """Why the last attempt has failed; empty if none has."""
 

@@ -16,14 +16,14 @@ from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.metadata.quotas import CONTROLLER_MUTATION_RATE, Client, Limit, Quotas, limit_of
 
 BUCKETS_MAX = 10_000
-"""Clients whose buckets are kept. If there are more, those with the most tokens are dropped."""
+"""The most clients whose buckets are kept. Beyond that, those with the most tokens are dropped."""
 
 
 class Bucket(NamedTuple):
     tokens: float
-    """Negative if the client has exceeded its quota."""
+    """How many partitions the client may still create or delete; negative if over its quota."""
     at_ms: int
-    """The time of this state."""
+    """The time at which the bucket had this many tokens."""
 
 
 def refilled(bucket: Bucket | None, rate: float, window_s: float, now_ms: int) -> Bucket:
@@ -66,10 +66,7 @@ class MutationQuota:
     """Charges the partitions of one request to the quota of its client."""
 
     def __init__(self, quotas: MutationQuotas, client: Client, *, strict: bool) -> None:
-        """
-        Args:
-            strict: Refuse changes while the number of tokens is negative.
-        """
+        """With `strict`, changes are refused while the number of tokens is negative."""
         self.throttle_time_ms = 0
         """How long the client should wait before its next request."""
         self._quotas = quotas

@@ -50,10 +50,10 @@ ENCODE_US_MAX = 500
 """How long records are encoded without a pause."""
 
 PAUSE_MS = 3
-"""The pause after each ENCODE_US_MAX."""
+"""The pause after each ENCODE_US_MAX of encoding, which leaves the event loop to others."""
 
 SYNC_BYTES = 512 * 1024
-"""The file is synced whenever this many bytes have been written."""
+"""Bytes written to a snapshot's file between two fsyncs."""
 
 HEADER_BYTES_MAX = 1024 * 1024
 """How much of a snapshot is read to find its timestamp."""
@@ -85,7 +85,7 @@ class Snapshots:
         self._retry_ms = 0
         self._clean_ms = 0
         self._no_room = False
-        """The disk was full when the last snapshot was written, and `clean` has not run since."""
+        """Whether the disk was full for the last snapshot, and `clean` has not run since."""
         self._timestamps: dict[OffsetAndEpoch, int] = {}
 
     @property

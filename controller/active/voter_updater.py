@@ -33,7 +33,7 @@ UPDATE_TIMEOUT_MS = 5_000
 
 
 class VoterUpdater:
-    """Exists on every controller, but works only while this one leads."""
+    """Writes the voters' changed endpoints to the log, while this controller leads."""
 
     def __init__(self, quorum: Quorum, voter_changes: VoterChanges, clock: Clock) -> None:
         self._quorum = quorum

@@ -25,11 +25,11 @@ from klamm.common.metadata.access import (
 from klamm.common.metadata.records import AccessControlEntryRecord, UserScramCredentialRecord
 
 DELETED_MAX = 10_000
-"""ACLs that one request may delete."""
+"""The most ACLs that one request may delete."""
 
 COMPARISONS_MAX = 200_000
-"""Comparisons of filters with ACLs in one request, about 0.2 s. A filter that names a resource is
-compared only with the ACLs of that name."""
+"""The most comparisons of filters with ACLs in one request, about 0.2 s. A filter that names a
+resource is compared only with the ACLs of that name."""
 
 ITERATIONS = range(4_096, 16_384 + 1)
 """Allowed iterations of a password's hash: with fewer it is too easy to guess, and more make logins
@@ -52,7 +52,7 @@ class DeletedAcls(NamedTuple):
 class ScramChange(NamedTuple):
     user: ScramUser
     credential: ScramCredential | None
-    """None deletes the credential."""
+    """The new credential; None deletes the present one."""
 
 
 class ScramResult(NamedTuple):

@@ -11,8 +11,8 @@ Draw = Callable[[int], int]
 """A source of random numbers: `draw(n)` is uniform in [0, n)."""
 
 Charge = Callable[[int], None]
-"""`charge(n)`: n partitions are created or deleted. Raises: ApiError: The client has exceeded its
-quota."""
+"""A function that charges n created or deleted partitions to the client's quota. Raises: ApiError:
+The client has exceeded it."""
 
 
 def no_quota(_partitions: int) -> None:
@@ -25,5 +25,5 @@ class Decision(NamedTuple, Generic[Result]):
     records: tuple[MetadataRecord, ...]
     results: Result
     divisible: bool = False
-    """The records may be written in several batches if they do not fit into one. Should only some
-    be written, making the decision again adds the others."""
+    """Whether the records may be written in several batches if they do not fit into one. Should
+    only some be written, making the decision again adds the others."""

@@ -46,13 +46,13 @@ class Rules(NamedTuple):
     """How leaders of one topic are elected."""
 
     min_insync: int = 1
-    """`min.insync.replicas`."""
+    """The topic's `min.insync.replicas`."""
     unclean: bool = False
-    """`unclean.leader.election.enable`."""
+    """The topic's `unclean.leader.election.enable`."""
 
 
 def rules_of(view: View, topic: str, configs: Mapping[str, str] | None = None) -> Rules:
-    """The rules for a topic.
+    """The election rules that follow from a topic's configs.
 
     Args:
         configs: The topic's configs; None: those in the image.

@@ -23,7 +23,7 @@ from klamm.common.metadata.records import FeatureLevelRecord
 
 
 class UpgradeType(IntEnum):
-    """Kafka's numbers."""
+    """Whether an update may lower a level, with Kafka's numbers."""
 
     UPGRADE = 1
     SAFE_DOWNGRADE = 2
@@ -33,7 +33,7 @@ class UpgradeType(IntEnum):
 class FeatureUpdate(NamedTuple):
     feature: str
     level: int
-    """0 removes the feature."""
+    """The new level; 0 removes the feature."""
     upgrade_type: UpgradeType = UpgradeType.UPGRADE
 
 
@@ -49,7 +49,7 @@ class Support(NamedTuple):
 
     own: Supported
     voters: Mapping[NodeId, Supported | None]
-    """The other voters; None: it did not respond in time."""
+    """What each other voter supports; None if it did not respond in time."""
 
 
 def update(

@@ -23,7 +23,7 @@ MOVED_AT_ONCE_MAX = 1_000
 
 
 class ElectionType(IntEnum):
-    """Kafka's numbers."""
+    """The kind of election that a request asks for, with Kafka's numbers."""
 
     PREFERRED = 0
     UNCLEAN = 1

@@ -20,15 +20,15 @@ from klamm.common.metadata.records import MetadataRecord, PartitionRecord
 from klamm.common.request_limits import PARTITIONS_MAX
 
 OFFSETS_TOPIC = "__consumer_offsets"
-"""Its number of partitions cannot change: a group's coordinator is found by the hash of its id
-modulo that number."""
+"""The topic that cannot get more partitions: a group's coordinator is found by the hash of its id
+modulo their number."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MorePartitions:
     name: str
     num_partitions: int
-    """The new total."""
+    """The number of partitions that the topic is to have."""
     assignments: tuple[tuple[NodeId, ...], ...] = ()
     """Replicas of the new partitions; empty: the controller chooses them."""
 

@@ -42,7 +42,7 @@ class AlterQuotas(NamedTuple):
     """Changes of one entity's quotas."""
 
     entity: QuotaEntity
-    """As the client has sent it: neither validated nor sorted."""
+    """The user, client id or address, as the client has sent it: neither validated nor sorted."""
     values: tuple[tuple[str, float | None], ...]
     """Keys with new limits; None deletes one."""
 

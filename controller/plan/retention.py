@@ -20,7 +20,7 @@ class Trigger:
 
     bytes_max: int
     interval_ms: int
-    """0: only after `bytes_max`."""
+    """The longest time between two snapshots; 0: only `bytes_max` counts."""
     spread: float = 0.0
 
     def due(self, since_bytes: int, since_ms: int, latest_bytes: int = 0) -> bool:
@@ -39,16 +39,16 @@ class Trigger:
 
 
 REPLAYED_BYTES_MIN = 256 * 1024
-"""A log of this size is replayed in a third of a second. It has changes of about 15,000
-partitions."""
+"""The size below which a log is not worth an early snapshot: it is replayed in a third of a second,
+and has changes of about 15,000 partitions."""
 
 SNAPSHOT_SHARE = 4
-"""A log that is larger than this part of the snapshot before it is not worth replaying: that takes
-about four times as long as loading a snapshot of the same size."""
+"""How many times longer it takes to replay a log than to load a snapshot of the same size. So a
+snapshot is due early, when the log after the last one has this fraction of its size."""
 
 SPREAD = 0.25
-"""All nodes see the same log. Each delays its snapshot by up to this share of the interval, so that
-they do not all write at the same time."""
+"""The largest share of the interval by which a node delays its snapshot. All nodes see the same
+log, and would otherwise all write at the same time."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,7 +60,7 @@ class Kept:
     last_timestamp_ms: int
     """Timestamp of the last record that it includes."""
     damaged: bool = False
-    """It cannot be loaded, and is deleted once there is a later one that can."""
+    """Whether it cannot be loaded. It is deleted once there is a later one that can."""
 
 
 def log_begins_at(
@@ -99,7 +99,7 @@ def log_begins_at(
 
 
 def log_begins_at_for_room(kept: Sequence[Kept]) -> OffsetAndEpoch | None:
-    """As `log_begins_at`, for a full disk: the newest snapshot that is not damaged."""
+    """The snapshot at which the log is to begin on a full disk: the newest undamaged one."""
     intact = [snapshot.snapshot_id for snapshot in kept if not snapshot.damaged]
     return intact[-1] if intact else None
 

@@ -36,13 +36,13 @@ class NewTopic:
     replication_factor: int = USE_DEFAULT
     configs: Mapping[str, str | None] = field(default_factory=dict)
     assignments: tuple[tuple[int, tuple[NodeId, ...]], ...] = ()
-    """(partition, replicas), if the client chooses the replicas itself. The two numbers must then
-    be USE_DEFAULT."""
+    """The replicas that the client has chosen, as (partition, replicas). With them, the number of
+    partitions and the replication factor must be USE_DEFAULT."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Defaults:
-    """The values for USE_DEFAULT."""
+    """The number of partitions and the replication factor of topics that ask for USE_DEFAULT."""
 
     num_partitions: int = 1
     replication_factor: int = 1

@@ -1,4 +1,4 @@
-"""Calls from this process and requests from other replicas, identified by a number.
+"""Matches each pending call or request with its result from the consensus code, by a number.
 
     new call number, with a future ─▶ event ─▶ step ─▶ effect with that number ─▶ future completed
 
@@ -58,7 +58,7 @@ from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
 from klamm.common.telemetry import metrics
 
 PROPOSALS_TIMED_MAX = 4_096
-"""Proposals whose commit latency is measured at the same time."""
+"""The most proposals whose commit latency is measured at the same time."""
 
 Answer = SendRecords | SendResponse | SendChunk
 
@@ -105,7 +105,7 @@ class Calls:
             raise
 
     async def change_voters(self, change: VoterChange) -> Offset:
-        """See `Quorum.change_voters`."""
+        """Ask the consensus code to change the voters; see `Quorum.change_voters`."""
         call = next(self._numbers)
         return await self._call(self._changes, call, VoterChangeRequested(call, change))
 
@@ -189,7 +189,7 @@ class Calls:
             metrics.RAFT_COMMIT_LATENCY.observe((now_ms - since_ms) / 1_000)
 
     def fail_for_full_disk(self, event: Event, error: NoSpaceError) -> None:
-        """An event was dropped because the disk is full: fail its call."""
+        """Fail the call of an event that was dropped because the disk is full."""
         match event:
             case ProposalMade(call=call):
                 self.proposals.refuse(call, partial(disk_full, error))

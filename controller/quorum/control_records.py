@@ -22,7 +22,7 @@ from klamm.common.metadata.snapshot_batches import image_batches
 from klamm.v1 import records_pb2 as pb
 
 ENDPOINT_CHARACTERS_MAX = 255
-"""Limit for host names, as in DNS, and for listener names."""
+"""The most characters in a host name, as in DNS, and in a listener name."""
 PORT_MAX = 65_535
 
 HEADER_RECORDS = Offset(2)
@@ -182,8 +182,7 @@ def _key_from_wire(wire: pb.RemovedVoter) -> ReplicaKey:
 
 
 def endpoint_from_wire(at: pb.Endpoint) -> Endpoint:
-    """Raises: ValueError: The host, name or port cannot be valid. Endpoints from peers are
-    stored."""
+    """Convert an endpoint from a peer. Raises: ValueError: Its host, name or port is invalid."""
     if max(len(at.name), len(at.host)) > ENDPOINT_CHARACTERS_MAX or at.port > PORT_MAX:
         raise ValueError(f"an endpoint at {at.host[:ENDPOINT_CHARACTERS_MAX]!r}, port {at.port}")
     return Endpoint(
@@ -192,7 +191,7 @@ def endpoint_from_wire(at: pb.Endpoint) -> Endpoint:
 
 
 def voter_from_wire(wire: pb.Voter) -> Voter:
-    """Raises: ValueError: The directory id or the endpoint is invalid."""
+    """Convert a voter from a peer. Raises: ValueError: Its directory id or endpoint is invalid."""
     endpoint = None
     if wire.HasField("endpoint"):
         endpoint = endpoint_from_wire(wire.endpoint)

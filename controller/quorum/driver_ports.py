@@ -20,7 +20,7 @@ from klamm.common.log.files import Buffer
 from klamm.common.log.snapshot import CorruptSnapshotError
 
 Flushed = Callable[[Offset | BaseException], None]
-"""Called with the log's end when the flush began, once that is durable, or with the error."""
+"""The callback of an fsync. It gets the offset up to which the log is durable, or the error."""
 
 
 class Store(Protocol):
@@ -55,7 +55,7 @@ class Store(Protocol):
     async def mark_recovered(self) -> None: ...
 
     def append_chunk(self, effect: AppendChunk) -> bool:
-        """Returns False if the disk is full; the download is then deleted."""
+        """Write a chunk of a download. False: the disk is full, and the download was deleted."""
         ...
 
     def abandon(self, snapshot_id: OffsetAndEpoch) -> None: ...
@@ -71,7 +71,7 @@ class Store(Protocol):
     def delete(self, snapshot_id: OffsetAndEpoch) -> None: ...
 
     def read_chunk(self, snapshot_id: OffsetAndEpoch, position: int, max_bytes: int) -> bytes:
-        """Returns nothing if there is no such snapshot, or it ends there."""
+        """Read bytes of a snapshot; empty if there is no such snapshot, or it ends there."""
         ...
 
 

@@ -12,7 +12,7 @@ from klamm.common.ids import NodeId
 from klamm.common.metadata.records import Endpoint
 
 ENDPOINTS_MAX = 64
-"""Endpoints that are remembered; beyond that, the oldest is forgotten."""
+"""The most endpoints that are remembered; beyond that, the oldest is forgotten."""
 
 
 @dataclass(slots=True)

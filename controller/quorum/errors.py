@@ -1,4 +1,4 @@
-"""Converts refusals into errors. All are definite: nothing was appended."""
+"""Converts the consensus code's refusals into errors. All are definite: nothing was appended."""
 
 import asyncio
 from typing import TypeVar, assert_never

@@ -23,10 +23,10 @@ from klamm.common.errors import DefiniteError
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
 
 PROPOSAL_BYTES_MAX = 8 * 1024 * 1024
-"""Bytes of one proposal, which is one batch, and must fit into one fetch."""
+"""The most bytes in one proposal, which is one batch and must fit into one fetch."""
 
 PROPOSAL_RECORDS_MAX = 10_000
-"""Records of one proposal."""
+"""The most records in one proposal."""
 
 
 class LogMovedError(DefiniteError):
@@ -41,7 +41,7 @@ class LogMovedError(DefiniteError):
 
 
 class VotersUnchangedError(DefiniteError):
-    """The change was refused, and nothing was appended."""
+    """A change of the voters was refused, and nothing was appended."""
 
     def __init__(self, why: ChangeRefusal, message: str) -> None:
         super().__init__(message)
@@ -78,8 +78,8 @@ class SnapshotPoint:
 
 
 class StateMachine(Protocol):
-    """The receiver of committed records: the active controller. Its methods are called one after
-    the other, in the order of the log, and must not block."""
+    """Raft's state machine: it receives the committed records. `DecisionLog` implements it. Its
+    methods are called one after the other, in the order of the log, and must not block."""
 
     async def on_snapshot(
         self, snapshot_id: OffsetAndEpoch, pieces: Iterator[tuple[memoryview, ...]]
@@ -102,14 +102,12 @@ class StateMachine(Protocol):
         ...
 
     def on_claim(self, epoch: Epoch, end_offset: Offset) -> None:
-        """This controller leads `epoch`, and on_commit has received the whole log, up to
-        `end_offset`.
+        """Become the leader of `epoch`. `on_commit` has had the whole log, up to `end_offset`.
 
         The first proposal of the epoch has `end_offset` as its base offset.
         """
         ...
 
     def on_renounce(self, epoch: Epoch) -> None:
-        """This controller does not lead `epoch` any more. Called once for each on_claim, before the
-        next one."""
+        """Stop leading `epoch`. Called once for each `on_claim`, before the next one."""
         ...

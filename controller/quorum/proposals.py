@@ -30,20 +30,20 @@ from klamm.common.ids import Epoch, Offset
 from klamm.common.log.records import NewRecord
 
 GROUP_RECORDS_MAX = 10_000
-"""Records in one batch of several proposals."""
+"""The most records in one batch of several proposals."""
 
 GROUP_BYTES_MAX = 512 * 1024
-"""Bytes in one batch of several proposals: half of what followers fetch at a time."""
+"""The most bytes in one batch of several proposals: half of what followers fetch at a time."""
 
 PROPOSALS_MAX = 1_024
-"""Proposals that wait to be appended; more are refused."""
+"""The most proposals that wait to be appended; more are refused."""
 
 IMPOSSIBLE_OFFSET = Offset(-1)
 """An offset at which no log ends, so that the proposal is refused."""
 
 
 class Waiting(NamedTuple):
-    """The caller of a proposal."""
+    """A caller that waits for the result of its proposal."""
 
     end_offset: Offset
     """End offset of its records."""
@@ -88,8 +88,7 @@ class Proposals:
         self._numbers = numbers
         self._groups: dict[int, Group] = {}
         self._open: Group | None = None
-        """The last group, as long as the driver has not taken it; proposals that continue it may
-        join."""
+        """The group that new proposals may join: the last one, until the driver takes it."""
         self._count = 0
         self.refused_proposals = 0
         """Number of refused groups."""

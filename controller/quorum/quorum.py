@@ -64,8 +64,7 @@ from klamm.v1 import quorum_pb2_grpc as pb_grpc
 SERVICE = "klamm.v1.QuorumService"
 
 READ_RETRY_S = (0.002, 0.05)
-"""Pause between attempts to get a read index: the first value, doubled each time, up to the
-second."""
+"""First and longest pause between attempts to get a read index. It doubles each time."""
 
 _log = logs.logger("controller.quorum")
 
@@ -184,7 +183,7 @@ class Quorum:
 
     @property
     def role(self) -> str:
-        """unattached, follower, prospective, candidate, leader or resigned (RAFT_STATES)."""
+        """The role's name: unattached, follower, prospective, candidate, leader or resigned."""
         return self._driver.state.role_name
 
     @property
@@ -227,7 +226,7 @@ class Quorum:
 
     @property
     def snapshot_files(self) -> SnapshotFiles:
-        """Creates snapshot files. Write the batches from header to footer, then `finish`, in a
+        """The directory of snapshots. Write a new one from header to footer, then `finish` it in a
         thread."""
         return self._store.snapshots
 
@@ -420,8 +419,7 @@ class Quorum:
         await self._driver.applier.wait(epoch, end_offset, timeout_ms)
 
     async def read_index(self, timeout_ms: int) -> Offset:
-        """The leader's high watermark at a moment after this call began, at which it certainly was
-        the leader.
+        """Get the read index: the high watermark of a leader that still led after this call began.
 
         A standby asks the leader. A read from a state that includes the log up to there is
         linearizable.

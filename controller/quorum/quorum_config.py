@@ -12,13 +12,13 @@ from klamm.common.ids import DirectoryId, NodeId
 from klamm.common.metadata.records import Endpoint
 
 FETCH_BYTES_MAX = 1024 * 1024
-"""Bytes in a response to a fetch between voters; but always at least one batch."""
+"""The most bytes in a response to a voter's fetch; it always has at least one batch."""
 
 
 SEGMENT_SHARE = 4
 SEGMENT_BYTES_MIN = 1024 * 1024
-"""Only whole segments can be deleted, and never the active one. So a segment has at most this share
-of `metadata.max.retention.bytes`, but not less than SEGMENT_BYTES_MIN."""
+"""The size of segments: `metadata.max.retention.bytes` divided by SEGMENT_SHARE, but at least
+SEGMENT_BYTES_MIN. Only whole segments can be deleted, and never the active one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,12 +42,13 @@ class QuorumConfig:
 
     @property
     def is_voter(self) -> IsVoter:
-        """Whether this node is a voter, by the same rule."""
+        """A function that says whether this node is a voter, by its disk or else this
+        configuration."""
         return voter_if_named(self.raft.key, self.raft.voters)
 
     @staticmethod
     def from_config(config: ControllerConfig, directory_id: DirectoryId) -> "QuorumConfig":
-        """Args: `directory_id` is that of the metadata log's directory."""
+        """Extract the quorum's settings. `directory_id` is that of the metadata log's directory."""
         voters = (
             Voter(
                 node_id=voter.voter_id,

@@ -13,13 +13,13 @@ _log = logs.logger("controller.quorum")
 DISK_FULL_LOG_INTERVAL_MS = 10_000
 
 LEADERLESS_MS = 10_000
-"""After this time without a leader, a quorum probably needs an administrator."""
+"""How long a quorum may be without a leader before it probably needs an administrator."""
 
 LEADERLESS_LOG_INTERVAL_MS = 60_000
 
 
 class StepLogger:
-    """Compares the states before and after each step."""
+    """Logs what each step has changed in the Raft state."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -27,7 +27,7 @@ class StepLogger:
         self._leaderless_since_ms: int | None = None
         self._next_leaderless_log_ms = clock.monotonic_ms() + LEADERLESS_MS
         self._is_new = False
-        """The disk was empty, which is normal at the first start of a cluster."""
+        """Whether the disk was empty, which is normal at the first start of a cluster."""
 
     def log_start(self, state: RaftState) -> None:
         """Log the state after a restart."""

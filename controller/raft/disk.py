@@ -38,7 +38,7 @@ def can_drop_event(effects: Effects, failed: Effect) -> bool:
 
 
 def on_disk_full(state: RaftState, moment: Moment) -> Step:
-    """An event was dropped because its first write found the disk full."""
+    """Handle a full disk: a leader resigns, and the other roles wait before they write again."""
     state = replace(state, disk_full_until_ms=moment.now_ms + DISK_FULL_MS)
     role = state.role
     match role:

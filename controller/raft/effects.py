@@ -157,14 +157,14 @@ class LoadSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """The high watermark has advanced: all records below it are committed."""
+    """Tell the state machine that all records below the new high watermark are committed."""
 
     high_watermark: Offset
 
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """This voter leads, and its first records, up to `end_offset`, are committed."""
+    """Tell the state machine that it leads `epoch`, with a log committed up to `end_offset`."""
 
     epoch: Epoch
     end_offset: Offset
@@ -172,15 +172,14 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Renounce:
-    """This voter does not lead `epoch` any more. Sent even if there was no Claim."""
+    """Tell the state machine that it does not lead `epoch` any more, even if there was no Claim."""
 
     epoch: Epoch
 
 
 @dataclass(frozen=True, slots=True)
 class AcceptProposal:
-    """The proposal was appended. It will be committed, or be lost if this leader's epoch ends
-    first."""
+    """Tell the caller that its proposal was appended. It may be lost if the epoch ends too soon."""
 
     call: int
     end_offset: Offset
@@ -195,7 +194,7 @@ class ProposalRefusal(Enum):
 
 @dataclass(frozen=True, slots=True)
 class RefuseProposal:
-    """The proposal was refused, and nothing was appended."""
+    """Tell the caller that its proposal was refused, and that nothing was appended."""
 
     call: int
     why: ProposalRefusal
@@ -223,8 +222,8 @@ class ChangeRefusal(Enum):
 
 @dataclass(frozen=True, slots=True)
 class AcceptChange:
-    """The set of voters is as requested. The record will be committed, or be lost if this leader's
-    epoch ends first."""
+    """Tell the caller that the voters are as requested. The record will be committed, or be lost if
+    this leader's epoch ends first."""
 
     call: int
     end_offset: Offset
@@ -233,17 +232,17 @@ class AcceptChange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RefuseChange:
-    """The change was refused, and nothing was appended."""
+    """Tell the caller that its change of the voters was refused, and that nothing was appended."""
 
     call: int
     why: ChangeRefusal
     message: str
-    """For the user, with ids and numbers."""
+    """The reason for the user, with ids and numbers."""
 
 
 @dataclass(frozen=True, slots=True)
 class AnswerRead:
-    """A state that includes the log up to `index` is recent enough for a linearizable read."""
+    """Tell the caller its read index: how far a state must include the log to be up to date."""
 
     call: int
     index: Offset
@@ -251,7 +250,7 @@ class AnswerRead:
 
 @dataclass(frozen=True, slots=True)
 class RefuseRead:
-    """The read was refused: this voter does not lead, or too many reads wait."""
+    """Refuse the caller's read: this voter does not lead, or too many reads wait."""
 
     call: int
 
@@ -268,8 +267,8 @@ class TransferRefusal(Enum):
 
 @dataclass(frozen=True, slots=True)
 class RefuseTransfer:
-    """Leadership was not handed over. This voter continues to lead, unless the reason is
-    NOT_LEADER."""
+    """Tell the caller that the transfer has failed. Unless it says NOT_LEADER, this voter leads
+    on."""
 
     call: int
     why: TransferRefusal
@@ -277,8 +276,8 @@ class RefuseTransfer:
 
 @dataclass(frozen=True, slots=True)
 class HandOver:
-    """This voter has given up leadership to `successor`, which has the whole log and now starts an
-    election. The election may still fail."""
+    """Tell the caller that this voter has resigned in favour of `successor`, which has the whole
+    log and now starts an election. The election may still fail."""
 
     call: int
     successor: NodeId

@@ -112,8 +112,7 @@ def ask_for_empty_logs(state: RaftState) -> Effects:
 def on_pre_vote_request(
     state: RaftState, sender: ReplicaKey, request: VoteRequest, moment: Moment
 ) -> RaftState:
-    """A voter with an empty log has sent a pre-vote. If ours is empty too, ask the others again
-    soon."""
+    """Ask the others again soon whether their logs are empty, if ours and the sender's are."""
     role = state.role
     if not _has_nothing(state) or not isinstance(role, Unattached):
         return state

@@ -58,7 +58,7 @@ class VoteResponse:
     directory_id: DirectoryId | None = None
     """The responder's directory id."""
     log_is_empty: bool = False
-    """The responder's log has no records."""
+    """Whether the responder's log has no records."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -77,7 +77,8 @@ class BeginQuorumEpochResponse:
 class EndQuorumEpochRequest:
     epoch: Epoch
     successors: tuple[NodeId, ...]
-    """In the order in which they should start elections, the most complete log first."""
+    """The other voters, in the order in which they should start elections: most complete log
+    first."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -98,7 +99,7 @@ class FetchRequest:
     read_round: int = 0
     """The last read round in this leader's responses, in this epoch; see `reads`."""
     recovering: bool = False
-    """The follower has lost records and does not vote; see `log_recovery`."""
+    """Whether the follower has lost records and does not vote; see `log_recovery`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -122,12 +123,13 @@ class FetchResponse:
     log_end_offset: Offset = Offset(-1)  # noqa: RUF009
     """End of the leader's log at the time of the response; -1 if not given."""
     diverging: OffsetAndEpoch | None = None
-    """Set if the follower's log diverges from the leader's: it must truncate to this offset, or
-    lower."""
+    """Where the follower's log diverges from the leader's, if it does: it must truncate to this
+    offset, or lower."""
     snapshot_id: OffsetAndEpoch | None = None
-    """Set if the leader's log begins after the end of the follower's: fetch this snapshot."""
+    """The snapshot that the follower must fetch, if the leader's log begins after the end of its
+    own."""
     successors: tuple[NodeId, ...] = ()
-    """From a leader that has resigned, as in EndQuorumEpoch."""
+    """The successors that a resigned leader names, as in EndQuorumEpoch."""
     read_round: int = 0
     batches: tuple[FetchedBatch, ...] = ()
     data: object = None

@@ -32,7 +32,7 @@ BOOTSTRAP = Offset(-1)
 """Offset of the configured voters in the history: before all records."""
 
 REMOVED_MAX = 64
-"""Removed replicas that a set remembers; beyond that, the oldest is forgotten."""
+"""The most removed replicas that a set remembers; beyond that, the oldest is forgotten."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,14 +41,14 @@ class ReplicaKey:
 
     node_id: NodeId
     directory_id: DirectoryId | None = None
-    """None if it is not known."""
+    """The id of the disk; None if it is not known."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Voter:
     node_id: NodeId
     directory_id: DirectoryId | None = None
-    """None until a leader has learned it. Until then, any disk of this node is the voter's."""
+    """The id of its disk; None until a leader has learned it, and any disk of the node counts."""
     endpoint: Endpoint | None = None
     """Endpoint of its gRPC server."""
 
@@ -191,15 +191,15 @@ class AddVoter:
     """Make a learner a voter."""
 
     voter: Voter
-    """With its directory id."""
+    """The new voter, with its directory id."""
     readmit: bool = False
-    """Allow it even if this disk was removed before."""
+    """Whether to add it even if this disk was removed before."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoveVoter:
     key: ReplicaKey
-    """If it has no directory id, any disk of the voter with this id."""
+    """The voter to remove. Without a directory id, it matches any disk of that node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -211,5 +211,5 @@ class UpdateVoter:
 
 
 VoterChange = AddVoter | RemoveVoter | UpdateVoter
-"""Changes are made one at a time. Replacing a voter's disk takes two, remove and add: with a single
+"""One change of the voters. Replacing a voter's disk takes two, remove and add: with a single
 record, the old and the new disk could each form a majority with half of the others."""

@@ -25,7 +25,7 @@ RECORDS_SHOWN_MAX = 10
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Returns the exit code: 0, or 1 if recovery was refused or has failed."""
+    """Run the command. Returns the exit code: 0, or 1 if recovery was refused or has failed."""
     options = _parser().parse_args(arguments)
     try:
         with ExitStack() as locks:

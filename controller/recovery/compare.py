@@ -17,13 +17,13 @@ from klamm.common.errors import StartError
 from klamm.common.ids import EPOCH_MAX, Epoch, NodeId, Offset
 
 EPOCH_JUMP = 1_000_000
-"""The new epoch is greater than the latest known one by this number. A lost voter may have begun
-later epochs that no survivor knows of, but not this many."""
+"""How far the new epoch is above the latest known one. A lost voter may have begun later epochs
+that no survivor knows of, but not this many."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Comparison:
-    """The result of `compare`."""
+    """Which survivor has the best log, and how the others differ from it."""
 
     survivors: tuple[Survivor, ...]
     chosen: Survivor

@@ -60,9 +60,9 @@ class Survivor:
     notices: tuple[str, ...]
     """Descriptions of damage, for the operator."""
     can_vote: bool
-    """The log has all records that this voter has acknowledged, so the node may vote."""
+    """Whether the log has all records that this voter has acknowledged, so that it may vote."""
     intact: bool
-    """A node can start with this directory: there is no damage, except for a torn tail."""
+    """Whether a node can start with this directory: it has no damage, except for a torn tail."""
 
     @property
     def end_offset(self) -> Offset:

@@ -24,16 +24,16 @@ from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2
 
 BACKUPS_MAX = 4
-"""Backups that one controller sends at the same time."""
+"""The most backups that one controller sends at the same time."""
 
 CHUNK_BYTES = 256 * 1024
-"""A chunk ends with the batch that reaches this size; batches have about 32 KiB."""
+"""The size at which a chunk ends, after a whole batch; batches have about 32 KiB."""
 
 ENCODE_MS_MAX = 1
 """How long records are encoded without a pause, to leave the event loop free."""
 
 PAUSE_MS = 1
-"""The pause after each ENCODE_MS_MAX."""
+"""The pause after each ENCODE_MS_MAX of encoding."""
 
 STALL_MS = 30_000
 """How long a caller may take to read one chunk."""
@@ -41,10 +41,10 @@ STALL_MS = 30_000
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """A part of the file."""
+    """A part of a backup's file."""
 
     offset: Offset
-    """The file has the metadata up to this offset."""
+    """The offset up to which the file has the metadata."""
     position: int
     """The position of `data` in the file."""
     data: bytes

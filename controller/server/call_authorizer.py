@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 _log = logger(__name__)
 
 BROKER_CONNECTIONS_MAX = 1_000
-"""Connections on which brokers have registered. If there are more, the oldest are forgotten."""
+"""The most connections of registered brokers that are remembered; the oldest are forgotten."""
 
 LOGGED_PRINCIPALS_MAX = 64
 """How many principals are logged when they are refused as nodes."""
@@ -52,7 +52,7 @@ class Action(NamedTuple):
     resource_type: AclResourceType = AclResourceType.CLUSTER
     name: str = CLUSTER
     shown_name: str = ""
-    """Replaces the name in error messages, if the caller may not learn it."""
+    """The name to show in error messages instead, if the caller may not learn the real one."""
 
     def __str__(self) -> str:
         """For example `CREATE the topic orders`."""
@@ -63,7 +63,8 @@ class Action(NamedTuple):
 
 
 ActionsOf = Callable[[Any, MetadataImage], Iterable[Action]]
-"""Returns the actions of a request. The image is used to find the names of topics given by id."""
+"""A function that returns the actions of a request. The image has the names of topics given by
+id."""
 
 CLUSTER_ACTION = Action(AclOperation.CLUSTER_ACTION)
 _ALTER, _DESCRIBE = Action(AclOperation.ALTER), Action(AclOperation.DESCRIBE)
@@ -103,7 +104,7 @@ def _alter_configs(
 
 
 def _describe_topics(request: metadata.DescribeTopicsRequest, _: MetadataImage) -> Iterable[Action]:
-    """Needs DESCRIBE_CONFIGS, too, because the response includes configs."""
+    """The actions of DescribeTopics. DESCRIBE_CONFIGS is one, since the response has configs."""
     operations = (AclOperation.DESCRIBE, AclOperation.DESCRIBE_CONFIGS)
     return [
         _topic(operation, name) for name in request.names or (ANYTHING,) for operation in operations

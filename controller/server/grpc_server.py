@@ -18,7 +18,7 @@ from klamm.common.net import descriptors
 from klamm.common.rpc.channel import CONNECTIONS_MAX, SERVER_OPTIONS, Options
 
 STOP_GRACE_MS = 500
-"""Running calls are cancelled after this time."""
+"""How long running calls may continue when the server stops."""
 
 _CALL_COROUTINES = frozenset({"_schedule_rpc_coro", "_handle_exceptions"})
 """Names of the coroutines that grpc.aio runs for each call."""

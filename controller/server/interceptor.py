@@ -42,7 +42,7 @@ _EXPIRED = ApiError(
 
 
 class CallInterceptor(grpc.aio.ServerInterceptor):
-    """The interceptor of a server."""
+    """Runs `check` before the handler of each call."""
 
     def __init__(self) -> None:
         self.check: Check = _allow_all
@@ -62,13 +62,14 @@ class CallInterceptor(grpc.aio.ServerInterceptor):
 def _check(
     handler: "Handler", check: "Callable[[Context, Any], Awaitable[float | None]]"
 ) -> "Handler":
-    """The handler with the checks before it. Only streams of responses have streams of requests."""
+    """Wrap a handler so that `check` runs first. Only streaming responses have streaming
+    requests."""
     handle: Any = handler.unary_unary or handler.unary_stream or handler.stream_stream
     deserialize = handler.request_deserializer or bytes
 
     def read(data: bytes) -> Any:
-        """Returns the error for an invalid request. grpc.aio would log it with a traceback, and
-        respond with UNKNOWN."""
+        """Parse a request, or return the DecodeError. If that was raised, grpc.aio would log it
+        with a traceback, and respond with UNKNOWN."""
         try:
             return deserialize(data)
         except DecodeError as error:
@@ -85,7 +86,7 @@ def _check(
         return await _run(handle(request, context))
 
     async def stream(_: object, context: "Context") -> None:
-        """A single request is read like a stream, which is the same in the protocol."""
+        """Authorize and handle a call with a stream of responses, and one request or many."""
         if (first := await context.read()) is grpc.aio.EOF:
             return
         valid_s = await authorize(context, first)
@@ -126,8 +127,7 @@ async def _write_all(responses: Any, context: "Context") -> None:
 
 
 async def _run(handled: Awaitable[Any]) -> Any:
-    """The result of a handler. A MemoryError concerns the whole process, which it stops
-    (klamm/common/node.py)."""
+    """Await a handler. A MemoryError stops the whole process (klamm/common/node.py)."""
     try:
         return await handled
     except MemoryError as error:

@@ -23,7 +23,6 @@ NAME = "klamm.v1.LivenessService"
 
 class LivenessService(LivenessServiceServicer):
     def __init__(self, controller: ActiveController, port: int) -> None:
-        """`port` is the liveness port."""
         self._controller = controller
         self._port = port
 

@@ -26,7 +26,7 @@ from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2
 
 RESPONSE_BYTES_MAX = 3 * 1024 * 1024
-"""Longer responses are divided or shortened: gRPC clients accept 4 MiB by default."""
+"""The size above which responses are divided or shortened: gRPC clients accept 4 MiB by default."""
 
 
 @dataclass(slots=True)
@@ -37,7 +37,7 @@ class TopicCounts:
     """All names of topics, sorted."""
     partitions: int = 0
     offline: int = 0
-    """Partitions without a leader."""
+    """The number of partitions without a leader."""
     under_replicated: int = 0
     leaders: Counter[NodeId] = field(default_factory=Counter)
     """The number of partitions that each broker leads."""

@@ -25,7 +25,7 @@ _ReflectionResponse = message_class("grpc.reflection.v1.ServerReflectionResponse
 
 
 class Health:
-    """Whether each service is ready; "" stands for the whole process."""
+    """The health service, which says whether each service is ready; "" is the whole process."""
 
     def __init__(self) -> None:
         self._statuses: dict[str, int] = {}
@@ -41,7 +41,7 @@ class Health:
         self._changed = asyncio.Event()
 
     def end(self) -> None:
-        """From now on, no service is ready."""
+        """Report all services as not ready, for good."""
         self._has_ended = True
         for service in self._statuses:
             self.set(service, serving=False)

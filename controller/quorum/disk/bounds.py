@@ -33,7 +33,7 @@ from klamm.common.log.files import FSYNC_THREADS, NO_ROOM, Files
 QUORUM_BOUNDS = "quorum-bounds"
 
 EPOCH_STRIDE = 1_000
-"""How far the ceiling is raised each time: this many elections cost one more write to the disk."""
+"""How far `epoch_ceiling` is raised at a time: this many elections cost one write of the file."""
 
 BOUNDS_EVERY_MS = 2_000
 """How often the file is updated while records are appended."""
@@ -46,16 +46,16 @@ _NUMBER_MAX = 2**62
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bounds:
-    """The content of the file."""
+    """The content of the quorum-bounds file."""
 
     end_offset: Offset = LOG_START
     epoch: Epoch = Epoch(0)  # noqa: RUF009 - an int
     epoch_ceiling: Epoch = Epoch(0)  # noqa: RUF009
     recovery_reason: str = ""
-    """Empty if the log is complete."""
+    """Why the log is not complete; empty if it is."""
 
     def with_ceiling_above(self, epoch: Epoch) -> "Bounds":
-        """With a ceiling above `epoch`."""
+        """These bounds with `epoch_ceiling` raised above `epoch`."""
         return replace(self, epoch_ceiling=Epoch(epoch + EPOCH_STRIDE))
 
     def encode(self) -> bytes:
@@ -71,7 +71,8 @@ class Bounds:
 
     @staticmethod
     def decode(data: bytes) -> "Bounds":
-        """
+        """Parse the content of the file.
+
         Raises:
             LaterVersionError: It is of a later version.
             ValueError: It is not what was written.
@@ -103,7 +104,7 @@ def read_bounds(files: Files, metadata_log_dir: Path) -> Bounds | None:
 
 
 class BoundsFile:
-    """Updates the file while the voter runs. Calls may overlap."""
+    """Updates the quorum-bounds file while the voter runs. Calls may overlap."""
 
     def __init__(self, files: Files, metadata_log_dir: Path, bounds: Bounds) -> None:
         self.bounds = bounds
@@ -113,7 +114,7 @@ class BoundsFile:
         self._lock = asyncio.Lock()
         self._write_in_thread = partial(wrap(self._write_file), executor=FSYNC_THREADS)
         self._writing = threading.Lock()
-        """The thread of a cancelled call may still be writing when the controller stops."""
+        """Held during a write: a cancelled call's thread may still write when the node stops."""
         self._reached = (bounds.end_offset, bounds.epoch)
 
     def write_now(self, bounds: Bounds) -> None:
@@ -152,8 +153,7 @@ class BoundsFile:
                         raise StorageError(f"cannot write {self._path}: {error}") from error
 
     async def raise_ceiling(self, epoch: Epoch) -> None:
-        """Raise the ceiling, durably, if necessary. Must be called before a vote of this epoch is
-        saved.
+        """Raise `epoch_ceiling` durably if it is below `epoch`, before a vote in it is saved.
 
         Raises:
             OSError: The disk failed.
@@ -164,7 +164,7 @@ class BoundsFile:
             await self._write(self.bounds.with_ceiling_above(epoch))
 
     async def lower_end(self, to: Offset) -> None:
-        """Lower the bound, durably. Must be called before the log is truncated to `to`.
+        """Lower the recorded end of the log durably, before the log is truncated to `to`.
 
         Raises:
             OSError: The disk failed.
@@ -175,7 +175,7 @@ class BoundsFile:
                 await self._write(replace(self.bounds, end_offset=to))
 
     async def mark_recovered(self) -> None:
-        """The log is complete again: delete `distrust`, durably.
+        """Record durably that the log is complete again.
 
         Raises:
             OSError: The disk failed.

@@ -60,8 +60,8 @@ class DiskWatch:
             return self._store.ends_batch(offset)
 
     async def _scrub(self, has_peers: Callable[[], bool]) -> None:
-        """If the log is damaged, end the node when it has peers, so that the next start fetches the
-        lost records. Otherwise only report the damage."""
+        """Read the log again and again to find damage. Damage ends a node that has peers, so that
+        its next start fetches the lost records; otherwise it is only logged."""
         try:
             await self._store.scrub()
         except CorruptLogError as error:

@@ -1,4 +1,4 @@
-"""Makes the log durable: group commit, without linger.
+"""Runs the fsyncs of the metadata log. One fsync covers many appends (group commit).
 
 An append starts an fsync at once, unless one is in progress; everything appended meanwhile shares
 the next one. The fsync starts within the call that appends, since another turn of the event loop
@@ -41,11 +41,11 @@ class Flusher:
         self._unflushed = False
         self._flushing = False
         self._idle: asyncio.Future[None] | None = None
-        """Completed when no fsync is in progress."""
+        """What `paused` waits for: it is completed when the fsync in progress has ended."""
         self._stopped = False
         self._paused = False
         self._out_of_files = False
-        """The last attempt failed because too many files are open."""
+        """Whether the last fsync failed because too many files are open."""
 
     def sync(self) -> None:
         """Start an fsync for what was appended, or have the next one include it."""
@@ -56,7 +56,7 @@ class Flusher:
         self._store.flush(partial(self._on_flushed, time.perf_counter(), self.truncations))
 
     def _retry_later(self, error: NoSpaceError) -> None:
-        """Retry later: too many files are open. Nothing is lost, but nothing more is durable."""
+        """Schedule another fsync, after one has failed because too many files are open."""
         if not self._out_of_files:
             _log.warning("the log is not durable yet", reason=str(error))
         self._out_of_files = self._unflushed = True
@@ -98,7 +98,7 @@ class Flusher:
         self._stopped = True
 
     def _on_flushed(self, began_s: float, truncations: int, end: Offset | BaseException) -> None:
-        """An fsync has ended: report that, and start the next one if there is something to sync."""
+        """Report that an fsync has ended, and start the next one if there is something to sync."""
         self._flushing = False
         if self._idle is not None and not self._idle.done():
             self._idle.set_result(None)

@@ -24,11 +24,11 @@ from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
 
 HasPeers = Callable[[VoterSet | None], bool]
-"""Whether another voter may have the lost records. The argument is the latest set of voters on this
-disk, or None if there is none."""
+"""A function that says whether another voter may have the records that this disk has lost. Its
+argument is the latest set of voters on this disk, or None if there is none."""
 
 IsVoter = Callable[[VoterSet | None], bool]
-"""Whether this disk belongs to a voter. The argument is the same."""
+"""A function that says whether this disk belongs to a voter; its argument is that of HasPeers."""
 
 _LOG_SUFFIX = ".log"
 _MAGIC = bytes([MAGIC])
@@ -39,8 +39,7 @@ the same bytes to be checked several times."""
 
 
 def no_peers(known: VoterSet | None) -> bool:
-    """A HasPeers for a disk that is used alone: records may not be truncated in the hope of a copy
-    elsewhere."""
+    """A HasPeers that always says no, so that nothing is truncated on a disk that is used alone."""
     del known
     return False
 
@@ -60,7 +59,7 @@ def peers_of(me: NodeId, *, configured: bool) -> HasPeers:
 
 
 def always_voter(known: VoterSet | None) -> bool:
-    """An IsVoter for tools that open a disk outside of the quorum."""
+    """An IsVoter that always says yes, for tools that open a disk outside of the quorum."""
     del known
     return True
 

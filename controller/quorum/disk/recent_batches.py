@@ -22,7 +22,7 @@ _DELTA_AT = 23
 
 
 class Tail:
-    """Consecutive whole batches, up to the end of the log."""
+    """A cache of consecutive whole batches, up to the end of the log."""
 
     def __init__(self) -> None:
         self._batches: OrderedDict[Offset, tuple[Offset, bytes]] = OrderedDict()
@@ -47,7 +47,7 @@ class Tail:
             self._size_bytes -= len(oldest)
 
     def clear(self) -> None:
-        """The log was truncated, or starts at another offset."""
+        """Empty the cache, after the log was truncated or starts at another offset."""
         self._batches.clear()
         self._size_bytes = 0
 

@@ -12,7 +12,7 @@ from klamm.common.log.snapshot import SnapshotFiles
 
 RESERVE_BYTES_MAX = 1024 * 1024
 RESERVE_SHARE = 16
-"""On small disks, at most this part of the disk is reserved."""
+"""Limits the reserve on small disks: it is at most the disk's size divided by this number."""
 
 CHECK_BYTES = 64 * 1024
 """Bytes that may be appended before the free space is checked again. While the disk is full, it is
@@ -20,7 +20,7 @@ checked before each append."""
 
 
 class ReservedSpace:
-    """The reserved space of one metadata log."""
+    """Refuses appends to the metadata log that would use the reserved disk space."""
 
     def __init__(self, files: Files, directory: Path, snapshots: SnapshotFiles) -> None:
         self._files = files
@@ -33,7 +33,7 @@ class ReservedSpace:
         self._snapshot_bytes = 0
 
     def take(self, size_bytes: int) -> None:
-        """Take space for the log, before it is written.
+        """Check that the log may grow by `size_bytes`, and count them as used.
 
         Raises:
             NoSpaceError: Only the reserved space is left.
@@ -49,8 +49,8 @@ class ReservedSpace:
         self._left_bytes, self._refused_bytes = min(spare_bytes - size_bytes, CHECK_BYTES), 0
 
     def is_full(self) -> bool:
-        """Whether the last refused append, or any if there was none, would be refused now. Raises:
-        OSError."""
+        """Whether the disk still has no room for the last refused append, or for any if none was
+        refused. Raises: OSError."""
         return self._free_bytes() < max(self._refused_bytes, 1)
 
     def _free_bytes(self) -> int:

@@ -15,11 +15,11 @@ from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
 
 SCRUB_BYTES = 256 * 1024
 SCRUB_EVERY_MS = 1_000
-"""256 KiB each second, or a gigabyte in about an hour."""
+"""Pause between two reads. With 256 KiB each second, a gigabyte takes about an hour."""
 
 
 class SnapshotScrub:
-    """The snapshots of one node. All methods run on one event loop."""
+    """Finds damaged snapshots on one node's disk. All methods run on one event loop."""
 
     def __init__(self, snapshots: SnapshotFiles) -> None:
         self._snapshots = snapshots

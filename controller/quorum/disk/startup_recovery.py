@@ -40,8 +40,7 @@ from klamm.common.log.log_config import OnCorruption
 from klamm.common.log.snapshot import SnapshotFiles
 
 RESTORING = "restoring"
-"""This file exists in the directory while a backup is being restored into it. Nodes do not start
-then."""
+"""The name of a file that marks a restore in progress. While it exists, the node does not start."""
 
 NEW_DISK = (
     "the disk is new, and may have replaced one that was wiped: it has no vote until it has copied "
@@ -76,10 +75,7 @@ class RecoveredDisk:
 
 
 def refuse_incomplete_restore(files: Files, metadata_log_dir: Path) -> None:
-    """
-    Raises:
-        StartError: A snapshot's file became only half of this disk.
-    """
+    """Refuse to start, with a StartError, if a restore was interrupted."""
     if files.exists(metadata_log_dir / RESTORING):
         raise StartError(
             f"{metadata_log_dir / RESTORING} exists: a restore into this directory did not "
@@ -184,8 +180,7 @@ class _StartupRecovery:
 
     @cached_property
     def _has_peers(self) -> bool:
-        """Whether other voters may have lost records, by the latest voters on this disk before it
-        is changed."""
+        """Whether other voters may have the records that this disk has lost."""
         return self._ask_peers(latest_voters(self._files, self._directory))
 
     def _open_log(self) -> Log:

@@ -69,8 +69,7 @@ class Loaded:
 
 
 class LogStore:
-    """Implements `driver_ports.Store`. Created by `open`. All methods run on the event loop's
-    thread."""
+    """A voter's real disk: the `driver_ports.Store` that `open` creates. Used on one event loop."""
 
     def __init__(self, files: Files, opened: RecoveredDisk, clock: Clock) -> None:
         self._files = files
@@ -180,7 +179,7 @@ class LogStore:
                 at = header.next_offset
 
     async def scrub_snapshots(self, found: Callable[[CorruptSnapshotError], None]) -> None:
-        """Verify the snapshots likewise. `found` is called once for each damaged one.
+        """Verify the snapshots again and again. `found` is called once for each damaged one.
 
         Raises:
             StorageError: One cannot be read.
@@ -309,8 +308,8 @@ class LogStore:
             raise StorageError(f"cannot write beside {self._log.directory}: {error}") from error
 
     async def _writing(self, what: Awaitable[None], needed_bytes: int = 0) -> None:
-        """Convert errors of the disk. Set `needed_bytes` if nothing has changed when the disk is
-        full."""
+        """Await a write, and convert its OSError to StorageError. With `needed_bytes`, a full disk
+        is a NoSpaceError instead, which promises that nothing has changed."""
         try:
             await what
         except OSError as error:

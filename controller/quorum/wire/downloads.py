@@ -29,7 +29,7 @@ from klamm.v1 import quorum_pb2 as pb
 _log = logs.logger("controller.quorum")
 
 DOWNLOADS_MAX = 32
-"""Snapshot streams at the same time; more are refused, and retry."""
+"""The most snapshot streams at the same time; more are refused, and retry."""
 
 ReadChunk = Callable[[OffsetAndEpoch, int, int], bytes]
 
@@ -37,18 +37,18 @@ HELD_AFTER_CHUNK_MS = 60_000
 """How long a snapshot is kept after its last chunk was requested."""
 
 HOLDS_MAX = 1_024
-"""Replicas for which snapshots are kept. Others may have to start again with a newer snapshot."""
+"""The most replicas for which snapshots are kept. Others may have to start with a newer one."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Hold:
     end_offset: Offset
-    """The log is needed from here on: the snapshot's end, or the last offset fetched after it."""
+    """The offset from which the replica needs the log: the snapshot's end, or its last fetch."""
     asked_ms: int
 
 
 class Downloads:
-    """The downloads from one node."""
+    """Serves one node's snapshots, and knows which of them are still being downloaded."""
 
     def __init__(self, clock: Clock, files: SnapshotFiles, scrub: SnapshotScrub) -> None:
         self.streams = 0

@@ -43,8 +43,7 @@ SUCCESSORS_MAX = 64
 OFFSET_MAX = 2**62
 DIRECTORY_ID_BYTES = 16
 _DIRECTORIES_KEPT = 64
-"""Directory ids are cached, since every fetch contains one of the same few, and so that comparisons
-are fast."""
+"""How many parsed directory ids are cached. Every fetch contains one of the same few."""
 
 SNAPSHOT_BYTES_MAX = 2**40
 

@@ -1,4 +1,5 @@
-"""Observers: brokers and others that follow the log without a vote. Kept for `describe`."""
+"""Tracks for DescribeQuorum the observers: brokers and others that follow the log without a
+vote."""
 
 from dataclasses import dataclass
 
@@ -8,7 +9,7 @@ from klamm.common.ids import NO_NODE, Offset
 
 OBSERVERS_MAX = 4_096
 FORGOTTEN_AFTER_MS = 300_000
-"""After this time without a fetch, an observer is not listed any more; Kafka's value."""
+"""How long an observer is listed after its last fetch; Kafka's value."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -16,7 +17,7 @@ class Observer:
     key: ReplicaKey
     end_offset: Offset
     fetched_ms: int
-    """By the monotonic clock; determines when the observer is removed."""
+    """Time of its last fetch by the monotonic clock, which decides when it is forgotten."""
     fetched_wall_ms: int
     caught_up_wall_ms: int
 

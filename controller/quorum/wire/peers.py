@@ -51,16 +51,16 @@ from klamm.v1 import quorum_pb2_grpc as pb_grpc
 _log = logs.logger("controller.quorum")
 
 FIRST_BOOTSTRAP = -2
-"""Ids of the bootstrap servers, whose ids are unknown: this one and below, as in Kafka."""
+"""The stand-in id of the first bootstrap server. The others count down from it, as in Kafka."""
 
 ADDRESS_TIMEOUT_S = 1.0
 """How long to try one of a voter's two addresses before trying the other."""
 
 UNREACHABLE_LOG_S = 5.0
-"""After this time without a connection, find out whether its name or TLS is the reason."""
+"""How long a peer may be unreachable before we check whether its name or TLS is the reason."""
 
 LEARNED_ENDPOINTS_MAX = 32
-"""Endpoints of controllers that are not in the log, learned from peers."""
+"""The most endpoints learned from peers, of controllers that the log does not name."""
 
 _WRONG_PEER = {
     Refusal.INCONSISTENT_CLUSTER_ID: "another cluster responds at a voter's address",
@@ -76,7 +76,7 @@ SnapshotCall = grpc.aio.StreamStreamCall[pb.FetchSnapshotRequest, pb.FetchSnapsh
 
 
 class GrpcPeers:
-    """Implements `driver_ports.Peers`. All methods run on one event loop."""
+    """The connections to the other controllers: a `driver_ports.Peers`. Used on one event loop."""
 
     def __init__(
         self,
@@ -121,7 +121,7 @@ class GrpcPeers:
         self._peers: dict[NodeId, _Peer] = {}
         self._post: Post = lambda _: None
         self._tasks: dict[asyncio.Task[None], None] = {}
-        """An ordered set, so that `close` ends them in a deterministic order."""
+        """The running tasks, as an ordered set, so that `close` ends them in a fixed order."""
 
     def bind(self, post: Post) -> None:
         self._post = post
@@ -287,7 +287,7 @@ class GrpcPeers:
 
 
 def _count_and_decode(answer: WireResponse) -> Response:
-    """Raises: ValueError: The response is invalid."""
+    """Decode a response, and count it in the metrics. Raises: ValueError: It is invalid."""
     metrics.RAFT_RESPONSES.inc()
     metrics.RAFT_RECEIVED_BYTES.inc(answer.ByteSize())
     return response_from_wire(answer)
@@ -390,7 +390,7 @@ class _Peer:
         self._post(ResponseReceived(self.node_id, request, response))
 
     def _log_wrong_peer(self, refusal: Refusal) -> None:
-        """Log a response from the wrong node, once for consecutive ones."""
+        """Log only the first of a series of responses from the wrong node."""
         wrong = refusal in _WRONG_PEER
         if wrong and not self._wrong_peer:
             _log.warning(
@@ -399,7 +399,7 @@ class _Peer:
         self._wrong_peer = wrong
 
     def _log_denied(self, error: grpc.aio.AioRpcError) -> None:
-        """Log a denied request, once for consecutive ones."""
+        """Log only the first of a series of denied requests."""
         denied = error.code() is grpc.StatusCode.PERMISSION_DENIED
         if denied and not self._wrong_peer:
             _log.warning("a voter refuses this node as a peer", reason=error.details())
