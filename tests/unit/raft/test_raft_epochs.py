@@ -1,11 +1,11 @@
-"""Requests of an earlier, the same and a later epoch, in every role."""
+"""Epochs in requests and responses, in every role, beyond the rules in test_raft_paper.py."""
 
 from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
 
-from controller.raft.effects import SaveQuorumState, SendRequest, SendResponse
+from controller.raft.effects import SaveQuorumState, SendRequest
 from controller.raft.events import Moment, ResponseReceived, TimePassed
 from controller.raft.messages import (
     WRONG_PEER,
@@ -21,7 +21,7 @@ from controller.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from controller.raft.state import Follower, Unattached
+from controller.raft.state import Unattached
 from controller.raft.step import step
 from klamm.common.ids import EPOCH_MAX, Epoch, NodeId, Offset
 from tests.unit.raft.voter import (
@@ -68,47 +68,6 @@ def fetch(epoch: int) -> Request:
 
 
 STATES = {name: voter(role) for name, role in ROLES.items()} | {"leader": leader()}
-REQUESTS = (vote, pre_vote, begin, end, fetch)
-
-
-@pytest.mark.parametrize("role", STATES)
-@pytest.mark.parametrize("request_of", REQUESTS)
-def test_requests_of_an_earlier_epoch_are_refused_and_change_nothing(
-    role: str, request_of: object
-) -> None:
-    assert callable(request_of)
-    state, effects = ask(STATES[role], 3, request_of(4))
-    answer = answer_of(effects)
-    assert answer.refusal is Refusal.FENCED_LEADER_EPOCH
-    assert answer.epoch == EPOCH
-    assert len(effects) == 1
-    assert (state.epoch, state.role, state.voted_for, state.log) == (
-        STATES[role].epoch,
-        STATES[role].role,
-        STATES[role].voted_for,
-        STATES[role].log,
-    )
-
-
-@pytest.mark.parametrize("role", STATES)
-def test_a_vote_request_of_a_later_epoch_changes_the_epoch_which_is_saved_first(role: str) -> None:
-    state, effects = ask(STATES[role], 3, vote(6))
-    assert state.epoch == 6
-    assert isinstance(state.role, Unattached)
-    assert isinstance(effects[0], SaveQuorumState)
-    assert effects[0].epoch == 6
-    # 9 records of epoch 4 are more than ours. So the vote is granted, and saved with the new epoch.
-    assert effects[0].voted_for == state.voted_for
-    assert isinstance(effects[-1], SendResponse)
-
-
-@pytest.mark.parametrize("role", STATES)
-def test_the_leader_of_a_later_epoch_is_followed(role: str) -> None:
-    state, effects = ask(STATES[role], 3, begin(6))
-    assert state.epoch == 6
-    assert isinstance(state.role, Follower)
-    assert state.leader == 3
-    assert isinstance(effects[0], SaveQuorumState)
 
 
 @pytest.mark.parametrize("role", STATES)
@@ -134,13 +93,6 @@ def test_pre_votes_and_fetches_do_not_change_the_epoch(role: str, request_of: ob
 def test_only_a_leader_serves_fetches(role: str) -> None:
     _, effects = ask(STATES[role], 3, fetch(5))
     assert answer_of(effects).refusal is Refusal.NOT_LEADER_OR_FOLLOWER
-
-
-@pytest.mark.parametrize("role", ["unattached", "prospective", "candidate", "lost follower"])
-def test_the_leader_of_the_same_epoch_is_followed(role: str) -> None:
-    state, _ = ask(STATES[role], 2, begin(5))
-    assert isinstance(state.role, Follower)
-    assert state.leader == 2
 
 
 @pytest.mark.parametrize(

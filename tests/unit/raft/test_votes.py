@@ -1,11 +1,11 @@
-"""Who gets a vote, and who a pre-vote (KIP-996)."""
+"""Votes and pre-votes (KIP-996), beyond the rules in test_raft_paper.py."""
 
 from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
 
-from controller.raft.effects import AppendControl, Effects, SaveQuorumState, SendRequest
+from controller.raft.effects import SendRequest
 from controller.raft.events import (
     Moment,
     RequestFailed,
@@ -13,7 +13,6 @@ from controller.raft.events import (
     ResignRequested,
     ResponseReceived,
     StreamLost,
-    TimePassed,
 )
 from controller.raft.messages import VoteRequest, VoteResponse
 from controller.raft.state import (
@@ -23,14 +22,10 @@ from controller.raft.state import (
     Prospective,
     RaftState,
     Resigned,
-    SavedState,
-    Step,
     Unattached,
-    restore,
 )
 from controller.raft.step import step
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.epochs import EpochChain
 from tests.unit.raft.voter import (
     EPOCH,
     LOG,
@@ -42,44 +37,16 @@ from tests.unit.raft.voter import (
     TWO,
     UNATTACHED,
     answer_of,
+    answered,
     ask,
     at,
+    is_granted,
     key,
     leader,
+    prospective,
     voter,
 )
 from tests.unit.raft.world import config
-
-
-def is_granted(effects: Effects) -> bool:
-    answer = answer_of(effects)
-    assert isinstance(answer, VoteResponse)
-    return answer.vote_granted
-
-
-@pytest.mark.parametrize(
-    ("log_end", "granted"),
-    [
-        # A log that ends where ours does, or later in the same epoch.
-        (at(5, 3), True),
-        (at(6, 3), True),
-        # A later epoch counts more than a longer log.
-        (at(1, 4), True),
-        # A shorter log, or an earlier epoch with any length.
-        (at(4, 3), False),
-        (at(99, 2), False),
-        (at(0, -1), False),
-    ],
-)
-@pytest.mark.parametrize("pre_vote", [False, True])
-def test_a_vote_is_granted_only_to_a_candidate_whose_log_is_not_behind(
-    log_end: OffsetAndEpoch, granted: bool, pre_vote: bool
-) -> None:
-    request = VoteRequest(epoch=EPOCH, log_end=log_end, pre_vote=pre_vote)
-    _, effects = ask(voter(UNATTACHED), 2, request)
-    answer = answer_of(effects)
-    assert isinstance(answer, VoteResponse)
-    assert answer.vote_granted is granted
 
 
 @pytest.mark.parametrize(
@@ -114,18 +81,6 @@ def test_a_leader_refuses_both_and_names_itself() -> None:
         assert isinstance(state.role, Leader)
 
 
-def test_a_voter_votes_for_one_candidate_in_an_epoch() -> None:
-    request = VoteRequest(epoch=EPOCH, log_end=at(5, 3))
-    state, effects = ask(voter(UNATTACHED), 2, request)
-    assert isinstance(effects[0], SaveQuorumState), "the vote must be saved before the response"
-    assert effects[0].voted_for == key(2)
-    again, effects = ask(state, 2, request)
-    assert is_granted(effects)
-    assert len(effects) == 1, "the vote was saved twice"
-    _, effects = ask(again, 3, request)
-    assert not is_granted(effects)
-
-
 def test_a_voter_that_grants_a_pre_vote_delays_its_own_election_once() -> None:
     request = VoteRequest(epoch=EPOCH, log_end=at(5, 3), pre_vote=True)
     state, _ = ask(voter(LOST), 3, request)
@@ -133,15 +88,6 @@ def test_a_voter_that_grants_a_pre_vote_delays_its_own_election_once() -> None:
     assert state.role.deadline_ms >= NOW.now_ms + 20
     again, _ = ask(state, 3, request)
     assert again.role == state.role
-
-
-def test_a_pre_vote_is_not_saved() -> None:
-    state, effects = step(voter(LOST), TimePassed(), later(LOST.deadline_ms))
-    assert isinstance(state.role, Prospective)
-    assert state.epoch == EPOCH
-    asked = [effect for effect in effects if isinstance(effect, SendRequest)]
-    assert [effect.to for effect in asked] == [2, 3]
-    assert len(effects) == len(asked)
 
 
 def test_if_two_voters_ask_each_other_the_one_with_the_higher_id_asks_again() -> None:
@@ -154,17 +100,6 @@ def test_if_two_voters_ask_each_other_the_one_with_the_higher_id_asks_again() ->
     assert SendRequest(NodeId(1), request) in effects
     assert isinstance(state.role, Prospective)
     assert not state.role.refused
-
-
-def test_a_majority_of_pre_votes_makes_a_candidate() -> None:
-    """It asks for votes while its own vote is being saved, and counts its own when that is done."""
-    state, effects = answered(prospective(), 2, granted=True, pre_vote=True)
-    assert isinstance(state.role, Candidate)
-    assert state.epoch == EPOCH + 1
-    *votes, save = effects
-    assert isinstance(save, SaveQuorumState)
-    assert save.voted_for == key(1)
-    assert all(isinstance(vote, SendRequest) for vote in votes)
 
 
 @pytest.mark.parametrize("offset", [4, 99])
@@ -183,19 +118,6 @@ def test_a_pre_vote_that_cannot_be_won_ends_at_once() -> None:
     state, _ = step(state, RequestFailed(THREE, failed), NOW)
     assert isinstance(state.role, Unattached)
     assert NOW.now_ms < state.role.deadline_ms < NOW.now_ms + 100
-
-
-def test_a_majority_of_votes_makes_a_leader() -> None:
-    state, effects = answered(voter(ROLES["candidate"]), 3, granted=True)
-    assert isinstance(state.role, Leader)
-    control = effects[0]
-    assert isinstance(control, AppendControl)
-    assert control.granting_voters == (1, 3)
-    assert control.voters is not None, "the first record must name the voters"
-    # The disks that it knows: its own, and that of the voter that granted its vote.
-    known = {one_voter.node_id: one_voter.directory_id for one_voter in control.voters.voters}
-    assert known == {ME: key(1).directory_id, TWO: None, THREE: key(3).directory_id}
-    assert state.high_watermark == 0, "nothing may be committed before the leader's own record"
 
 
 def test_a_vote_from_a_voters_other_disk_does_not_count() -> None:
@@ -228,54 +150,6 @@ def test_the_loss_of_the_leader_causes_an_election_within_milliseconds() -> None
     # A lost connection to another voter is irrelevant.
     other, _ = step(voter(ROLES["follower"]), StreamLost(THREE), NOW)
     assert other.role == ROLES["follower"]
-
-
-@pytest.mark.parametrize(
-    ("saved", "role"),
-    [
-        (SavedState(epoch=EPOCH), Unattached),
-        (SavedState(epoch=EPOCH, voted_for=key(2)), Unattached),
-        (SavedState(epoch=EPOCH, leader=TWO), Follower),
-        # It may have been the leader, so it must not lead this epoch again.
-        (SavedState(epoch=EPOCH, voted_for=key(1)), Resigned),
-        (SavedState(epoch=EPOCH, voted_for=key(1), leader=ME), Resigned),
-    ],
-)
-def test_the_role_after_a_restart_depends_on_the_saved_vote(saved: SavedState, role: type) -> None:
-    state = restore(config(1), saved, LOG, (), NOW)
-    assert isinstance(state.role, role)
-    assert (state.epoch, state.voted_for) == (saved.epoch, saved.voted_for)
-    assert state.next_deadline_ms <= NOW.now_ms + 41
-
-
-def test_a_single_voter_becomes_leader_of_the_next_epoch_at_once() -> None:
-    state = restore(config(1, size=1), SavedState(), EpochChain(), (), NOW)
-    state, effects = step(state, TimePassed(), NOW)
-    assert isinstance(state.role, Leader)
-    assert state.epoch == 1
-    assert isinstance(effects[0], SaveQuorumState)
-
-
-def prospective(node: int = 1) -> RaftState:
-    state = restore(config(node), SavedState(epoch=EPOCH), LOG, (), NOW)
-    state, _ = step(state, TimePassed(), later(state.next_deadline_ms))
-    assert isinstance(state.role, Prospective)
-    return state
-
-
-def answered(state: RaftState, sender: int, *, granted: bool, pre_vote: bool = False) -> Step:
-    request = VoteRequest(epoch=state.epoch, log_end=LOG.end, pre_vote=pre_vote)
-    response = VoteResponse(
-        epoch=state.epoch,
-        leader=NO_NODE,
-        vote_granted=granted,
-        directory_id=key(sender).directory_id,
-    )
-    return step(state, ResponseReceived(NodeId(sender), request, response), NOW)
-
-
-def later(now_ms: int) -> Moment:
-    return Moment(now_ms=now_ms, draw=NOW.draw)
 
 
 def _votes(moment: Moment) -> RaftState:

@@ -10,8 +10,22 @@ from dataclasses import replace
 from uuid import UUID
 
 from controller.raft.effects import Effects, SendResponse
-from controller.raft.events import Moment, RequestReceived
-from controller.raft.messages import Request, Response
+from controller.raft.events import (
+    Moment,
+    ProposalMade,
+    RequestReceived,
+    ResponseReceived,
+    TimePassed,
+)
+from controller.raft.messages import (
+    FetchedBatch,
+    FetchRequest,
+    FetchResponse,
+    Request,
+    Response,
+    VoteRequest,
+    VoteResponse,
+)
 from controller.raft.state import (
     Candidate,
     Follower,
@@ -22,12 +36,13 @@ from controller.raft.state import (
     Resigned,
     Role,
     SavedState,
+    Step,
     Unattached,
     restore,
 )
 from controller.raft.step import step
 from controller.raft.voters import ReplicaKey
-from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.log.epochs import EpochChain
 from tests.unit.raft.world import config
 
@@ -91,3 +106,93 @@ def answer_of(effects: Effects) -> Response:
     answers = [effect.response for effect in effects if isinstance(effect, SendResponse)]
     assert len(answers) == 1, effects
     return answers[0]
+
+
+def is_granted(effects: Effects) -> bool:
+    answer = answer_of(effects)
+    assert isinstance(answer, VoteResponse)
+    return answer.vote_granted
+
+
+def later(now_ms: int) -> Moment:
+    return Moment(now_ms=now_ms, draw=NOW.draw)
+
+
+def prospective(node: int = 1) -> RaftState:
+    state = restore(config(node), SavedState(epoch=EPOCH), LOG, (), NOW)
+    state, _ = step(state, TimePassed(), later(state.next_deadline_ms))
+    assert isinstance(state.role, Prospective)
+    return state
+
+
+def answered(
+    state: RaftState, sender: int, *, granted: bool, pre_vote: bool = False, moment: Moment = NOW
+) -> Step:
+    """Step the response of `sender` to this voter's vote or pre-vote."""
+    request = VoteRequest(epoch=state.epoch, log_end=LOG.end, pre_vote=pre_vote)
+    response = VoteResponse(
+        epoch=state.epoch,
+        leader=NO_NODE,
+        vote_granted=granted,
+        directory_id=key(sender).directory_id,
+    )
+    return step(state, ResponseReceived(NodeId(sender), request, response), moment)
+
+
+def fresh_leader() -> RaftState:
+    """An elected leader whose first batch is not durable yet."""
+    return replace(leader(committed=0), flushed=Offset(5))
+
+
+def proposal(state: RaftState, base: int, count: int = 1, epoch: Epoch = EPOCH) -> Step:
+    event = ProposalMade(
+        call=9, epoch=epoch, base_offset=Offset(base), count=count, records=("x",) * count
+    )
+    return step(state, event, NOW)
+
+
+def fetch(
+    end: OffsetAndEpoch, *, high_watermark: int = 0, read_round: int = 0, wait_ms: int = 500
+) -> FetchRequest:
+    return FetchRequest(
+        epoch=EPOCH,
+        log_end=end,
+        high_watermark=Offset(high_watermark),
+        max_bytes=1_000,
+        max_wait_ms=wait_ms,
+        read_round=read_round,
+    )
+
+
+def batch(base: int, epoch: int, count: int) -> FetchedBatch:
+    return FetchedBatch(base_offset=Offset(base), epoch=Epoch(epoch), count=count)
+
+
+def following(log: EpochChain = LOG, epoch: Epoch = EPOCH) -> RaftState:
+    """A follower of TWO, whose fetch has no response yet."""
+    role = Follower(leader=TWO, deadline_ms=10_600, retry_ms=NOW.now_ms)
+    state = restore(config(1), SavedState(epoch=epoch), log, (), NOW)
+    state, effects = step(replace(state, role=role), TimePassed(), NOW)
+    assert len(effects) == 1
+    return state
+
+
+def fetched(
+    state: RaftState,
+    *,
+    diverging: OffsetAndEpoch | None = None,
+    batches: tuple[FetchedBatch, ...] = (),
+    high_watermark: int = 0,
+) -> tuple[RaftState, Effects]:
+    """Step the leader's response to the fetch of a follower from `following`."""
+    role = state.role
+    assert isinstance(role, Follower)
+    assert role.fetch is not None
+    response = FetchResponse(
+        epoch=state.epoch,
+        leader=TWO,
+        diverging=diverging,
+        batches=batches,
+        high_watermark=Offset(high_watermark),
+    )
+    return step(state, ResponseReceived(NodeId(2), role.fetch, response), NOW)
