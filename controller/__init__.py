@@ -2,8 +2,8 @@
 
     server/      gRPC services: validation and conversion of requests
       │
-    active/      the active controller: makes decisions, proposes records, waits for their commit
-      │
+    active/      the state machine (`decisions`): every controller replays the committed records,
+      │          with `klamm/common/metadata`; the active one also decides and proposes new ones
     quorum/      runs the consensus code with a disk, a network and timers
       │
     raft/        consensus, pure           plan/  decisions about metadata, pure
@@ -12,5 +12,5 @@
     first_start  finds the first voters, and keeps an empty disk from beginning a second cluster
     recovery/    offline: recovers a lost quorum, and restores backups
 
-`python -m klamm.server` starts controllers and brokers.
+README.md says where to begin. `python -m klamm.server` starts controllers and brokers.
 """

@@ -1,7 +1,6 @@
-"""The active controller: the tasks of the leader of the metadata quorum.
+"""The metadata state machine, and the tasks of the active controller, which leads the quorum.
 
 controller       handles the requests that change metadata
-decisions        makes a decision on the pending state, proposes its records, waits for the commit
 sessions         which brokers are alive
 periodic_tasks   fences brokers, elects preferred leaders, writes no-op records
 listener_check   whether a broker's process still accepts connections
@@ -12,6 +11,7 @@ voter_updater    records changed endpoints of voters
 
 Also on standbys:
 
+decisions        the state machine: replays committed records; on the leader, decides and proposes
 snapshots        writes and deletes snapshots of the metadata
 auto_join        asks the leader to make this controller a voter
 """
