@@ -120,6 +120,8 @@ def _refuse_second_cluster(config: ControllerConfig, path: Path) -> None:
             f"{path} is empty, and node {config.node_id} is configured as the only voter: it "
             "would begin a new cluster. If you want that, create the directory with "
             "`kafka-storage format`, or set klamm.quorum.begin.alone=true for the first start. "
-            "If the node has lost its disk, let it join its cluster again with "
-            "`klamm join --replace` and a new directory."
+            "If the node has lost its disk, let it join its cluster again: name the other "
+            "controllers in controller.quorum.bootstrap.servers instead of "
+            "controller.quorum.voters, format the directory with --no-initial-controllers, and "
+            "set controller.quorum.auto.join.enable=true."
         )

@@ -1,7 +1,7 @@
 """The `klamm` command.
 
     app ── cluster    up, down, kill, stop, pause, resume, start, status
-        ├─ quorum     describe, transfer, add, …   ╮   with format, join ──▶ own_process
+        ├─ quorum     describe, transfer, add, …   ╮
         ├─ brokers    list                         │
         ├─ topics     create, list, describe, …    ├─▶ connection (options) ─▶ target ─▶ gRPC
         ├─ metadata   dump, backup, restore        │

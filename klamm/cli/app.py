@@ -18,7 +18,6 @@ OWNERS_ONLY = 0o077
 FAILED, UNREACHABLE, INTERRUPTED = 1, 3, 130
 
 _CLUSTER = "klamm.cli.cluster"
-_JOIN = "klamm.cli.quorum.join"
 _RECORDS = "klamm.cli.records"
 _HISTORY = "klamm.cli.history"
 
@@ -52,8 +51,6 @@ SECTIONS = {
     "Brokers and controllers": {
         "brokers": ("klamm.cli.brokers", "List the brokers."),
         "quorum": ("klamm.cli.quorum.group", "Describe and change the controllers' quorum."),
-        "format": (_JOIN, "Format the data directory of a new controller."),
-        "join": (_JOIN, "Start a controller that joins a running quorum."),
         "metadata": ("klamm.cli.metadata", "Dump, back up and restore the cluster's metadata."),
         "config": ("klamm.cli.config", "Print all configuration keys."),
     },

@@ -11,7 +11,7 @@ from klamm.admin.controllers import Controllers
 from klamm.cli import output, target
 from klamm.cli.brokers import broker_json
 from klamm.cli.connection import Connection, pass_connection
-from klamm.cli.options import DirOption, Output, OutputOption
+from klamm.cli.options import DirOption, Output, OutputOption, key_values
 from klamm.cluster import cluster_file, state
 from klamm.cluster.layout import BROKERS_MAX, CONTROLLERS_MAX
 from klamm.common.errors import KlammError, UnreachableError
@@ -157,7 +157,7 @@ def up(
         controllers=controllers,
         brokers=brokers,
         base_port=base_port,
-        overrides=_overrides(override or []),
+        overrides=key_values(override or [], "--override"),
         topics=topics,
         secure=secure,
         advertised_host=advertised_host,
@@ -358,10 +358,3 @@ def _status_row(
         return f"{kind}-{node['id']}", standing, address, leads
     name = node.get("name", f"{kind} {node['id']}")
     return name, node["id"], standing, address, leads, node.get("pid")
-
-
-def _overrides(texts: list[str]) -> dict[str, str]:
-    pairs = [text.partition("=") for text in texts]
-    if bad := [key for key, equals, _ in pairs if not equals or not key]:
-        raise typer.BadParameter(f"--override must be KEY=VALUE, is {bad[0]!r}")
-    return {key.strip(): value.strip() for key, _, value in pairs}

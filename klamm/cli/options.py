@@ -46,9 +46,9 @@ TimeoutOption = Annotated[float, typer.Option("--timeout", min=0.1, help="The ti
 TIMEOUT_S = 10.0
 
 
-def key_values(texts: list[str]) -> dict[str, str]:
-    """Parse the values of --config."""
+def key_values(texts: list[str], option: str = "--config") -> dict[str, str]:
+    """Parse the values of an option that takes KEY=VALUE."""
     pairs = [text.partition("=") for text in texts]
     if bad := [key for key, equals, _ in pairs if not equals or not key]:
-        raise typer.BadParameter(f"--config must be KEY=VALUE, is {bad[0]!r}")
+        raise typer.BadParameter(f"{option} must be KEY=VALUE, is {bad[0]!r}")
     return {key.strip(): value.strip() for key, _, value in pairs}

@@ -16,7 +16,7 @@ from klamm.cli.app import run
 from klamm.cluster.node_process import node_environment
 from tests.deadline import PROCESSES_S
 
-START_PROCESSES = {"up", "down", "join", "restore", "recover"}
+START_PROCESSES = {"up", "down", "restore", "recover"}
 """Commands whose processes write to the same terminal or continue to run."""
 
 

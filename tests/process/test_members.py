@@ -1,5 +1,4 @@
-"""Voters are added and removed under load, from one to five and back to one, with one command for
-each.
+"""Voters are added and removed under load, from one to five and back to one.
 
 Meanwhile the leader is removed, a removed voter is started again and gets no vote, a wiped disk is
 replaced, and a voter moves to another address. All acknowledged records are there at the end.
@@ -7,11 +6,7 @@ replaced, and a voter moves to another address. All acknowledged records are the
 
 import asyncio
 import json
-import os
-import re
 import shutil
-import signal
-import socket
 import subprocess
 import sys
 import threading
@@ -30,8 +25,8 @@ from klamm.common.metadata.codec import features_to_proto
 from klamm.common.metadata.features import supported
 from klamm.v1 import controller_pb2, metadata_pb2, records_pb2
 from tests.deadline import PROCESSES_S, until
-from tests.process.commands import klamm
-from tests.process.running import ask_page
+from tests.process.commands import kafka_command, klamm
+from tests.process.running import ask_page, free_address
 
 pytestmark = pytest.mark.process
 
@@ -45,8 +40,9 @@ class Quorum:
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        self.processes: dict[int, subprocess.Popen[bytes] | int] = {}
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.addresses: dict[int, str] = {}
+        self.cluster_id = "orders"
         self._never = threading.Event()
 
     def klamm(self, *words: str, fails: bool = False, typed: str = "") -> str:
@@ -59,31 +55,52 @@ class Quorum:
         status, told, complaint = klamm(*words, typed=typed)
         return status, told + complaint
 
-    def first(self) -> None:
-        self.klamm("format", "--dir", str(self.root / "1"), "--id", "1")
-        self._found(1, self.root / "1")
+    def first(self, *settings: str) -> None:
+        """Begin the cluster with controller 1, which is configured as the only voter."""
+        self.addresses[1] = free_address()
+        self.format(
+            1, self.root / "1", f"controller.quorum.voters=1@{self.addresses[1]}", *settings
+        )
         self.start(1, self.root / "1")
 
-    def start(self, node: int, where: Path) -> None:
+    def format(self, node: int, where: Path, *settings: str, how: str = "-N") -> None:
+        """Write a controller's configuration, and run `kafka-storage format HOW`."""
+        lines = (
+            "process.roles=controller",
+            f"node.id={node}",
+            f"cluster.id={self.cluster_id}",
+            f"listeners=CONTROLLER://{self.addresses[node]}",
+            "controller.listener.names=CONTROLLER",
+            f"log.dirs={where / 'data'}",
+            *settings,
+        )
+        where.mkdir()
+        file = where / "server.properties"
+        file.write_text("\n".join(lines))
+        kafka_command("kafka-storage", "format", "-t", self.cluster_id, "-c", str(file), how)
+
+    def start(self, node: int, where: Path, *options: str) -> None:
         """Start a controller with its configuration file, as an operator does."""
         with (where / "controller.log").open("ab") as log:
             self.processes[node] = subprocess.Popen(
-                [sys.executable, "-m", "controller", str(where / "server.properties")],
+                [sys.executable, "-m", "controller", str(where / "server.properties"), *options],
                 stdout=log,
                 stderr=log,
                 env=node_environment(),
             )
 
-    def join(self, node: int, where: Path, *more: str) -> None:
-        known = next(address for at, address in self.addresses.items() if at != node)
-        told = self.klamm(
-            *("join", "--detach", "--dir", str(where), "--id", str(node)),
-            *("--controller", known, *more),
-        )
-        found = re.search(r"pid (\d+)", told)
-        assert found is not None, told
-        self.processes[node] = int(found[1])
-        self._found(node, where)
+    def join(self, node: int, where: Path, *settings: str) -> None:
+        """Start a controller with a new disk and with auto-join, and wait until it is a voter.
+
+        It replaces a former disk with its id. Later starts are without auto-join.
+        """
+        others = ",".join(address for at, address in self.addresses.items() if at != node)
+        self.addresses[node] = free_address()
+        servers = f"controller.quorum.bootstrap.servers={others}"
+        self.format(node, where, servers, *settings)
+        self.start(node, where, "--override", "controller.quorum.auto.join.enable=true")
+        log = where / "controller.log"
+        until(lambda: "joined the voters" in log.read_text(), f"controller {node} to join")
 
     def change(self, what: str, node: int, *more: str, fails: bool = False) -> str:
         controllers = ",".join(self.addresses.values())
@@ -92,9 +109,6 @@ class Quorum:
 
     def kill(self, node: int) -> None:
         process = self.processes.pop(node)
-        if isinstance(process, int):
-            os.kill(process, signal.SIGKILL)
-            return
         process.kill()
         process.wait()
 
@@ -142,12 +156,6 @@ class Quorum:
             self.kill(node)
         for log in self.root.glob("*/controller.log"):
             assert "Traceback" not in log.read_text(), log.read_text()
-
-    def _found(self, node: int, where: Path) -> None:
-        text = (where / "server.properties").read_text()
-        found = re.search(r"^listeners=CONTROLLER://(.*)$", text, re.MULTILINE)
-        assert found is not None
-        self.addresses[node] = found[1]
 
 
 class Load:
@@ -241,10 +249,9 @@ def test_the_first_controller_does_not_begin_a_new_cluster_with_an_empty_disk(
     shutil.rmtree(tmp_path / "1" / "data")
     quorum.start(1, tmp_path / "1")
     founder = quorum.processes.pop(1)
-    assert isinstance(founder, subprocess.Popen)
     assert founder.wait(PROCESSES_S) == 1
     assert "would begin a new cluster" in (tmp_path / "1" / "controller.log").read_text()
-    quorum.join(1, tmp_path / "1-new", "--replace")
+    quorum.join(1, tmp_path / "1-new")
     assert quorum.voters() == [1, 2, 3]
 
 
@@ -300,9 +307,7 @@ def _move_voter(quorum: Quorum, root: Path) -> None:
     described = quorum.describe()
     voters = (voter["id"] for voter in described["current_voters"])
     mover = next(voter for voter in voters if voter != described["leader_id"])
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    address = free_address()
     quorum.kill(mover)
     path = root / str(mover) / "server.properties"
     path.write_text(path.read_text().replace(quorum.addresses[mover], address))
@@ -321,7 +326,7 @@ def _replace_wiped_disk(quorum: Quorum, root: Path) -> None:
     disks = {voter["id"]: voter["directory_id"] for voter in described["current_voters"]}
     victim = next(disk for disk in disks if disk != described["leader_id"])
     quorum.kill(victim)
-    quorum.join(victim, root / f"{victim}-new", "--replace")
+    quorum.join(victim, root / f"{victim}-new")
     after = {voter["id"]: voter["directory_id"] for voter in quorum.describe()["current_voters"]}
     assert sorted(after) == sorted(disks)
     assert after[victim] != disks[victim]
@@ -333,10 +338,8 @@ def test_a_removed_controller_without_its_vote_file_says_what_to_do(
     """Its log does not have the removal. So it votes in a later epoch, and the others refuse it."""
     until(lambda: quorum.leader() == 1, "the first leader")
     quorum.join(2, tmp_path / "2")
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-    quorum.join(3, tmp_path / "3", "--override", f"klamm.http.port={port}")
+    port = free_address().rpartition(":")[2]
+    quorum.join(3, tmp_path / "3", f"klamm.http.port={port}")
     quorum.kill(3)
     quorum.change("remove", 3)
     (tmp_path / "3" / "data" / "__cluster_metadata-0" / "quorum-state").unlink()
@@ -370,20 +373,3 @@ def test_a_removed_controller_that_knows_it_does_not_start_without_its_vote_file
     quorum.start(2, tmp_path / "2")
     until(lambda: quorum.is_observer(2, since_ms=begun_ms), "it to follow")
     assert quorum.voters() == [1]
-
-
-def test_join_reports_why_a_controller_cannot_start(quorum: Quorum, tmp_path: Path) -> None:
-    """When the reason is removed, the same command continues."""
-    until(lambda: quorum.leader() == 1, "the first leader")
-    with socket.socket() as other:
-        other.bind(("127.0.0.1", 0))
-        other.listen()
-        port = other.getsockname()[1]
-        words = ("join", "--detach", "--dir", str(tmp_path / "2"), "--id", "2")
-        override = ("--override", f"klamm.http.port={port}")
-        told = quorum.klamm(*words, "--controller", quorum.addresses[1], *override, fails=True)
-    assert "The controller ended (status 1) before it became a voter" in told
-    assert f"klamm.http.port={port}: cannot listen" in told
-    assert quorum.voters() == [1]
-    quorum.join(2, tmp_path / "2")
-    assert quorum.voters() == [1, 2]

@@ -12,6 +12,7 @@ import pytest
 from klamm.common.controller_client.client import ControllerClient
 from klamm.v1 import records_pb2
 from tests.deadline import until
+from tests.process.running import free_address
 from tests.process.test_members import CALL_MS, Quorum, _registration, registered
 from tests.unit.recovery.test_restore import ID, SOURCE, prepare
 
@@ -90,11 +91,11 @@ def _check_old_voter_is_refused(quorum: Quorum, root: Path) -> None:
     assert "removed" in quorum.change("add", 1, fails=True)
 
 
-SMALL = {
-    "metadata.log.segment.bytes": "65536",
-    "metadata.log.max.record.bytes.between.snapshots": "32768",
-    "metadata.max.retention.bytes": "131072",
-}
+SMALL = (
+    "metadata.log.segment.bytes=65536",
+    "metadata.log.max.record.bytes.between.snapshots=32768",
+    "metadata.max.retention.bytes=131072",
+)
 
 
 def test_the_command_asks_before_it_changes_files_and_refuses_a_majority(tmp_path: Path) -> None:
@@ -130,13 +131,10 @@ def test_the_command_asks_before_it_changes_files_and_refuses_a_majority(tmp_pat
 
 
 def _three_with_snapshots(quorum: Quorum, root: Path) -> None:
-    more = [word for key, value in SMALL.items() for word in ("--override", f"{key}={value}")]
-    quorum.klamm("format", "--dir", str(root / "1"), "--id", "1", *more)
-    quorum._found(1, root / "1")
-    quorum.start(1, root / "1")
+    quorum.first(*SMALL)
     until(lambda: quorum.leader() == 1, "the first leader")
     for node in (2, 3):
-        quorum.join(node, root / str(node), *more)
+        quorum.join(node, root / str(node), *SMALL)
     begun = 1_000
 
     def all_begin_later() -> bool:
@@ -166,14 +164,15 @@ def test_a_snapshot_is_restored_into_a_new_cluster(tmp_path: Path) -> None:
     quorum = Quorum(tmp_path)
     try:
         where = tmp_path / "1"
-        quorum.klamm("format", "--dir", str(where), "--id", "1", "--cluster-id", "another")
+        quorum.cluster_id, quorum.addresses[1] = "another", free_address()
+        servers = f"controller.quorum.bootstrap.servers={quorum.addresses[1]}"
+        quorum.format(1, where, servers, how="--standalone")
         restored = ("metadata", "restore", "--from", str(source), "--dir", str(where))
         source.write_bytes(data[:-1])
         assert SOURCE.name in quorum.klamm(*restored, fails=True)
         source.write_bytes(data)
         quorum.klamm(*restored)
         assert "already" in quorum.klamm(*restored, fails=True)
-        quorum._found(1, where)
         quorum.start(1, where)
         until(lambda: quorum.voters() == [1], "the only voter")
         described = quorum.describe()

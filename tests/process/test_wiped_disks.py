@@ -26,7 +26,7 @@ TOPICS = [f"kept-{number}" for number in range(5)]
 
 
 def unformat(cluster: LocalCluster) -> None:
-    """Make a directory look as if it was not created with `klamm format`."""
+    """Make a directory look as if it was not created with `kafka-storage format`."""
     for controller in cluster.layout.controllers:
         shutil.rmtree(cluster.layout.directory / controller.name / "data")
 

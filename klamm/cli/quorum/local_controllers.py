@@ -94,43 +94,14 @@ def remove(
 
 
 def ask(
-    network: Network,
-    where: target.Target,
-    request: "admin.ChangeVotersRequest",
-    timeout_s: float,
-    check: Callable[[], None] = lambda: None,
+    network: Network, where: target.Target, request: "admin.ChangeVotersRequest", timeout_s: float
 ) -> "admin.ChangeVotersResponse":
-    """Change the voters. Raises the errors of `target.ask`, and ApiError if it is refused.
-
-    Args:
-        network: The network.
-        where: The cluster.
-        request: The change.
-        timeout_s: Its timeout.
-        check: Called repeatedly during the wait, which ends if it raises an error.
-    """
-
-    async def checking() -> None:
-        while True:
-            check()
-            await asyncio.sleep(POLL_S)
+    """Change the voters. Raises the errors of `target.ask`, and ApiError if it is refused."""
 
     async def question(controllers: Controllers) -> "admin.ChangeVotersResponse":
         timeout_ms = round(timeout_s * 1_000)
         request.timeout_ms = max(1, timeout_ms)
-        asked = asyncio.ensure_future(
-            controllers.change_voters(request, timeout_ms=timeout_ms + MARGIN_MS)
-        )
-        checked = asyncio.ensure_future(checking())
-        try:
-            done, _ = await asyncio.wait((asked, checked), return_when=asyncio.FIRST_COMPLETED)
-            if asked not in done:
-                checked.result()
-            return await asked
-        finally:
-            asked.cancel()
-            checked.cancel()
-            await asyncio.gather(asked, checked, return_exceptions=True)
+        return await controllers.change_voters(request, timeout_ms=timeout_ms + MARGIN_MS)
 
     return target.ask(network, where, question, timeout_s + MARGIN_MS / 1_000)
 

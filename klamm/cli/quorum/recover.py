@@ -7,8 +7,8 @@ from typing import Annotated
 import typer
 
 from klamm import run_node
-from klamm.cli.options import Output, OutputOption
-from klamm.cli.quorum import join
+from klamm.cli.options import Output, OutputOption, key_values
+from klamm.cli.quorum import new_controller
 from klamm.common.directory import META_PROPERTIES
 from klamm.common.errors import CommandError
 from klamm.common.log.files import SystemFiles
@@ -39,8 +39,7 @@ def recover(
 
     Stop all controllers first. The command compares the logs of the remaining controllers, and
     shows what may be lost. Then the controller with the best log becomes the only voter, in a new
-    epoch that fences all other controllers. The fenced controllers can rejoin with `klamm join` and
-    empty directories.
+    epoch that fences all other controllers. These can join again with empty directories.
 
     \b
     klamm quorum recover --dir DIR/controller-3/data --dry-run
@@ -61,25 +60,37 @@ def restore(
     directory: Annotated[
         Path, typer.Option("--dir", help="A directory that is empty, or only formatted.")
     ],
-    id_: join.NodeIdOption = 1,
-    listen: join.ListenOption = "127.0.0.1:0",
-    override: join.OverrideOption = None,
+    id_: Annotated[int, typer.Option("--id", min=0, help="The controller's node.id.")] = 1,
+    listen: Annotated[
+        str,
+        typer.Option(
+            "--listen",
+            metavar="HOST:PORT",
+            help="The address to listen on. Port 0 stands for any free port.",
+        ),
+    ] = "127.0.0.1:0",
+    override: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--override", metavar="KEY=VALUE", help="Set a configuration key on this node."
+        ),
+    ] = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
     """Create a new controller with the metadata of a backup. It is the only voter.
 
     An empty directory is formatted with the cluster id of the backup, and with --id, --listen and
-    --override. A formatted directory keeps its cluster id. The backup is verified before anything
-    is written. Other controllers can then join with `klamm join`.
+    --override. A directory of `kafka-storage format` keeps its cluster id. The backup is verified
+    before anything is written. Other controllers can then join with empty directories.
 
     \b
     klamm metadata restore --from monday.backup --dir new --id 1 --listen localhost:9093
-    klamm format --dir new --cluster-id orders
-    klamm metadata restore --from 00000000000000004711-0000000007.checkpoint --dir new
+    klamm metadata restore --from 00000000000000004711-0000000007.checkpoint --dir formatted
     """
     where = directory.absolute()
     if not any((path / META_PROPERTIES).is_file() for path in (where, where / "data")):
-        message = join.format_directory(where, id_, listen, _cluster_of(source), override)
+        overrides = key_values(override or [], "--override")
+        message = new_controller.create(where, id_, listen, _cluster_of(source), overrides)
         if format_ is Output.TABLE:
             typer.echo(message)
     _run(["--restore", str(source), "--dir", str(directory), "--output", format_.value])
@@ -101,7 +112,7 @@ def _cluster_of(source: Path) -> str:
     if origin is None:
         raise CommandError(
             f"{source} has no cluster id. Format the directory first: "
-            "klamm format --dir DIR --cluster-id ID"
+            "kafka-storage format --standalone --cluster-id ID --config FILE"
         )
     return origin.cluster_id
 

@@ -71,7 +71,7 @@ def add(
     """Add a controller to the voters. Without --id, start a new one in the local cluster.
 
     With --id, the controller must be running and following the quorum. It becomes a voter when it
-    has caught up. On other machines, `klamm join` formats, starts and adds a controller.
+    has caught up. With `controller.quorum.auto.join.enable=true`, it adds itself.
 
     \b
     klamm quorum add

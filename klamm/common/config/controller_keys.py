@@ -41,8 +41,8 @@ CONTROLLER_KEYS: KeyTable = table(
         "klamm.quorum.begin.alone",
         False,
         "Whether a controller that is the only configured voter creates a new cluster if its "
-        "directory is empty. By default, it does so only in a directory of `klamm format`: the "
-        "cluster may have grown since, and its first node may have lost its disk.",
+        "directory is empty. By default, it does so only in a directory of `kafka-storage format`: "
+        "the cluster may have grown since, and its first node may have lost its disk.",
     ),
     _controller.integer(
         "broker.session.timeout.ms",

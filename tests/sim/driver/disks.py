@@ -1,6 +1,6 @@
 """A node's data directory on a simulated disk, and the disks that the node had before.
 
-A new disk is formatted by an administrator (`klamm format`), or by the node itself. In the second
+A new disk is formatted by an administrator (`kafka-storage`), or by the node itself. In the second
 case, the node cannot know whether it has lost a disk with data, and must first recover
 (controller/first_start.py). A lost disk is replaced by an empty one, which gets another directory
 id.

@@ -222,7 +222,7 @@ def test_status(controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
 def test_status_does_not_show_controllers_of_other_machines_as_down(
     controllers: FakeControllers, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A controller that has joined a local cluster with `klamm join` is none of its processes. Its
+    """A controller that has joined a local cluster from elsewhere is none of its processes. Its
     id may be the number in another controller's name."""
 
     def row(kept: int, leader: str) -> str:

@@ -176,3 +176,18 @@ def test_metadata_dump_reads_a_backup_with_any_name(folder: Path) -> None:
     assert "snapshot_footer" in lines[-1]
     path.write_bytes(DATA[:-1])
     assert run(["metadata", "dump", "--log-dir", str(path)]) == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "why"),
+    [("layout.json", "the directory of a whole cluster"), ("server.properties", "exists already")],
+)
+def test_restore_refuses_a_directory_that_is_used_for_something_else(
+    name: str, why: str, folder: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    source = tmp_path / "monday.klamm"
+    source.write_bytes(DATA)
+    (folder / name).write_text("{}")
+    assert run(["metadata", "restore", "--from", str(source), "--dir", str(folder)]) == 1
+    assert why in capsys.readouterr().err
+    assert [path.name for path in folder.iterdir()] == [name]

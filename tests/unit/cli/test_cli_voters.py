@@ -1,7 +1,6 @@
-"""`klamm quorum add|remove|replace|update` and `klamm format`: arguments and output."""
+"""`klamm quorum add|remove|replace|update`: arguments and output."""
 
 import json
-from pathlib import Path
 
 import pytest
 
@@ -67,18 +66,6 @@ def test_an_update_needs_an_address(controllers: FakeControllers) -> None:
     words = ["quorum", "update", "--id", "4", "--endpoint", "h:9093", *HERE]
     assert run(words, controllers.network()) == 0
     assert controllers.asked[0].update.endpoint.port == 9093
-
-
-def test_format_writes_a_directory_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    words = ["format", "--dir", str(tmp_path / "one"), "--id", "7"]
-    assert run(words) == 0
-    text = (tmp_path / "one" / "server.properties").read_text()
-    assert "node.id=7" in text
-    assert "controller.quorum.voters=7@127.0.0.1:" in text
-    assert (tmp_path / "one" / "data" / "meta.properties").exists()
-    assert "klamm join" in capsys.readouterr().out
-    assert run(words) == 1
-    assert "formatted already" in capsys.readouterr().err
 
 
 def test_ages_are_calculated_with_the_leaders_clock() -> None:

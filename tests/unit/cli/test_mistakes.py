@@ -15,8 +15,6 @@ from klamm.cli import tour_script
 from klamm.cli.app import run
 from klamm.cluster import state
 from klamm.common.errors import CommandError, CommitUnknownError
-from klamm.v1 import records_pb2 as records
-from klamm.v1.quorum_pb2 import DescribeQuorumResponse, ReplicaState
 from tests.unit.cli.fake_controllers import FakeControllers
 
 MOCKED: dict[str, Any] = {"test.mock.num.brokers": 1}
@@ -83,40 +81,6 @@ def test_down_needs_a_directory_if_several_clusters_run(
     assert "2 clusters are running" in said
     assert "--dir" in said
     assert all(str(directory) in said.replace("\n", "") for directory in directories)
-
-
-@pytest.mark.parametrize("words", [["format"], ["join", "--id", "4", "--controller", "c:1"]])
-def test_the_directory_of_a_cluster_is_not_that_of_a_controller(
-    words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    (tmp_path / "layout.json").write_text("{}")
-    assert run([*words, "--dir", str(tmp_path)], FakeControllers().network()) == 1
-    assert "the directory of a whole cluster" in capsys.readouterr().err
-    assert [path.name for path in tmp_path.iterdir()] == ["layout.json"]
-
-
-def test_the_id_of_a_voter_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    voters = [records.Voter(voter_id=node_id) for node_id in (1, 2, 3)]
-    controllers = FakeControllers(quorum=DescribeQuorumResponse(voters=voters))
-    where = tmp_path / "two"
-    words = ["join", "--dir", str(where), "--id", "2", "--controller", "c:1"]
-    assert run(words, controllers.network()) == 1
-    said = capsys.readouterr().err
-    assert "Controller 2 is a voter already" in said
-    assert "--id" in said
-    assert "--replace" in said
-    assert not where.exists()
-
-
-def test_the_id_of_a_broker_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Before anything is written."""
-    (tmp_path / "layout.json").write_text("{}")
-    following = [ReplicaState(node_id=node_id) for node_id in (1, 2, 3)]
-    controllers = FakeControllers(quorum=DescribeQuorumResponse(observers=following))
-    for node_id, is_told in ((2, True), (4, False)):
-        words = ["join", "--dir", str(tmp_path), "--id", str(node_id), "--controller", "c:1"]
-        assert run(words, controllers.network()) == 1
-        assert ("has the id 2, too" in capsys.readouterr().err) is is_told
 
 
 @pytest.mark.parametrize("words", [["kill", "broker-1"], ["start", "broker-1"]])
