@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from klamm.common.errors import ApiError, CommitUnknownError, ErrorCode, KlammError
+from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.harness import status
 from klamm.harness.harness import Harness
 from klamm.v1 import admin_pb2, metadata_pb2
@@ -32,14 +32,8 @@ async def create_topic(
         replication_factor=replicas,
         configs={key.replace("_", "."): str(value) for key, value in config.items()},
     )
-    request = admin_pb2.CreateTopicsRequest(topics=[new])
-    try:
-        async with harness.client() as client:
-            check((await client.create_topics(request)).results)
-    except CommitUnknownError:  # The controller was replaced, and may have created the topic.
-        async with harness.client() as client:
-            results = (await client.create_topics(request)).results
-        check(row for row in results if row.error_code != ErrorCode.TOPIC_ALREADY_EXISTS)
+    async with harness.client() as client:
+        check((await client.create_topics(admin_pb2.CreateTopicsRequest(topics=[new]))).results)
     await status.leader(harness, name)
 
 

@@ -202,7 +202,10 @@ class FindControllerRequest(_message.Message):
     after_epoch: _builtins.int
     """Respond when a leader with a later epoch than this is known; -1 for any leader."""
     max_wait_ms: _builtins.int
-    """The maximum time to wait, in milliseconds; at most 60,000."""
+    """The maximum time to wait for such a leader, and again for a majority to confirm that it still
+    leads, in milliseconds; at most 60,000. With 0, the response names the leader that this
+    controller knows, which may have been replaced.
+    """
     def __init__(
         self,
         *,

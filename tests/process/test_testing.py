@@ -131,6 +131,16 @@ def test_nodes_can_be_paused_and_restarted(kafka: Cluster) -> None:
     assert told.index("broker-2 stopped") < told.rindex("broker 2 was ready")
 
 
+def test_topics_are_changed_while_the_former_active_controller_is_cut_off(kafka: Cluster) -> None:
+    """It takes itself for the leader for a while, and the test still reaches it."""
+    former = kafka.active_controller()
+    with kafka.cut(former):
+        kafka.until(lambda: kafka.active_controller() != former, "another controller to lead")
+        for name in ("first", "second", "third"):
+            kafka.create_topic(name)
+            kafka.delete_topics(name)
+
+
 def test_heal_starts_all_nodes_after_all_were_killed(kafka: Cluster) -> None:
     for name in kafka.nodes:
         kafka.kill(name)

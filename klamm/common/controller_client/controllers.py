@@ -4,6 +4,10 @@ unknown ──search──▶ Leader(id, epoch, address)
    ▲                        │ its connection broke, or it refused without naming another
    └────────────────────────┘ (the next search asks for a later epoch than `lost`)
 
+A client never goes back to a deposed leader. Controllers answer a search only with a leader that a
+majority has just confirmed, and a response that names an earlier epoch than the client knows is
+ignored.
+
 Controllers may be replaced while a client runs. Long-running clients therefore refresh their list
 of addresses now and then (`keep_refreshing`).
 """
@@ -106,6 +110,11 @@ class Controllers:
         self._changed = asyncio.Event()
 
     @property
+    def _latest_epoch(self) -> Epoch:
+        """The latest epoch of which this client has known the leader."""
+        return self._lost.epoch if self._leader is None else self._leader.epoch
+
+    @property
     def addresses(self) -> tuple[str, ...]:
         return tuple(self._nodes)
 
@@ -143,7 +152,7 @@ class Controllers:
     def on_leader_refused(self, leader: Leader, error: NotControllerError) -> None:
         """`leader` has said that it is not the leader. Follow its hint if there is one."""
         address = error.address if isinstance(error, HintedNotControllerError) else ""
-        if error.leader != NO_NODE and error.epoch >= leader.epoch and address:
+        if error.leader != NO_NODE and error.epoch >= self._latest_epoch and address:
             self._add(address, error.leader)
             self.leader = Leader(error.leader, error.epoch, address)
         else:
@@ -151,9 +160,8 @@ class Controllers:
 
     def learn_leader(self, node_id: NodeId, epoch: Epoch) -> None:
         """A response named the leader. Ignored unless its epoch is later than the known one."""
-        known = self._lost.epoch if self._leader is None else self._leader.epoch
         address = self._by_id.get(node_id)
-        if address is not None and epoch > known:
+        if address is not None and epoch > self._latest_epoch:
             self.leader = Leader(node_id, epoch, address)
 
     def id_of(self, address: str) -> NodeId:
@@ -278,9 +286,13 @@ class Controllers:
         await asyncio.gather(*self._closing, *(node.close() for node in self._nodes.values()))
 
     async def _run_search(self) -> Leader:
-        leader = await self._search_later_leader(None)
-        self.leader = leader
-        return leader
+        while True:
+            leader = await self._search_later_leader(None)
+            # The response may have been overtaken by another one, which named a later leader.
+            if leader.epoch >= self._latest_epoch:
+                self.leader = leader
+            if self._leader is not None:
+                return self._leader
 
     async def _search_later_leader(self, lost: Leader | None) -> Leader:
         """Ask all controllers repeatedly until one knows a leader with a later epoch than `lost`.

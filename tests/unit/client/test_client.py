@@ -21,7 +21,7 @@ from klamm.common.errors import (
     UnreachableError,
 )
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.common.rpc.status import BadRequestError
+from klamm.common.rpc.status import BadRequestError, HintedNotControllerError
 from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.controller_pb2 import AllocateProducerIdsRequest, SessionRequest
 from klamm.v1.metadata_pb2 import DescribeClusterRequest
@@ -98,6 +98,26 @@ async def test_the_leader_named_in_a_refusal_is_used(world: World) -> None:
         sum(controller.calls.count("FindController") for controller in controllers.values())
         == asked
     )
+
+
+async def test_a_late_refusal_does_not_lead_back_to_a_deposed_leader(world: World) -> None:
+    quorum, controllers, client = world
+    quorum.elect(1)
+    first = await client.controllers.find(DEADLINE_MS)
+    client.controllers.learn_leader(NodeId(3), Epoch(3))
+    late = HintedNotControllerError(NodeId(2), Epoch(2), controllers[2].address)
+    client.controllers.on_leader_refused(first, late)
+    assert (await client.controllers.find(DEADLINE_MS)).node_id == 3
+
+
+async def test_a_late_result_of_a_search_does_not_replace_a_later_leader(world: World) -> None:
+    quorum, _, client = world
+    await client.controllers.refresh()
+    search = asyncio.create_task(client.controllers.find(DEADLINE_MS))
+    await asyncio.sleep(0)
+    client.controllers.learn_leader(NodeId(3), Epoch(2))
+    quorum.elect(1)
+    assert (await search).node_id == 3
 
 
 async def test_a_change_waits_for_an_election(world: World) -> None:

@@ -223,8 +223,9 @@ async def test_page_sizes_and_names_are_limited(world: ServedMetadata) -> None:
 
 async def test_find_controller_waits_for_a_later_leader(world: ServedMetadata) -> None:
     world.quorum.elect(1)
+    world.quorum.index = Offset(0)
     call = asyncio.ensure_future(
-        world.stub.FindController(pb.FindControllerRequest(after_epoch=1, max_wait_ms=5_000))
+        world.stub.FindController(pb.FindControllerRequest(after_epoch=1, max_wait_ms=60_000))
     )
     known = await world.stub.FindController(pb.FindControllerRequest(after_epoch=-1))
     assert known.header.leader_id == 1
@@ -237,6 +238,17 @@ async def test_find_controller_waits_for_a_later_leader(world: ServedMetadata) -
         "c2:9093",
         "c3:9093",
     }
+
+
+@pytest.mark.parametrize("leader", [1, 2], ids=["this controller", "another one"])
+async def test_find_controller_names_no_leader_that_a_majority_does_not_confirm(
+    world: ServedMetadata, leader: int
+) -> None:
+    search = pb.FindControllerRequest(after_epoch=-1, max_wait_ms=1_000)
+    world.quorum.elect(leader)
+    assert (await world.stub.FindController(search)).header.leader_id == -1
+    world.quorum.index = Offset(0)
+    assert (await world.stub.FindController(search)).header.leader_id == leader
 
 
 # ── Watch ─────────────────────────────────────────────────────────────────────────────────────────
