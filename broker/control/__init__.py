@@ -4,6 +4,7 @@
       │             unfencing and controlled shutdown
     follower        follows the metadata log of any controller ──▶ MetadataLoader ──▶ publishers
       │             snapshots: downloads a snapshot of the metadata
+    directory_guard  stops the broker if controllers that do not know it would have it delete data
     dynamic_config  applies configs that were changed while the broker runs
     isr             proposes changes of ISRs
     losses          reports replicas that have lost records

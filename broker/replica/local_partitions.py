@@ -10,6 +10,7 @@ or created later.
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path
+from uuid import UUID
 
 from broker.replica.checkpoints import Checkpoints, offsets_of
 from broker.replica.context import ReplicaContext
@@ -24,7 +25,7 @@ from klamm.common.errors import (
     StorageError,
     lacks_descriptor,
 )
-from klamm.common.ids import TopicPartition
+from klamm.common.ids import TopicId, TopicPartition
 from klamm.common.log.files import NO_ROOM
 from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage
 from klamm.common.net import descriptors
@@ -81,6 +82,13 @@ class LocalPartitions:
 
     def is_offline(self, name: TopicPartition) -> bool:
         return name in self._offline
+
+    def stored(self) -> Iterator[tuple[TopicPartition, TopicId]]:
+        """All partitions on the disk, with their topic ids. The id is zero if the log cannot be
+        opened."""
+        yield from ((partition.name, partition.topic_id) for partition in self)
+        yield from ((name, stored.topic_id) for name, stored in self.loaded.items())
+        yield from ((name, TopicId(UUID(int=0))) for name in sorted(self._storage.failed))
 
     # Start and stop.
 

@@ -7,17 +7,22 @@ The status of failed calls is as in `admin_service`.
 """
 
 from collections.abc import AsyncIterator
+from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 from controller.active.controller import ActiveController
+from controller.plan.brokers import NO_BROKER_EPOCH, Registration
 from controller.plan.isr import IsrResult
 from controller.quorum.quorum import Quorum
 from controller.server import requests, validation
 from controller.server.error_responder import ErrorResponder
+from controller.server.freshness import Freshness
 from klamm.common.errors import KlammError
 from klamm.common.ids import NodeId, Offset
+from klamm.common.metadata.strays import unconfirmed_strays
 from klamm.v1 import controller_pb2 as pb
 from klamm.v1.controller_pb2_grpc import ControllerServiceServicer
+from klamm.v1.metadata_pb2 import Consistency
 
 if TYPE_CHECKING:
     import grpc.aio
@@ -32,8 +37,13 @@ COMMIT_TIMEOUT_MS = 5_000
 
 class ControllerService(ControllerServiceServicer):
     def __init__(
-        self, controller: ActiveController, quorum: Quorum, error_responder: ErrorResponder
+        self,
+        controller: ActiveController,
+        quorum: Quorum,
+        freshness: Freshness,
+        error_responder: ErrorResponder,
     ) -> None:
+        self._freshness = freshness
         self._controller = controller
         self._quorum = quorum
         self._error_responder = error_responder
@@ -41,17 +51,38 @@ class ControllerService(ControllerServiceServicer):
     async def RegisterBroker(
         self, request: pb.RegisterBrokerRequest, context: "Context"
     ) -> pb.RegisterBrokerResponse:
-        """Register an incarnation of a broker. Returns when that is committed."""
+        """Register an incarnation of a broker. Returns when that is committed; or, without
+        registering it, with the partitions that the broker must not delete on this quorum's
+        word."""
         try:
             validation.check(validation.register_broker(request))
+            asked = requests.registration(request)
+            strays = await self._strays(request, asked)
+            if strays or request.validate_only:
+                return pb.RegisterBrokerResponse(broker_epoch=NO_BROKER_EPOCH, strays=strays)
             broker_epoch = await self._controller.register_broker(
-                request.cluster_id, requests.registration(request), COMMIT_TIMEOUT_MS
+                request.cluster_id, asked, COMMIT_TIMEOUT_MS
             )
         except KlammError as error:
             await self._error_responder.abort(context, error)
         return pb.RegisterBrokerResponse(
             broker_epoch=broker_epoch, controller_epoch=self._quorum.epoch
         )
+
+    async def _strays(
+        self, request: pb.RegisterBrokerRequest, asked: Registration
+    ) -> list[pb.StoredTopic]:
+        """See `unconfirmed_strays`. The image is linearizable, because an older one may lack the
+        broker's registration. A broker of another cluster gets another error."""
+        if not request.stored or request.cluster_id != self._quorum.cluster_id:
+            return []
+        image = await self._freshness.image(Consistency())
+        stored = requests.stored_partitions(request)
+        strays = unconfirmed_strays(image, asked.broker_id, asked.log_dirs, stored)
+        return [
+            pb.StoredTopic(topic_id=topic_id.bytes, partitions=[number for _, number in of_topic])
+            for topic_id, of_topic in groupby(strays, key=lambda stray: stray[0])
+        ]
 
     async def Session(
         self, request_iterator: AsyncIterator[pb.SessionRequest], context: "Context"

@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from klamm.v1 import records_pb2 as klamm_dot_v1_dot_records__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19klamm/v1/controller.proto\x12\x08klamm.v1\x1a\x16klamm/v1/records.proto\"\x0f\n\rLocateRequest\"\x1e\n\x0eLocateResponse\x12\x0c\n\x04port\x18\x01 \x01(\r\" \n\x0bHoldRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\"\x0e\n\x0cHoldResponse\"\xf8\x01\n\x15RegisterBrokerRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x11\n\tbroker_id\x18\x02 \x01(\x05\x12\x16\n\x0eincarnation_id\x18\x03 \x01(\x0c\x12%\n\tendpoints\x18\x04 \x03(\x0b\x32\x12.klamm.v1.Endpoint\x12\x11\n\x04rack\x18\x05 \x01(\tH\x00\x88\x01\x01\x12\x10\n\x08log_dirs\x18\x06 \x03(\x0c\x12\x1d\n\x15previous_broker_epoch\x18\x07 \x01(\x12\x12,\n\x08\x66\x65\x61tures\x18\x08 \x03(\x0b\x32\x1a.klamm.v1.SupportedFeatureB\x07\n\x05_rack\"H\n\x16RegisterBrokerResponse\x12\x14\n\x0c\x62roker_epoch\x18\x01 \x01(\x03\x12\x18\n\x10\x63ontroller_epoch\x18\x02 \x01(\x05\"\x95\x01\n\x0eSessionRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\x16\n\x0e\x61pplied_offset\x18\x03 \x01(\x03\x12\x12\n\nwant_fence\x18\x04 \x01(\x08\x12\x16\n\x0ewant_shut_down\x18\x05 \x01(\x08\x12\x16\n\x0e\x66\x65nce_after_ms\x18\x06 \x01(\r\"\x9b\x01\n\x0fSessionResponse\x12\x14\n\x0cis_caught_up\x18\x01 \x01(\x08\x12\x11\n\tis_fenced\x18\x02 \x01(\x08\x12\x18\n\x10should_shut_down\x18\x03 \x01(\x08\x12\x18\n\x10\x63ontroller_epoch\x18\x04 \x01(\x05\x12\x17\n\x0funfenced_offset\x18\x05 \x01(\x03\x12\x12\n\nis_cut_off\x18\x06 \x01(\x08\"t\n\x15\x41lterPartitionRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\x32\n\npartitions\x18\x03 \x03(\x0b\x32\x1e.klamm.v1.AlterPartitionChange\"4\n\tIsrMember\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x12\"\x90\x01\n\x14\x41lterPartitionChange\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\x12\x17\n\x0fpartition_epoch\x18\x04 \x01(\x05\x12$\n\x07new_isr\x18\x05 \x03(\x0b\x32\x13.klamm.v1.IsrMember\"c\n\x16\x41lterPartitionResponse\x12/\n\x07results\x18\x01 \x03(\x0b\x32\x1e.klamm.v1.AlterPartitionResult\x12\x18\n\x10\x63ommitted_offset\x18\x02 \x01(\x03\"\xb5\x01\n\x14\x41lterPartitionResult\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x12\n\nerror_code\x18\x03 \x01(\x05\x12\x15\n\rerror_message\x18\x04 \x01(\t\x12\x11\n\tleader_id\x18\x05 \x01(\x11\x12\x14\n\x0cleader_epoch\x18\x06 \x01(\x05\x12\x0b\n\x03isr\x18\x07 \x03(\x05\x12\x17\n\x0fpartition_epoch\x18\x08 \x01(\x05\"m\n\x19ReportLostReplicasRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\'\n\x08replicas\x18\x03 \x03(\x0b\x32\x15.klamm.v1.LostReplica\"o\n\x0bLostReplica\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x19\n\x0cleader_epoch\x18\x03 \x01(\x05H\x00\x88\x01\x01\x12\x0f\n\x07perhaps\x18\x04 \x01(\x08\x42\x0f\n\r_leader_epoch\"6\n\x1aReportLostReplicasResponse\x12\x18\n\x10\x63ommitted_offset\x18\x01 \x01(\x03\"E\n\x1a\x41llocateProducerIdsRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\"G\n\x1b\x41llocateProducerIdsResponse\x12\x19\n\x11\x66irst_producer_id\x18\x01 \x01(\x03\x12\r\n\x05\x63ount\x18\x02 \x01(\x05\x32\xc6\x03\n\x11\x43ontrollerService\x12S\n\x0eRegisterBroker\x12\x1f.klamm.v1.RegisterBrokerRequest\x1a .klamm.v1.RegisterBrokerResponse\x12\x42\n\x07Session\x12\x18.klamm.v1.SessionRequest\x1a\x19.klamm.v1.SessionResponse(\x01\x30\x01\x12S\n\x0e\x41lterPartition\x12\x1f.klamm.v1.AlterPartitionRequest\x1a .klamm.v1.AlterPartitionResponse\x12_\n\x12ReportLostReplicas\x12#.klamm.v1.ReportLostReplicasRequest\x1a$.klamm.v1.ReportLostReplicasResponse\x12\x62\n\x13\x41llocateProducerIds\x12$.klamm.v1.AllocateProducerIdsRequest\x1a%.klamm.v1.AllocateProducerIdsResponse2\x87\x01\n\x0fLivenessService\x12;\n\x06Locate\x12\x17.klamm.v1.LocateRequest\x1a\x18.klamm.v1.LocateResponse\x12\x37\n\x04Hold\x12\x15.klamm.v1.HoldRequest\x1a\x16.klamm.v1.HoldResponse0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19klamm/v1/controller.proto\x12\x08klamm.v1\x1a\x16klamm/v1/records.proto\"\x0f\n\rLocateRequest\"\x1e\n\x0eLocateResponse\x12\x0c\n\x04port\x18\x01 \x01(\r\" \n\x0bHoldRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\"\x0e\n\x0cHoldResponse\"\xb6\x02\n\x15RegisterBrokerRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x11\n\tbroker_id\x18\x02 \x01(\x05\x12\x16\n\x0eincarnation_id\x18\x03 \x01(\x0c\x12%\n\tendpoints\x18\x04 \x03(\x0b\x32\x12.klamm.v1.Endpoint\x12\x11\n\x04rack\x18\x05 \x01(\tH\x00\x88\x01\x01\x12\x10\n\x08log_dirs\x18\x06 \x03(\x0c\x12\x1d\n\x15previous_broker_epoch\x18\x07 \x01(\x12\x12,\n\x08\x66\x65\x61tures\x18\x08 \x03(\x0b\x32\x1a.klamm.v1.SupportedFeature\x12%\n\x06stored\x18\t \x03(\x0b\x32\x15.klamm.v1.StoredTopic\x12\x15\n\rvalidate_only\x18\n \x01(\x08\x42\x07\n\x05_rack\"3\n\x0bStoredTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x12\n\npartitions\x18\x02 \x03(\x05\"o\n\x16RegisterBrokerResponse\x12\x14\n\x0c\x62roker_epoch\x18\x01 \x01(\x03\x12\x18\n\x10\x63ontroller_epoch\x18\x02 \x01(\x05\x12%\n\x06strays\x18\x03 \x03(\x0b\x32\x15.klamm.v1.StoredTopic\"\x95\x01\n\x0eSessionRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\x16\n\x0e\x61pplied_offset\x18\x03 \x01(\x03\x12\x12\n\nwant_fence\x18\x04 \x01(\x08\x12\x16\n\x0ewant_shut_down\x18\x05 \x01(\x08\x12\x16\n\x0e\x66\x65nce_after_ms\x18\x06 \x01(\r\"\x9b\x01\n\x0fSessionResponse\x12\x14\n\x0cis_caught_up\x18\x01 \x01(\x08\x12\x11\n\tis_fenced\x18\x02 \x01(\x08\x12\x18\n\x10should_shut_down\x18\x03 \x01(\x08\x12\x18\n\x10\x63ontroller_epoch\x18\x04 \x01(\x05\x12\x17\n\x0funfenced_offset\x18\x05 \x01(\x03\x12\x12\n\nis_cut_off\x18\x06 \x01(\x08\"t\n\x15\x41lterPartitionRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\x32\n\npartitions\x18\x03 \x03(\x0b\x32\x1e.klamm.v1.AlterPartitionChange\"4\n\tIsrMember\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x12\"\x90\x01\n\x14\x41lterPartitionChange\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\x12\x17\n\x0fpartition_epoch\x18\x04 \x01(\x05\x12$\n\x07new_isr\x18\x05 \x03(\x0b\x32\x13.klamm.v1.IsrMember\"c\n\x16\x41lterPartitionResponse\x12/\n\x07results\x18\x01 \x03(\x0b\x32\x1e.klamm.v1.AlterPartitionResult\x12\x18\n\x10\x63ommitted_offset\x18\x02 \x01(\x03\"\xb5\x01\n\x14\x41lterPartitionResult\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x12\n\nerror_code\x18\x03 \x01(\x05\x12\x15\n\rerror_message\x18\x04 \x01(\t\x12\x11\n\tleader_id\x18\x05 \x01(\x11\x12\x14\n\x0cleader_epoch\x18\x06 \x01(\x05\x12\x0b\n\x03isr\x18\x07 \x03(\x05\x12\x17\n\x0fpartition_epoch\x18\x08 \x01(\x05\"m\n\x19ReportLostReplicasRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\'\n\x08replicas\x18\x03 \x03(\x0b\x32\x15.klamm.v1.LostReplica\"o\n\x0bLostReplica\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x19\n\x0cleader_epoch\x18\x03 \x01(\x05H\x00\x88\x01\x01\x12\x0f\n\x07perhaps\x18\x04 \x01(\x08\x42\x0f\n\r_leader_epoch\"6\n\x1aReportLostReplicasResponse\x12\x18\n\x10\x63ommitted_offset\x18\x01 \x01(\x03\"E\n\x1a\x41llocateProducerIdsRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\"G\n\x1b\x41llocateProducerIdsResponse\x12\x19\n\x11\x66irst_producer_id\x18\x01 \x01(\x03\x12\r\n\x05\x63ount\x18\x02 \x01(\x05\x32\xc6\x03\n\x11\x43ontrollerService\x12S\n\x0eRegisterBroker\x12\x1f.klamm.v1.RegisterBrokerRequest\x1a .klamm.v1.RegisterBrokerResponse\x12\x42\n\x07Session\x12\x18.klamm.v1.SessionRequest\x1a\x19.klamm.v1.SessionResponse(\x01\x30\x01\x12S\n\x0e\x41lterPartition\x12\x1f.klamm.v1.AlterPartitionRequest\x1a .klamm.v1.AlterPartitionResponse\x12_\n\x12ReportLostReplicas\x12#.klamm.v1.ReportLostReplicasRequest\x1a$.klamm.v1.ReportLostReplicasResponse\x12\x62\n\x13\x41llocateProducerIds\x12$.klamm.v1.AllocateProducerIdsRequest\x1a%.klamm.v1.AllocateProducerIdsResponse2\x87\x01\n\x0fLivenessService\x12;\n\x06Locate\x12\x17.klamm.v1.LocateRequest\x1a\x18.klamm.v1.LocateResponse\x12\x37\n\x04Hold\x12\x15.klamm.v1.HoldRequest\x1a\x16.klamm.v1.HoldResponse0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -31,35 +31,37 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_HOLDRESPONSE']._serialized_start=146
   _globals['_HOLDRESPONSE']._serialized_end=160
   _globals['_REGISTERBROKERREQUEST']._serialized_start=163
-  _globals['_REGISTERBROKERREQUEST']._serialized_end=411
-  _globals['_REGISTERBROKERRESPONSE']._serialized_start=413
-  _globals['_REGISTERBROKERRESPONSE']._serialized_end=485
-  _globals['_SESSIONREQUEST']._serialized_start=488
-  _globals['_SESSIONREQUEST']._serialized_end=637
-  _globals['_SESSIONRESPONSE']._serialized_start=640
-  _globals['_SESSIONRESPONSE']._serialized_end=795
-  _globals['_ALTERPARTITIONREQUEST']._serialized_start=797
-  _globals['_ALTERPARTITIONREQUEST']._serialized_end=913
-  _globals['_ISRMEMBER']._serialized_start=915
-  _globals['_ISRMEMBER']._serialized_end=967
-  _globals['_ALTERPARTITIONCHANGE']._serialized_start=970
-  _globals['_ALTERPARTITIONCHANGE']._serialized_end=1114
-  _globals['_ALTERPARTITIONRESPONSE']._serialized_start=1116
-  _globals['_ALTERPARTITIONRESPONSE']._serialized_end=1215
-  _globals['_ALTERPARTITIONRESULT']._serialized_start=1218
-  _globals['_ALTERPARTITIONRESULT']._serialized_end=1399
-  _globals['_REPORTLOSTREPLICASREQUEST']._serialized_start=1401
-  _globals['_REPORTLOSTREPLICASREQUEST']._serialized_end=1510
-  _globals['_LOSTREPLICA']._serialized_start=1512
-  _globals['_LOSTREPLICA']._serialized_end=1623
-  _globals['_REPORTLOSTREPLICASRESPONSE']._serialized_start=1625
-  _globals['_REPORTLOSTREPLICASRESPONSE']._serialized_end=1679
-  _globals['_ALLOCATEPRODUCERIDSREQUEST']._serialized_start=1681
-  _globals['_ALLOCATEPRODUCERIDSREQUEST']._serialized_end=1750
-  _globals['_ALLOCATEPRODUCERIDSRESPONSE']._serialized_start=1752
-  _globals['_ALLOCATEPRODUCERIDSRESPONSE']._serialized_end=1823
-  _globals['_CONTROLLERSERVICE']._serialized_start=1826
-  _globals['_CONTROLLERSERVICE']._serialized_end=2280
-  _globals['_LIVENESSSERVICE']._serialized_start=2283
-  _globals['_LIVENESSSERVICE']._serialized_end=2418
+  _globals['_REGISTERBROKERREQUEST']._serialized_end=473
+  _globals['_STOREDTOPIC']._serialized_start=475
+  _globals['_STOREDTOPIC']._serialized_end=526
+  _globals['_REGISTERBROKERRESPONSE']._serialized_start=528
+  _globals['_REGISTERBROKERRESPONSE']._serialized_end=639
+  _globals['_SESSIONREQUEST']._serialized_start=642
+  _globals['_SESSIONREQUEST']._serialized_end=791
+  _globals['_SESSIONRESPONSE']._serialized_start=794
+  _globals['_SESSIONRESPONSE']._serialized_end=949
+  _globals['_ALTERPARTITIONREQUEST']._serialized_start=951
+  _globals['_ALTERPARTITIONREQUEST']._serialized_end=1067
+  _globals['_ISRMEMBER']._serialized_start=1069
+  _globals['_ISRMEMBER']._serialized_end=1121
+  _globals['_ALTERPARTITIONCHANGE']._serialized_start=1124
+  _globals['_ALTERPARTITIONCHANGE']._serialized_end=1268
+  _globals['_ALTERPARTITIONRESPONSE']._serialized_start=1270
+  _globals['_ALTERPARTITIONRESPONSE']._serialized_end=1369
+  _globals['_ALTERPARTITIONRESULT']._serialized_start=1372
+  _globals['_ALTERPARTITIONRESULT']._serialized_end=1553
+  _globals['_REPORTLOSTREPLICASREQUEST']._serialized_start=1555
+  _globals['_REPORTLOSTREPLICASREQUEST']._serialized_end=1664
+  _globals['_LOSTREPLICA']._serialized_start=1666
+  _globals['_LOSTREPLICA']._serialized_end=1777
+  _globals['_REPORTLOSTREPLICASRESPONSE']._serialized_start=1779
+  _globals['_REPORTLOSTREPLICASRESPONSE']._serialized_end=1833
+  _globals['_ALLOCATEPRODUCERIDSREQUEST']._serialized_start=1835
+  _globals['_ALLOCATEPRODUCERIDSREQUEST']._serialized_end=1904
+  _globals['_ALLOCATEPRODUCERIDSRESPONSE']._serialized_start=1906
+  _globals['_ALLOCATEPRODUCERIDSRESPONSE']._serialized_end=1977
+  _globals['_CONTROLLERSERVICE']._serialized_start=1980
+  _globals['_CONTROLLERSERVICE']._serialized_end=2434
+  _globals['_LIVENESSSERVICE']._serialized_start=2437
+  _globals['_LIVENESSSERVICE']._serialized_end=2572
 # @@protoc_insertion_point(module_scope)

@@ -111,6 +111,8 @@ class RegisterBrokerRequest(_message.Message):
     LOG_DIRS_FIELD_NUMBER: _builtins.int
     PREVIOUS_BROKER_EPOCH_FIELD_NUMBER: _builtins.int
     FEATURES_FIELD_NUMBER: _builtins.int
+    STORED_FIELD_NUMBER: _builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """The broker's cluster id; must be the same as the controller's."""
     broker_id: _builtins.int
@@ -124,6 +126,8 @@ class RegisterBrokerRequest(_message.Message):
     than the broker epoch that the controllers know, the directory is an old copy of the disk, and
     lacks records that were committed since.
     """
+    validate_only: _builtins.bool
+    """Only find `strays`, and register nothing. Any controller responds to this."""
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.Endpoint]:
         """Its listeners, the inter-broker listener first."""
@@ -139,6 +143,10 @@ class RegisterBrokerRequest(_message.Message):
         them yet.
         """
 
+    @_builtins.property
+    def stored(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredTopic]:
+        """The partitions in its log directories; at most 100,000."""
+
     def __init__(
         self,
         *,
@@ -150,10 +158,12 @@ class RegisterBrokerRequest(_message.Message):
         log_dirs: _abc.Iterable[_builtins.bytes] | None = ...,
         previous_broker_epoch: _builtins.int = ...,
         features: _abc.Iterable[_records_pb2.SupportedFeature] | None = ...,
+        stored: _abc.Iterable[Global___StoredTopic] | None = ...,
+        validate_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_rack", b"_rack", "rack", b"rack"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rack", b"_rack", "broker_id", b"broker_id", "cluster_id", b"cluster_id", "endpoints", b"endpoints", "features", b"features", "incarnation_id", b"incarnation_id", "log_dirs", b"log_dirs", "previous_broker_epoch", b"previous_broker_epoch", "rack", b"rack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rack", b"_rack", "broker_id", b"broker_id", "cluster_id", b"cluster_id", "endpoints", b"endpoints", "features", b"features", "incarnation_id", b"incarnation_id", "log_dirs", b"log_dirs", "previous_broker_epoch", b"previous_broker_epoch", "rack", b"rack", "stored", b"stored", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__rack: _TypeAlias = _typing.Literal["rack"]  # noqa: Y015
     _WhichOneofArgType__rack: _TypeAlias = _typing.Literal["_rack", b"_rack"]  # noqa: Y015
@@ -162,26 +172,62 @@ class RegisterBrokerRequest(_message.Message):
 Global___RegisterBrokerRequest: _TypeAlias = RegisterBrokerRequest  # noqa: Y015
 
 @_typing.final
+class StoredTopic(_message.Message):
+    """Partitions of one topic on a broker's disk."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.bytes
+    """The topic's id; 16 bytes. All are zero if the broker cannot read it."""
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The numbers of the partitions."""
+
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.bytes = ...,
+        partitions: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoredTopic: _TypeAlias = StoredTopic  # noqa: Y015
+
+@_typing.final
 class RegisterBrokerResponse(_message.Message):
-    """The registration is committed."""
+    """The registration is committed, unless there are `strays`."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     BROKER_EPOCH_FIELD_NUMBER: _builtins.int
     CONTROLLER_EPOCH_FIELD_NUMBER: _builtins.int
+    STRAYS_FIELD_NUMBER: _builtins.int
     broker_epoch: _builtins.int
     """The broker epoch, which the broker includes in every later request."""
     controller_epoch: _builtins.int
     """The controller's epoch."""
+    @_builtins.property
+    def strays(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredTopic]:
+        """If the controllers have no registration with the broker's log directories: those of `stored`
+        that are not assigned to it. The broker would delete them, so it is not registered.
+        """
+
     def __init__(
         self,
         *,
         broker_epoch: _builtins.int = ...,
         controller_epoch: _builtins.int = ...,
+        strays: _abc.Iterable[Global___StoredTopic] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_epoch", b"broker_epoch", "controller_epoch", b"controller_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_epoch", b"broker_epoch", "controller_epoch", b"controller_epoch", "strays", b"strays"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -242,3 +242,25 @@ def _leads(nodes: Cluster) -> bool:
     (partition,) = topic["partitions"]
     later = partition["leader_epoch"] >= PARTITION_EPOCHS_JUMP
     return later and partition["leader_id"] == BROKER and nodes.states()[BROKER] == "active"
+
+
+def test_a_running_broker_that_is_newer_than_the_backup_keeps_its_records(
+    nodes: Cluster, tmp_path: Path
+) -> None:
+    """The restored controller's snapshot has neither the broker nor its topic."""
+    until(lambda: nodes.leader() == 1, "the only controller to lead")
+    path, partition = tmp_path / "monday.klamm", tmp_path / "broker" / "data" / f"{TOPIC}-0"
+    taken = nodes.back_up(path, node=1)
+    nodes.start_broker()
+    nodes.ask("topics", "create", TOPIC, "-p", "1", "-r", "1")
+    nodes.klamm("produce", TOPIC, "--bootstrap-server", nodes.bootstrap, typed=LINES)
+    nodes.kill(1)
+    shutil.rmtree(tmp_path / "1")
+    _restore(nodes, path, tmp_path / "1", taken)
+    broker = nodes.broker
+    assert broker is not None
+    until(lambda: broker.poll() is not None or not partition.exists(), "the broker to stop")
+    assert any(segment.stat().st_size for segment in partition.glob("*.log"))
+    assert "do not know its directory" in (tmp_path / "broker" / "broker.log").read_text()
+    partition.rename(tmp_path / partition.name)
+    nodes.start_broker()

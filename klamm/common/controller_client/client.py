@@ -253,6 +253,16 @@ class ControllerClient:
             idempotent=True,
         )
 
+    async def validate_registration(
+        self, request: control.RegisterBrokerRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> control.RegisterBrokerResponse:
+        """A query: sets `validate_only` in the request, and sends it to any controller."""
+        request.validate_only = True
+        return await self._query(
+            lambda node, timeout: node.controller.RegisterBroker(request, timeout=timeout),
+            timeout_ms,
+        )
+
     async def open_session(self, timeout_ms: int = TIMEOUT_MS) -> SessionStream:
         """Open a stream of heartbeats to the active controller. Call `on_session_ended` when it
         ends.

@@ -13,7 +13,7 @@ import itertools
 from collections.abc import Iterable, Sequence
 from typing import Protocol
 
-from klamm.common.errors import KlammError
+from klamm.common.errors import KlammError, StartError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.common.log.record_batch import iter_batches, read_records, verify_checksum
 from klamm.common.log.records import CorruptBatchError
@@ -152,6 +152,8 @@ class MetadataLoader:
         for publisher in self._publishers:
             try:
                 publisher.publish(delta, image)
+            except StartError:
+                raise  # The publisher stops the node, and says why.
             except KlammError as error:
                 # Callers would treat a KlammError as a failed connection.
                 name, end = type(publisher).__name__, self.end.offset

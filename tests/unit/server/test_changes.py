@@ -81,7 +81,7 @@ async def world() -> AsyncIterator[ServedController]:
     refusals = ErrorResponder(quorum)
     controller, unused = cast("ActiveController", active), cast("Any", None)
     admin = AdminService(controller, quorum, unused, unused, refusals)
-    control = ControllerService(controller, quorum, refusals)
+    control = ControllerService(controller, quorum, unused, refusals)
 
     def register(server: grpc.aio.Server) -> None:
         add_AdminServiceServicer_to_server(admin, server)
