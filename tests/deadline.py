@@ -5,6 +5,7 @@ these only end a test that would hang. Where a test shows that something does no
 time-out of the product, it sets that time-out to more.
 """
 
+import asyncio
 import threading
 import time
 from collections.abc import Callable
@@ -25,9 +26,6 @@ def pause_s(began_s: float) -> float:
 def until(condition: Callable[[], object], what: str) -> None:
     """Wait for a condition that depends on other processes, at most `PROCESSES_S`.
 
-    Do not wait for records with it: a lost record would look like a timeout, after which a test
-    with real processes is repeated.
-
     Raises:
         TimeoutError: The condition was not true in time.
     """
@@ -36,3 +34,17 @@ def until(condition: Callable[[], object], what: str) -> None:
         if time.monotonic() >= began_s + PROCESSES_S:
             raise TimeoutError(f"timed out waiting for {what}")
         never.wait(pause_s(began_s))
+
+
+async def wait_until(condition: Callable[[], object]) -> None:
+    """Wait for a condition that depends on other tasks or threads, at most `DEADLINE_S`. At first
+    it is checked in every iteration of the event loop, then every millisecond.
+
+    Raises:
+        TimeoutError: The condition was not true in time.
+    """
+    checks = 0
+    async with asyncio.timeout(DEADLINE_S):
+        while not condition():
+            checks += 1
+            await asyncio.sleep(0 if checks < 100 else 0.001)
