@@ -142,6 +142,20 @@ def names(*given: str) -> list[admin.NewTopic]:
             ),
             ["endpoints[1].name", "endpoints[2].host", "endpoints[2].port"],
         ),
+        *(
+            (
+                validation.register_broker(
+                    control.RegisterBrokerRequest(
+                        incarnation_id=ID, endpoints=[ENDPOINT], stored=[topic]
+                    )
+                ),
+                [field],
+            )
+            for topic, field in (
+                (control.StoredTopic(topic_id=b"short"), "stored[0].topic_id"),
+                (control.StoredTopic(topic_id=ID, partitions=range(100_001)), "stored"),
+            )
+        ),
         # Heartbeats.
         (
             validation.session(
