@@ -15,7 +15,6 @@ This module imports little, so that `klamm up` can start the fork server before 
 """
 
 import atexit
-import ctypes
 import gc
 import json
 import os
@@ -44,12 +43,7 @@ ANSWER_S = 60.0
 ANSWER_BYTES_MAX = 32
 REQUEST_BYTES_MAX = 1024 * 1024
 """The kernel has a lower limit for such a message."""
-COMMAND_BYTES_MAX = 4_096
-"""How much of a node's command line `ps` can show."""
 STDIN, STDOUT, STDERR = 0, 1, 2
-COMMAND_FIELDS = slice(45, 47)
-"""Where /proc/PID/stat has the addresses of the process's command line: its begin and its end. The
-fields are counted after the name."""
 
 
 def can_fork() -> bool:
@@ -85,7 +79,7 @@ class ForkServer:
         broker, stdout = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with stdin, stdout:
             self._process = subprocess.Popen(  # noqa: S603 - this interpreter, our module
-                [sys.executable, "-P", "-m", __name__, " " * COMMAND_BYTES_MAX],
+                [sys.executable, "-P", "-m", __name__],
                 stdin=stdin.fileno(),
                 stdout=stdout.fileno(),
                 stderr=subprocess.DEVNULL,
@@ -167,7 +161,6 @@ atexit.register(fork_server.end)
 def main() -> None:
     """Standard input is a socket with the requests for controllers, and standard output one with
     those for brokers."""
-    _show_command(sys.orig_argv[:-1])  # Without the argument that makes room for longer ones.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # grpcio reads this when it is imported.
     gc.disable()
     signal.signal(signal.SIGCHLD, _forget_ended)
@@ -197,7 +190,6 @@ def _serve(kind: str, requests: socket.socket) -> None:
         gc.freeze()  # A collection would copy the memory that all nodes share.
         if os.fork() == 0:
             _become_node(request["environment"], *files)
-            _show_command(run_node.command(*request["command"]))
             _send_process(requests)
             requests.close()
             run_node.main(request["command"])
@@ -243,15 +235,6 @@ def _become_node(environment: dict[str, str], stdin: int, output: int, directory
         os.close(file)
     os.environ.clear()
     os.environ.update(environment)
-
-
-def _show_command(command: Sequence[str]) -> None:
-    """Let `ps` and `pgrep -f` show the node's command line instead of the fork server's, as far as
-    there is room."""
-    with open("/proc/self/stat") as file:
-        begin, end = map(int, file.read().rpartition(")")[2].split()[COMMAND_FIELDS])
-    text = "\0".join(command).encode()[: end - begin - 1]
-    ctypes.memmove(begin, text.ljust(end - begin, b"\0"), end - begin)
 
 
 def _send_process(requests: socket.socket) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, Producer
 
+from klamm.cluster import cluster_file
 from klamm.tools import storage
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
@@ -52,7 +53,7 @@ offsets.topic.replication.factor=1
 
 
 def nodes_with(file: Path) -> set[int]:
-    """Nodes whose configuration is `file`, or a file in this directory."""
+    """Nodes whose configuration is `file`."""
     found, prefix = set(), bytes(file)
     for path in Path("/proc").glob("[0-9]*"):
         try:
@@ -177,11 +178,17 @@ def test_nodes_end_with_the_process_that_started_them(tmp_path: Path) -> None:
     command += ["--controllers", "1", "--brokers", "1", "--base-port", "0"]
     environment = {**os.environ, "KLAMM_STATE_DIR": str(tmp_path)}
     owner = subprocess.Popen(command, stdout=subprocess.DEVNULL, env=environment)
+
+    def pids() -> list[int | None]:
+        """None for a node that does not run."""
+        cluster = cluster_file.read(tmp_path / "dir")
+        return [node.pid for node in (*cluster.controllers, *cluster.brokers)]
+
     try:
-        until(lambda: len(nodes_with(tmp_path)) == 2, "two nodes")
-        fork_servers = {Path(f"/proc/{parent_of(pid)}") for pid in nodes_with(tmp_path)}
+        until(lambda: (tmp_path / "dir" / "cluster.json").exists() and all(pids()), "both nodes")
+        fork_servers = {Path(f"/proc/{parent_of(pid)}") for pid in filter(None, pids())}
     finally:
         owner.kill()
         owner.wait()
-    until(lambda: not nodes_with(tmp_path), "them to end")
+    until(lambda: not any(pids()), "them to end")
     until(lambda: not any(map(Path.exists, fork_servers)), "their parent to end")
