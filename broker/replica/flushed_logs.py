@@ -45,7 +45,7 @@ def decode(data: bytes) -> dict[str, tuple[FlushedPartition, bytes]]:
     Raises:
         ValueError: The file is damaged, or of another version.
     """
-    read: dict[str, Any] = decode_json(data, frozenset())
+    read: dict[str, Any] = decode_json(data)
     if not data.startswith(_HEAD):
         raise ValueError("it has another version")
     lines = data.splitlines(keepends=True)[1:-1]

@@ -38,7 +38,7 @@ from broker.replica.producer_state import (
     expired,
 )
 from klamm.common.errors import CorruptLogError, StorageError
-from klamm.common.ids import NO_EPOCH, Offset
+from klamm.common.ids import Offset
 from klamm.common.log.checksummed_text import decode_json, encode_json
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.log import Log
@@ -291,9 +291,9 @@ class ProducerStateManager:
         """Load a snapshot. Returns the offset from which the log must be replayed: its start, if
         the snapshot is damaged or does not fit the log."""
         try:
-            read: Any = decode_json(data, frozenset())
+            read: Any = decode_json(data)
             end_offset = Offset(_number(read["end_offset"]))
-            epoch = read.get("epoch", NO_EPOCH)
+            epoch = read["epoch"]
             if read["version"] != SNAPSHOT_VERSION or not _has(log, end_offset, epoch):
                 return log.start_offset
             table = {
@@ -337,7 +337,7 @@ def _has(log: EpochChain, end_offset: Offset, epoch: int) -> bool:
     """Whether the log had this end once, and was not truncated below it since: then its last epoch
     there is the same."""
     if end_offset == log.end_offset:
-        return epoch in (log.last_epoch, NO_EPOCH)  # Earlier versions did not write the epoch.
+        return epoch == log.last_epoch
     inside = log.start_offset < end_offset < log.end_offset
     return inside and log.epoch_at(Offset(end_offset - 1)) == epoch
 

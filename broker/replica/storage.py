@@ -586,7 +586,7 @@ class PartitionStorage:
         text = _intact_copy(data).decode(errors="replace")
         lines = (line.partition(":") for line in text.splitlines())
         values = {key.strip(): value.strip() for key, _, value in lines}
-        if values.get("partition", str(name.partition)) != str(name.partition):
+        if values.get("partition") != str(name.partition):
             return None
         try:
             return TopicId(parse_uuid(values.get("topic_id", "")))
@@ -640,9 +640,9 @@ def _metadata(name: TopicPartition, topic_id: TopicId) -> bytes:
 
 def _intact_copy(data: bytes) -> bytes:
     """The lines of `partition.metadata` that have the right checksum; empty if none have."""
-    for copy in (data, data[: len(data) // 2], data[len(data) // 2 :]):
+    for copy in (data[: len(data) // 2], data[len(data) // 2 :]):
         with suppress(ValueError):
-            return decode_lines(copy)  # All of a file that an earlier version wrote.
+            return decode_lines(copy)
     return b""
 
 

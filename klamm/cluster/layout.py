@@ -31,9 +31,8 @@ class NodeKind(Enum):
 
 
 def controller_name(node_id: int) -> str:
-    """Ids begin at 101, names at 1. In clusters of earlier versions, ids begin at 1 as well."""
-    above = CONTROLLER_IDS_ABOVE if node_id > CONTROLLER_IDS_ABOVE else 0
-    return f"{NodeKind.CONTROLLER.value}-{node_id - above}"
+    """The name of a local cluster's controller: `controller-1` for the id 101."""
+    return f"{NodeKind.CONTROLLER.value}-{node_id - CONTROLLER_IDS_ABOVE}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -207,7 +206,7 @@ def layout_from_json(
     """
     try:
         data: dict[str, Any] = json.loads(text)
-        former = data.get("overrides", {})
+        former = data["overrides"]
         kept = {**former, **(overrides or {})}
         return ClusterLayout(
             directory=directory,
@@ -217,8 +216,8 @@ def layout_from_json(
             ),
             brokers=tuple(_node(NodeKind.BROKER, broker) for broker in data["brokers"]),
             overrides={key: value for key, value in kept.items() if value or key not in former},
-            grown=bool(data.get("grown", False)),
-            secure=bool(data.get("secure", False)),
+            grown=bool(data["grown"]),
+            secure=bool(data["secure"]),
         )
     except (KeyError, TypeError) as error:
         raise ValueError(f"no layout of a cluster: {error!r}") from error

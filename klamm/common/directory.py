@@ -28,7 +28,7 @@ from klamm.common.log.checkpoint import (
     read_whole,
     write_atomically,
 )
-from klamm.common.log.checksummed_text import decode_lines, encode_lines
+from klamm.common.log.checksummed_text import decode_lines, encode_lines, has_checksum_line
 from klamm.common.log.files import Files, SystemFiles
 from klamm.common.metadata.access import ScramCredential, ScramMechanism, ScramUser
 
@@ -261,7 +261,7 @@ def _load(
     if data is not None:
         meta = parse_meta(meta_path, data)
         _check_owner(path, meta, cluster_id, node_id)
-        if decode_lines(data) == data:  # Written before the file had a checksum.
+        if not has_checksum_line(data):  # Kafka's tool or a person has written it.
             _write(files, path, meta)
         return meta
     others = [name for name in names if name not in _IGNORED]
@@ -317,7 +317,7 @@ def parse_meta(meta_path: Path, data: bytes) -> MetaProperties:
         StartError: It is damaged, or has another version.
     """
     try:
-        text = decode_lines(data).decode()
+        text = (decode_lines(data) if has_checksum_line(data) else data).decode()
     except UnicodeDecodeError as error:
         raise _damaged(meta_path, "it is not text") from error
     except ValueError as error:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 
 from klamm.admin.controllers import all_pages
-from klamm.cluster.layout import controller_name
+from klamm.cluster.cluster_file import controller_label
 from klamm.common.controller_client.client import TIMEOUT_MS
 from klamm.common.errors import KlammError
 from klamm.harness.harness import TIMEOUT_S, Harness
@@ -45,7 +45,7 @@ async def active_controller(harness: Harness) -> str:
     # A controller that is cut off cannot respond, so the client asks the next one.
     async with harness.client() as client:
         response = await client.describe_cluster(metadata_pb2.DescribeClusterRequest())
-    return controller_name(response.header.leader_id)
+    return controller_label(response.header.leader_id, harness.local.layout.directory)
 
 
 async def in_sync(harness: Harness, *names: str) -> bool:

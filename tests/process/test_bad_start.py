@@ -151,7 +151,7 @@ def test_a_directory_of_another_cluster(extra: Extra, of: str) -> None:
     extra.of = of
     meta = extra.meta()
     text = meta.read_text().replace(extra.cluster.cluster.layout.cluster_id, OTHER_CLUSTER)
-    text = text.partition("checksum")[0]  # Files of earlier versions have no checksum.
+    text = text.partition("checksum")[0]  # A person's file has no checksum.
     meta.write_text(text)
     said = extra.refused()
     assert OTHER_CLUSTER in said

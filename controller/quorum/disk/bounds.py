@@ -77,7 +77,7 @@ class Bounds:
             LaterVersionError: It is of a later version.
             ValueError: It is not what was written.
         """
-        fields = decode_json(data, frozenset())
+        fields = decode_json(data)
         check_version(fields, _DATA_VERSION)
         if not fields.keys() >= _KEYS:
             raise ValueError(f"keys are missing, there are only {', '.join(sorted(fields))}")

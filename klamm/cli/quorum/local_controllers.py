@@ -125,9 +125,8 @@ def _describe(
 
 def _unused(voters: set[int], directory: Path) -> int:
     """The lowest id that neither a voter nor an old directory has."""
-    taken = {controller_name(voter) for voter in voters}
     return next(
         node_id
         for node_id in count(CONTROLLER_IDS_ABOVE + 1)
-        if (name := controller_name(node_id)) not in taken and not (directory / name).exists()
+        if node_id not in voters and not (directory / controller_name(node_id)).exists()
     )

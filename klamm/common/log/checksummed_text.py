@@ -4,9 +4,6 @@
     version=1⏎…⏎checksum.crc32c=89ab01cd⏎       properties: the last line, over all lines before it
 
 Kafka and Klamm ignore unknown fields. A change that readers must not ignore needs another version.
-
-Files of early versions have no checksum. They are accepted if they have exactly the fields of that
-time. So a damaged byte is always detected, even in the checksum or its name.
 """
 
 import json
@@ -34,12 +31,13 @@ def add_checksum(body: bytes) -> bytes:
     return body[:-1] + _json_checksum(body[:-1])
 
 
-def decode_json(data: bytes, keys: frozenset[str]) -> dict[str, object]:
-    """Decode a file that `encode_json` has written, or an early one without a checksum.
+def decode_json(data: bytes, kafkas_keys: frozenset[str] | None = None) -> dict[str, object]:
+    """Decode a file that `encode_json` has written.
 
     Args:
         data: The whole file.
-        keys: The fields of a file without a checksum.
+        kafkas_keys: If the file has exactly these fields, Kafka or a person has written it, and it
+            needs no checksum. A damaged checksum is still noticed, because it is one more field.
 
     Raises:
         ValueError: The file is damaged. The message says what is wrong.
@@ -52,7 +50,7 @@ def decode_json(data: bytes, keys: frozenset[str]) -> dict[str, object]:
         raise ValueError("it is JSON with too many levels") from error
     if not isinstance(fields, dict):
         raise ValueError("it is not a JSON object")
-    if fields.keys() == keys:
+    if fields.keys() == kafkas_keys:
         return fields
     body, _, _ = data.rpartition(f',"{_JSON_KEY}":"'.encode())
     if data != body + _json_checksum(body):
@@ -67,14 +65,17 @@ def encode_lines(text: bytes) -> bytes:
     return text + _checksum_line(text)
 
 
+def has_checksum_line(data: bytes) -> bool:
+    """Whether lines of properties have a checksum, even if one of its bytes is damaged."""
+    return any(word in data for word in _LINE_WORDS)
+
+
 def decode_lines(data: bytes) -> bytes:
-    """Verify the checksum, and return the lines before it; all lines if there is none.
+    """Verify the checksum, and return the lines before it.
 
     Raises:
-        ValueError: The file is damaged.
+        ValueError: The checksum is missing or wrong.
     """
-    if not any(word in data for word in _LINE_WORDS):
-        return data
     text, _, _ = data.rpartition(f"{_LINE_KEY}=".encode())
     if data != text + _checksum_line(text):
         raise ValueError("its checksum does not match its contents")

@@ -224,21 +224,14 @@ def test_status_does_not_show_controllers_of_other_machines_as_down(
 ) -> None:
     """A controller that has joined a local cluster from elsewhere is none of its processes. Its
     id may be the number in another controller's name."""
-
-    def row(kept: int, leader: str) -> str:
-        nodes = [{"id": kept, "pid": None, "grpc": "127.0.0.1:9093"}]
-        told = {"cluster_id": "c", "controllers": nodes, "brokers": []}
-        (tmp_path / "cluster.json").write_text(json.dumps(told))
-        assert run(["status", "--dir", str(tmp_path)], controllers.network()) == 0
-        said = capsys.readouterr().out
-        assert f" in {tmp_path}: {leader} leads" in said, (
-            "a directory other than the default must be named"
-        )
-        (line,) = (line for line in said.splitlines() if "c2:9093" in line)
-        return " ".join(line.split())
-
-    assert row(kept=2, leader="controller-2") == "controller-2 2 down c2:9093 - -"
-    assert row(kept=102, leader="controller 2") == "controller 2 2 active c2:9093 - -"
+    nodes = [{"id": 102, "pid": None, "grpc": "127.0.0.1:9093"}]
+    told = {"cluster_id": "c", "controllers": nodes, "brokers": []}
+    (tmp_path / "cluster.json").write_text(json.dumps(told))
+    assert run(["status", "--dir", str(tmp_path)], controllers.network()) == 0
+    said = capsys.readouterr().out
+    assert f" in {tmp_path}: controller 2 leads" in said, "another directory must be named"
+    (line,) = (line for line in said.splitlines() if "c2:9093" in line)
+    assert " ".join(line.split()) == "controller 2 2 active c2:9093 - -"
 
 
 def the_quorum() -> quorum.DescribeQuorumResponse:

@@ -111,22 +111,6 @@ def test_controllers_can_be_removed_by_name_or_id(
     assert "is controller-7; known are controller-1 (101), controller-2 (102)" in complaint
 
 
-def test_in_an_older_cluster_a_new_controller_gets_an_id_that_no_broker_has(
-    cluster: SupervisedCluster,
-) -> None:
-    """There, the ids of controllers and of brokers begin at 1."""
-    told = cluster.directory / cluster_file.NAME
-    told.write_text(told.read_text().replace('"id": 10', '"id": '))
-    for voter in cluster.controllers.quorum.voters:
-        voter.voter_id -= 100
-    assert cluster.run("add") == 0
-    assert cluster.told == [("add", "controller-3")]
-    assert [change.add.voter_id for change in cluster.changes] == [103]
-    assert cluster.run("remove", "--id", "controller-1") == 0
-    assert cluster.told[1:] == [("remove", "controller-1")]
-    assert cluster.changes[1].remove.voter_id == 1
-
-
 def test_a_controller_without_a_vote_can_be_removed(cluster: SupervisedCluster) -> None:
     del cluster.controllers.quorum.voters[1]
     assert cluster.run("remove", "--id", "102") == 0

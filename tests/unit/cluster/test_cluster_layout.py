@@ -62,19 +62,6 @@ def test_all_nodes_have_different_ids(directory: Path) -> None:
     assert len({node.name for node in largest.nodes}) == CONTROLLERS_MAX + BROKERS_MAX
 
 
-def test_an_older_cluster_keeps_its_ids_and_names(directory: Path) -> None:
-    """Its controllers' ids begin at 1, like those of its brokers. A new controller gets another
-    id."""
-    older = layout(directory).to_json().replace('"id": 10', '"id": ')
-    made = layout_from_json(older, directory).with_controller(104, 9098, 9650)
-    assert [(controller.name, controller.node_id) for controller in made.controllers] == [
-        ("controller-1", 1),
-        ("controller-2", 2),
-        ("controller-3", 3),
-        ("controller-4", 104),
-    ]
-
-
 def test_the_configuration_of_each_node_is_valid(directory: Path) -> None:
     made = layout(directory)
     for node in made.nodes:

@@ -16,9 +16,10 @@ def test_files_can_be_written_and_read() -> None:
     assert decode_lines(encode_lines(LINES)) == LINES
 
 
-def test_files_of_versions_without_checksums_can_be_read() -> None:
+def test_only_kafkas_json_needs_no_checksum() -> None:
     assert decode_json(b'{"leaderEpoch": 7, "leaderId": 2}', KEYS) == FIELDS
-    assert decode_lines(LINES) == LINES
+    with pytest.raises(ValueError, match="checksum"):
+        decode_json(b'{"leaderEpoch": 7, "leaderId": 2}')
 
 
 @pytest.mark.slow
@@ -41,7 +42,7 @@ def test_incomplete_and_repeated_content_is_refused() -> None:
     with pytest.raises(ValueError, match="it"):
         decode_json(sealed + sealed, KEYS)
     lines = encode_lines(LINES)
-    for size in range(len(LINES) + len(b"checksum"), len(lines)):
+    for size in range(len(lines)):
         with pytest.raises(ValueError, match="it"):
             decode_lines(lines[:size])
     with pytest.raises(ValueError, match="it"):

@@ -477,7 +477,7 @@ def test_a_damaged_epoch_checkpoint_is_written_anew(clean: bool) -> None:
     variants = [
         data[:at] + bytes([data[at] ^ 1 << at % 8]) + data[at + 1 :] for at in range(len(data))
     ]
-    variants += [b"", b"0\n2\n1 0\n4 8\n"]  # An earlier version wrote it late.
+    variants += [b"", b"0\n2\n1 0\n4 8\n"]  # Kafka's format, without checksums.
     for variant in variants:
         damaged = files.clone()
         damaged.replace_content(path, variant)

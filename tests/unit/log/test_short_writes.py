@@ -75,7 +75,7 @@ def test_logs_and_small_files_are_complete_after_short_writes(
     write_atomically(SystemFiles(), tmp_path / "vote", encode_json({"epoch": 7, "why": "x" * 300}))
     data = read_whole(SystemFiles(), tmp_path / "vote")
     assert data is not None
-    assert decode_json(data, frozenset())["epoch"] == 7
+    assert decode_json(data)["epoch"] == 7
     assert short.short > 40
 
 
