@@ -15,8 +15,6 @@ from klamm.pytest_fixtures import SHARED
 settings.register_profile("klamm", parent=settings(), deadline=None)
 settings.load_profile("klamm")
 
-pytest_plugins = ["tests.progress"]
-
 
 def pytest_configure() -> None:
     """Allow the tests as many files as a node: on macOS, a process begins with 256. Collect garbage
