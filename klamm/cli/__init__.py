@@ -18,7 +18,6 @@
     diagnosis    explains why the controllers do not respond
     log_files    reads the metadata log from a node's files
     output       prints tables, JSON and messages
-    reference    generates docs/reference/command-line.md
 
 Tasks that Kafka's own commands do just as easily have no `klamm` command: see klamm.tools.
 

@@ -11,6 +11,5 @@
     GET  /openapi.json     describes /api and /v3
 
 `access` decides who may send which requests, `paths` allows `/` in the ids of groups, and `server`
-puts the routes together. `listening` opens the port, `thread` serves it from another thread, and
-`reference` generates docs/reference/http.md.
+puts the routes together. `listening` opens the port, and `thread` serves it from another thread.
 """

@@ -15,7 +15,6 @@ With pytest, the fixture `kafka` is such a cluster, and `async_kafka` the same f
     faults       the result of `Cluster.fault`
     application  the result of `Cluster.application`
     awaited      `AsyncCluster`, the same methods for coroutines
-    reference    generates docs/reference/testing.md
 """
 
 from klamm.harness.groups import Group, SharedRecord

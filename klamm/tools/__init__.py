@@ -23,7 +23,6 @@ Each tool is one module, which calls the functions of `klamm.admin`: `kafka-get-
     consuming           the code that the two console consumers share
     record_format       formats the records that the console consumers print
     offsets_format      formats the commits in __consumer_offsets
-    reference           generates docs/reference/kafka-commands.md
 
 Modules import their dependencies late, because a tool has to start within a third of a second of
 CPU time.

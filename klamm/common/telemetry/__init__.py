@@ -5,7 +5,6 @@
     http      GET /metrics  /livez  /readyz
 
     kafka_names  also exports metrics under the names that dashboards for Kafka use
-    reference    generates docs/reference/metrics.md
 
 The package does not depend on controllers or brokers. They pass functions that return the reasons
 why they are unhealthy.

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from typer.main import get_command
 
+from docgen.command_line import reference_markdown
 from klamm.cli.app import app
-from klamm.cli.reference import reference_markdown
 from tests.process.doc_pages import PAGES, blocks
 
 COMMAND = re.compile(

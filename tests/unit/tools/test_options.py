@@ -7,9 +7,10 @@ from importlib.metadata import entry_points
 
 import pytest
 
+from docgen.kafka_commands import parser_of
 from klamm.common.config.client import bootstrap_addresses
 from klamm.common.errors import StartError
-from klamm.tools import command, reference
+from klamm.tools import command
 from klamm.tools.options import ToolParser, is_set
 
 RESET = "--reset-offsets --group g --topic t --to-earliest --dry-run"
@@ -82,7 +83,7 @@ def test_an_option_has_an_effect_or_is_refused_or_warned_of(
     assert is_silent()
     silent = {
         option.removeprefix("--")
-        for action in reference.parser_of(entry)._actions
+        for action in parser_of(entry)._actions
         if (option := action.option_strings[0]) not in (*words, "--command-config")
         and is_silent(option, *_value(action))
     }

@@ -1,11 +1,7 @@
-"""Generates docs/reference/testing.md from the docstrings of `Cluster`'s methods.
-
-python -m klamm.testing.reference > docs/reference/testing.md
-"""
+"""Generates docs/reference/testing.md from the docstrings of `Cluster`'s methods."""
 
 import inspect
 import re
-import sys
 from collections.abc import Callable
 
 from klamm.testing.application import Application
@@ -98,7 +94,3 @@ def _markdown(paragraph: str) -> str:
     rows = re.findall(r"^    (\w+): ((?:.+\n?)(?:^     .+\n?)*)", items, re.MULTILINE)
     told = "".join(f"- `{name}`: {' '.join(text.split())}\n" for name, text in rows)
     return told if title == "Args:" else f"Raises:\n\n{told}"
-
-
-if __name__ == "__main__":
-    sys.stdout.write(reference_markdown())

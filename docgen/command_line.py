@@ -1,9 +1,5 @@
-"""Generates docs/reference/command-line.md.
+"""Generates docs/reference/command-line.md."""
 
-python -m klamm.cli.reference > docs/reference/command-line.md
-"""
-
-import sys
 from collections.abc import Iterator
 from typing import Any, get_args
 
@@ -132,7 +128,3 @@ def _row(option: Any) -> str:
     else:
         default = f"`{option.default}`"
     return f"| {names} | {default} | {option.help} |\n"
-
-
-if __name__ == "__main__":
-    sys.stdout.write(reference_markdown())

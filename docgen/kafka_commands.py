@@ -1,7 +1,4 @@
-"""Generates docs/reference/kafka-commands.md.
-
-python -m klamm.tools.reference > docs/reference/kafka-commands.md
-"""
+"""Generates docs/reference/kafka-commands.md."""
 
 import sys
 from argparse import Action, ArgumentParser
@@ -113,7 +110,3 @@ def _names(option: Action) -> str:
         return f"`{names}`"
     value = option.metavar or option.dest.upper()
     return f"`{names} [{value}]`" if option.nargs == "?" else f"`{names} {value}`"
-
-
-if __name__ == "__main__":
-    sys.stdout.write(reference_markdown())

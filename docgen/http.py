@@ -1,9 +1,5 @@
-"""Generates docs/reference/http.md from the API's OpenAPI description.
+"""Generates docs/reference/http.md from the API's OpenAPI description."""
 
-python -m klamm.http.reference > docs/reference/http.md
-"""
-
-import sys
 from typing import Any, cast
 
 from fastapi import FastAPI
@@ -79,7 +75,3 @@ def _fields(title: str, schema: dict[str, Any], schemas: dict[str, Any]) -> list
         for field, found in schemas[name]["properties"].items()
     ]
     return [f"{title}{' a list of' if is_list else ''}:\n", *rows, ""]
-
-
-if __name__ == "__main__":
-    sys.stdout.write(reference_markdown())

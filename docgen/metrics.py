@@ -1,9 +1,4 @@
-"""Generates docs/reference/metrics.md from the table of metrics.
-
-python -m klamm.common.telemetry.reference > docs/reference/metrics.md
-"""
-
-import sys
+"""Generates docs/reference/metrics.md from the table of metrics."""
 
 from klamm.common.telemetry.metrics import TABLE, Row
 
@@ -41,7 +36,3 @@ def reference_markdown() -> str:
 def _cells(row: Row) -> str:
     labels = ", ".join(f"`{label}`" for label in row.labels)
     return f"| `{row.name}` | {row.kind} | {labels} | {row.doc} | {row.kafka_name} |\n"
-
-
-if __name__ == "__main__":
-    sys.stdout.write(reference_markdown())
