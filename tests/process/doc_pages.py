@@ -13,7 +13,7 @@ Comments in the page, which readers do not see, say the rest:
     <!-- in another terminal -->            the next block runs in the background
     <!-- run: klamm up --detach -->         more commands
     <!-- until: klamm status -->            more commands, repeated until they succeed
-    <!-- long: it sends for an hour -->     `make sim` runs the page, `make test` does not
+    <!-- long: it sends for an hour -->     `make sim` runs the page, `make test-system` does not
     <!-- needs Docker -->                   tests/docker runs the rest of this section, as a script
                                             of its own
 """

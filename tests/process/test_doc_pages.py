@@ -16,7 +16,7 @@ import pytest
 from tests.deadline import PROCESSES_S
 from tests.process import doc_pages
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.system]
 
 COMMANDS = os.environ.get("COMMANDS") or str(Path(sys.executable).parent)
 
