@@ -1,6 +1,7 @@
 """What holds for all tests."""
 
 import gc
+import signal
 from collections.abc import Iterator
 
 import pytest
@@ -21,6 +22,12 @@ def pytest_configure() -> None:
     as rarely as a node."""
     descriptors.raise_limit()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
+    # A shell starts background jobs with SIGINT ignored, and `nohup` ignores SIGHUP. Tests send
+    # both to their children, which inherit an ignored signal, but not a handler.
+    if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, lambda *_: None)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
