@@ -23,8 +23,9 @@ def pause_s(began_s: float) -> float:
     return min(0.01 + (time.monotonic() - began_s) / 4, 0.25)
 
 
-def until(condition: Callable[[], object], what: str) -> None:
-    """Wait for a condition that depends on other processes, at most `PROCESSES_S`.
+def until(condition: Callable[[], object], what: str, every_s: float | None = None) -> None:
+    """Wait for a condition that depends on other processes, at most `PROCESSES_S`. It is checked
+    every `every_s` seconds; by default less and less often.
 
     Raises:
         TimeoutError: The condition was not true in time.
@@ -33,7 +34,7 @@ def until(condition: Callable[[], object], what: str) -> None:
     while not condition():
         if time.monotonic() >= began_s + PROCESSES_S:
             raise TimeoutError(f"timed out waiting for {what}")
-        never.wait(pause_s(began_s))
+        never.wait(every_s or pause_s(began_s))
 
 
 async def wait_until(condition: Callable[[], object]) -> None:

@@ -116,9 +116,7 @@ def test_records_are_produced_and_consumed(terminal: Terminal) -> None:
         "consume", "letters", "--from-beginning", "-n", "100", "--key-separator", ":"
     ).stdout
     assert sorted(read.splitlines()) == sorted(lines.splitlines())
-    some = terminal.type(
-        "consume", "letters", "--from-beginning", "--timeout", "2", "-o", "json"
-    ).stdout
+    some = terminal.type("consume", "letters", "--from-beginning", "-n", "100", "-o", "json").stdout
     records = [json.loads(line) for line in some.splitlines()]
     assert {record["value"] for record in records} == {f"value {number}" for number in range(100)}
     assert "UNKNOWN_TOPIC" in terminal.type("consume", "nowhere", status=1).stderr

@@ -8,8 +8,8 @@ import re
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import httpx
@@ -26,6 +26,7 @@ from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.select import Select
 
 from klamm.cluster import cluster_file
+from tests import deadline
 from tests.deadline import PROCESSES_S
 from tests.process.commands import klamm
 
@@ -77,15 +78,14 @@ def page(console: str, tmp_path: Path) -> Iterator[webdriver.Chrome]:
 
 
 def until(condition: Callable[[], object], what: str) -> None:
-    deadline_s = time.monotonic() + PROCESSES_S
-    while True:
-        try:
-            if condition():
-                return
-        except (StaleElementReferenceException, ElementNotInteractableException):
-            pass  # The page has just replaced the button, or does not show it yet.
-        if time.monotonic() >= deadline_s:
-            raise TimeoutError(what)
+    """`deadline.until`, for a page that may have just replaced a button, or not show it yet."""
+
+    def holds() -> object:
+        with suppress(StaleElementReferenceException, ElementNotInteractableException):
+            return condition()
+        return False
+
+    deadline.until(holds, what)
 
 
 def text(page: webdriver.Chrome, name: str) -> str:

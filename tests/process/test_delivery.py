@@ -7,14 +7,13 @@ at most once     it commits, then processes the record: some are lost, none is p
 import json
 import subprocess
 import sys
-import threading
-import time
+from functools import partial
 from pathlib import Path
 
 import pytest
 from confluent_kafka import Producer
 
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 from tests.process.running import Running
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
@@ -54,6 +53,11 @@ def handled(path: Path) -> list[int]:
     return [int(word) for word in path.read_text().split()] if path.exists() else []
 
 
+def has_reached(application: subprocess.Popen[bytes], path: Path, count: int) -> bool:
+    assert application.poll() is None, "the application has ended by itself"
+    return max(handled(path), default=0) >= count - 1
+
+
 @pytest.mark.parametrize("commits_first", [False, True], ids=["at least once", "at most once"])
 def test_what_a_killed_application_processes_again(
     cluster: Running, commits_first: bool, tmp_path: Path
@@ -67,12 +71,8 @@ def test_what_a_killed_application_processes_again(
     arguments = (json.dumps(cluster.client_settings), topic, str(path), str(commits_first))
     for life in range(KILLS + 1):
         application = subprocess.Popen([sys.executable, "-c", APPLICATION, *arguments])
-        deadline_s = time.monotonic() + PROCESSES_S
         goal = (life + 1) * RECORDS // (KILLS + 1) if life < KILLS else RECORDS
-        while max(handled(path), default=0) < goal - 1:
-            assert time.monotonic() < deadline_s, f"{len(handled(path))} handled, not {goal}"
-            assert application.poll() is None, "the application has ended by itself"
-            threading.Event().wait(PAUSE_S)
+        until(partial(has_reached, application, path, goal), f"record {goal}", every_s=PAUSE_S)
         application.kill()
         application.wait()
     values = handled(path)

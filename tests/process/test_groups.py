@@ -1,8 +1,6 @@
 """Consumer groups of real clients, while their coordinators are killed."""
 
 import asyncio
-import time
-from collections.abc import Callable
 
 import aiokafka
 import confluent_kafka
@@ -13,7 +11,7 @@ from confluent_kafka.admin import AdminClient
 
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
 from tests.process.running import Running
 
@@ -51,12 +49,6 @@ def consumer(cluster: Running, group: str, topic: str, protocol: str = "classic"
     )
     made.subscribe([topic])
     return made
-
-
-def until(condition: Callable[[], bool], what: str) -> None:
-    deadline_s = time.monotonic() + PROCESSES_S
-    while not condition():
-        assert time.monotonic() < deadline_s, what
 
 
 @PROTOCOLS

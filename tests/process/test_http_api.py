@@ -1,15 +1,17 @@
 """The API of `klamm up --http`: a test in any language can do what the pytest fixture can."""
 
+import json
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import httpx
 import pytest
 from confluent_kafka.admin import AdminClient
 
 from tests.deadline import PROCESSES_S
-from tests.process.commands import klamm
+from tests.process.commands import kafka_command, klamm
 
 pytestmark = pytest.mark.process
 
@@ -43,9 +45,17 @@ def api(http: httpx.Client, directory: str) -> httpx.Client:
 
 
 def values(directory: str) -> list[str]:
-    return klamm("consume", "orders", "--from-beginning", "--timeout", "2", "--dir", directory)[
-        1
-    ].split()
+    """The records of `orders`. Its offsets say how many to wait for."""
+    servers = json.loads(Path(directory, "cluster.json").read_text())["brokers"][0]["kafka"]
+    offsets = ("kafka-get-offsets", "--bootstrap-server", servers, "--topic", "orders", "--time")
+    start, end = (
+        sum(int(line.rpartition(":")[2]) for line in kafka_command(*offsets, which).split())
+        for which in ("earliest", "latest")
+    )
+    if start == end:
+        return []
+    words = ("consume", "orders", "--from-beginning", "-n", str(end - start), "--dir", directory)
+    return klamm(*words)[1].split()
 
 
 def test_a_lost_response_does_not_store_a_record_twice(api: httpx.Client, directory: str) -> None:

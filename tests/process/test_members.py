@@ -31,8 +31,6 @@ from tests.process.running import ask_page, free_address
 pytestmark = pytest.mark.process
 
 CALL_MS = 30_000
-PAUSE_S = 0.05
-"""Pause between two checks of a condition."""
 
 
 class Quorum:
@@ -43,7 +41,6 @@ class Quorum:
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.addresses: dict[int, str] = {}
         self.cluster_id = "orders"
-        self._never = threading.Event()
 
     def klamm(self, *words: str, fails: bool = False, typed: str = "") -> str:
         """Run a command. Returns its output."""
@@ -116,15 +113,15 @@ class Quorum:
         """The quorum according to its leader. Waits for one."""
         controllers = ",".join(self.addresses.values())
         words = ("quorum", "describe", "-o", "json", "--controller", controllers)
-        deadline = time.monotonic() + PROCESSES_S
-        while True:
-            status, told = self._run(*words)
-            if status == 0:
-                described: dict[str, Any] = json.loads(told)
-                return described
-            if time.monotonic() >= deadline:
-                raise TimeoutError(f"timed out waiting for a leader: {told}")
-            self._never.wait(PAUSE_S)
+        results: list[tuple[int, str]] = []
+
+        def has_leader() -> bool:
+            results.append(self._run(*words))
+            return results[-1][0] == 0
+
+        until(has_leader, "a leader")
+        described: dict[str, Any] = json.loads(results[-1][1])
+        return described
 
     def voters(self) -> list[int]:
         return [voter["id"] for voter in self.describe()["current_voters"]]

@@ -8,12 +8,11 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from threading import Event
 
 import pytest
 
 from klamm.cli.app import INTERRUPTED
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 
 pytestmark = pytest.mark.process
 
@@ -146,9 +145,7 @@ def test_an_interruption_while_the_cluster_starts_is_quiet(tmp_path: Path) -> No
         stderr=subprocess.PIPE,
         text=True,
     ) as process:
-        while not list(tmp_path.glob("klamm-*/cluster.json")):
-            assert process.poll() is None
-            Event().wait(0.01)
+        until(lambda: any(tmp_path.glob("klamm-*/cluster.json")), "the cluster", every_s=0.01)
         process.send_signal(signal.SIGINT)
         told, complaint = process.communicate(timeout=PROCESSES_S)
     assert (process.returncode, told, complaint) == (INTERRUPTED, "", "")

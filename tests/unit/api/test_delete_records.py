@@ -17,7 +17,7 @@ from klamm.common.protocol.messages.delete_records import (
     DeleteRecordsRequest,
     DeleteRecordsTopic,
 )
-from tests.deadline import DEADLINE_MS, DEADLINE_S
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.api.worlds import (
     EPOCHS,
     ME,
@@ -84,8 +84,7 @@ async def test_the_new_log_start_is_on_the_disk_when_the_client_gets_its_answer(
     running = asyncio.create_task(replicas.manager.run())
     record = tmp_path / LOG_STARTS
     async with asyncio.timeout(DEADLINE_S):
-        while not (tmp_path / HIGH_WATERMARKS).exists():
-            await asyncio.sleep(0.001)
+        await wait_until(lambda: (tmp_path / HIGH_WATERMARKS).exists())
         await delete(replicas, 2)
     assert f"{TOPIC} 0 2" in record.read_text()
     running.cancel()

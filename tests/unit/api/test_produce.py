@@ -34,7 +34,7 @@ from klamm.common.protocol.messages.produce import (
     ProduceResponse,
     TopicProduceData,
 )
-from tests.deadline import DEADLINE_S
+from tests.deadline import wait_until
 from tests.unit.api.worlds import (
     EPOCHS,
     ME,
@@ -327,9 +327,7 @@ async def test_records_with_acks_0_are_appended_though_the_client_has_disconnect
     asyncio.ensure_future(send(replicas, request(keyed(20_000), acks=0))).cancel()
     partition = replicas.manager.partition(TOPIC, 0)
     assert partition is not None
-    async with asyncio.timeout(DEADLINE_S):
-        while partition.log.end_offset < 20_000:
-            await asyncio.sleep(0.001)
+    await wait_until(lambda: partition.log.end_offset >= 20000)
 
 
 def keyed(count: int) -> memoryview:

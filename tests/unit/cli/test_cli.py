@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import sys
+from itertools import repeat
 from pathlib import Path
 from uuid import UUID
 
@@ -429,3 +430,12 @@ def test_stored_credentials_are_not_shown() -> None:
         "iterations": 4_096,
         **dict.fromkeys(kept, "[hidden]"),
     }
+
+
+def test_consume_ends_when_no_record_has_come_for_its_timeout(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("klamm.cli.target.bootstrap_servers", lambda *_: "localhost:9")
+    monkeypatch.setattr("klamm.admin.kafka.consume", lambda *_, **__: repeat(None))
+    assert run(["consume", "orders", "--bootstrap-server", "localhost:9", "--timeout", "0.1"]) == 0
+    assert capsys.readouterr().out == ""

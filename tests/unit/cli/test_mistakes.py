@@ -15,6 +15,7 @@ from klamm.cli import tour_script
 from klamm.cli.app import run
 from klamm.cluster import state
 from klamm.common.errors import CommandError, CommitUnknownError
+from tests.deadline import DEADLINE_S
 from tests.unit.cli.fake_controllers import FakeControllers
 
 MOCKED: dict[str, Any] = {"test.mock.num.brokers": 1}
@@ -102,9 +103,9 @@ def test_an_unknown_topic(monkeypatch: pytest.MonkeyPatch) -> None:
     sentence = "There is no topic nosuch .*Create it with `klamm topics create nosuch`"
     monkeypatch.setattr(kafka, "POLL_S", 0.01)
     with pytest.raises(CommandError, match=sentence):
-        kafka.produce(config, "nosuch", [(None, b"value")], None, 20)
+        kafka.produce(config, "nosuch", [(None, b"value")], None, DEADLINE_S)
     with pytest.raises(CommandError, match=sentence):
-        next(kafka.consume(config, "nosuch", None, from_beginning=True, timeout_s=20))
+        next(kafka.consume(config, "nosuch", None, from_beginning=True, timeout_s=DEADLINE_S))
 
 
 def test_the_message_says_that_a_change_may_have_happened(

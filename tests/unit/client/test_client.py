@@ -25,7 +25,7 @@ from klamm.common.rpc.status import BadRequestError, HintedNotControllerError
 from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.controller_pb2 import AllocateProducerIdsRequest, SessionRequest
 from klamm.v1.metadata_pb2 import DescribeClusterRequest
-from tests.deadline import DEADLINE_MS
+from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.client.fakes import FakeController, Leadership, three_controllers
 
 World = tuple[Leadership, dict[int, FakeController], ControllerClient]
@@ -156,8 +156,7 @@ async def test_the_client_waits_for_the_next_leader_instead_of_polling(world: Wo
     change = asyncio.create_task(
         client.allocate_producer_ids(AllocateProducerIdsRequest(), DEADLINE_MS)
     )
-    while controllers[2].calls.count("FindController") < 2:
-        await asyncio.sleep(0.001)
+    await wait_until(lambda: controllers[2].calls.count("FindController") >= 2)
     asked = controllers[2].calls.count("FindController")
     quorum.elect(2)
     await change
@@ -181,8 +180,7 @@ async def test_a_change_is_repeated_after_a_definite_error(
     controllers[1].failures = [failure]
     quorum.epoch = Epoch(1)
     change = asyncio.create_task(client.create_topics(CreateTopicsRequest(), DEADLINE_MS))
-    while not controllers[1].calls.count("CreateTopics"):
-        await asyncio.sleep(0.001)
+    await wait_until(lambda: controllers[1].calls.count("CreateTopics"))
     quorum.elect(1)
     await change
     assert controllers[1].calls.count("CreateTopics") == 2
@@ -220,8 +218,7 @@ async def test_after_a_lost_response_the_outcome_is_unknown(world: World) -> Non
     quorum.elect(1)
     controllers[1].hang.clear()
     change = asyncio.create_task(client.create_topics(CreateTopicsRequest(), DEADLINE_MS))
-    while not controllers[1].calls.count("CreateTopics"):
-        await asyncio.sleep(0.001)
+    await wait_until(lambda: controllers[1].calls.count("CreateTopics"))
     await controllers[1].server.stop(grace_ms=0)
     with pytest.raises(CommitUnknownError, match="may have happened"):
         await change
@@ -246,8 +243,7 @@ async def test_the_client_leaves_a_paused_leader_when_another_is_elected(
     call = asyncio.create_task(
         client.allocate_producer_ids(AllocateProducerIdsRequest(), DEADLINE_MS)
     )
-    while not controllers[1].calls.count("AllocateProducerIds"):
-        await asyncio.sleep(0.001)
+    await wait_until(lambda: controllers[1].calls.count("AllocateProducerIds"))
     quorum.elect(2)
     if told:
         client.controllers.learn_leader(NodeId(2), quorum.epoch)

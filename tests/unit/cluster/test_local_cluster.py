@@ -16,6 +16,7 @@ from klamm.cluster.layout import NodeLayout, controller_name
 from klamm.cluster.node_process import NodeCommand, NodeProcess
 from klamm.cluster.ports import PortLocks
 from klamm.common.errors import CommandError, StartError
+from tests.deadline import DEADLINE_S
 
 pytestmark = pytest.mark.slow  # Each test starts processes.
 
@@ -70,7 +71,7 @@ async def test_a_node_that_ends_by_itself_is_noticed(
     async def noticed() -> bool:
         return pids(directory)["broker-2"] is None
 
-    await cluster.until(noticed, "cluster.json to say so", timeout_s=5)
+    await cluster.until(noticed, "cluster.json to say so", timeout_s=DEADLINE_S)
     assert not cluster.node("broker-2").running
 
 

@@ -11,7 +11,7 @@ from broker.replica.isr import IsrAnswer, IsrChange, IsrMember
 from klamm.common.errors import ApiError, ErrorCode, UnreachableError
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId
 from klamm.v1 import controller_pb2 as pb
-from tests.deadline import DEADLINE_S
+from tests.deadline import wait_until
 
 TOPIC = TopicId(UUID(int=1))
 
@@ -61,9 +61,7 @@ class ProposingLeader:
         self.alter_partition.submit(TOPIC, partition, change(partition), answers.append)
 
     async def all_answered(self, rounds: int = 1) -> None:
-        async with asyncio.timeout(DEADLINE_S):
-            while not all(len(answer) >= rounds for answer in self.answers.values()):
-                await asyncio.sleep(0.001)
+        await wait_until(lambda: all(len(answer) >= rounds for answer in self.answers.values()))
 
 
 def change(partition: int) -> IsrChange:

@@ -23,7 +23,7 @@ from klamm.common.log.record_batch import read_records
 from klamm.common.protocol import codec, header
 from klamm.common.protocol.api import ApiKey
 from klamm.v1 import admin_pb2 as pb
-from tests.deadline import DEADLINE_MS, DEADLINE_S
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.api.worlds import batch as producers_batch
 from tests.unit.api_admin.asking import message
 from tests.unit.api_admin.one_broker import OneBroker, RawClient
@@ -325,6 +325,4 @@ async def test_a_fetch_session_does_not_hide_partitions(world: FaultyBroker) -> 
 
 
 async def reached(fault: InjectedFault, hits: int) -> None:
-    async with asyncio.timeout(DEADLINE_S):
-        while fault.hits < hits:
-            await asyncio.sleep(0.001)
+    await wait_until(lambda: fault.hits >= hits)

@@ -13,7 +13,7 @@ from broker.listener.listeners import Listeners
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import StartError
 from klamm.common.net import descriptors
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.listener.live import (
     COORDINATOR,
     VERSION,
@@ -136,8 +136,7 @@ async def test_a_client_that_reads_no_responses_takes_limited_memory_and_is_disc
         client.writer.transport.pause_reading()  # type: ignore[attr-defined]
         frame = client.frame(COORDINATOR, VERSION, ask("more"))
         client.writer.write(frame * 5_000)
-        while it.count:
-            await asyncio.sleep(0.01)
+        await wait_until(lambda: not it.count)
         # The buffers of the sockets and of the broker, but not the 150 MB that were requested.
         assert handled * len(big) < UNSENT_BYTES_MAX + 16_000_000
 

@@ -4,7 +4,6 @@ import asyncio
 import hashlib
 import socket
 import ssl
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -18,7 +17,7 @@ from klamm.cluster.certificate_authority import Authority
 from klamm.common.protocol import codec, header
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
-from tests.deadline import DEADLINE_S
+from tests.deadline import wait_until
 from tests.unit.listener.live import COORDINATOR, VERSION, answer, ask, connect, listening
 from tests.unit.listener.test_before_authentication import KEYS, log_in
 
@@ -126,7 +125,7 @@ async def test_requests_before_the_end_of_a_tls_connection_are_handled(
         busy = [await connect(listeners) for _ in range(5)]
         for busy_client in busy:
             busy_client.writer.write(frame("busy") * 10_000)
-        await wait_for(lambda: len(seen) > 100)
+        await wait_until(lambda: len(seen) > 100)
         # Written together, so that they are read together.
         body = codec.encode_request(ApiKey.DELETE_GROUPS, 0, DeleteGroupsRequest())
         changed = header.request_frame(ApiKey.DELETE_GROUPS, 0, 1, "test", body)
@@ -134,7 +133,7 @@ async def test_requests_before_the_end_of_a_tls_connection_are_handled(
         client.setblocking(False)
         with suppress(ssl.SSLWantReadError):
             client.unwrap()
-        await wait_for(lambda: listeners.count == len(busy))
+        await wait_until(lambda: listeners.count == len(busy))
         client.close()
         assert [name for name in seen if name != "busy"] == sent
         for busy_client in busy:
@@ -144,9 +143,3 @@ async def test_requests_before_the_end_of_a_tls_connection_are_handled(
 def frame(key: str) -> bytes:
     body = codec.encode_request(COORDINATOR, VERSION, ask(key))
     return b"".join(header.request_frame(COORDINATOR, VERSION, 1, "test", body))
-
-
-async def wait_for(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(DEADLINE_S):
-        while not condition():
-            await asyncio.sleep(0)

@@ -148,7 +148,7 @@ class Member:
             cluster_id=CLUSTER,
             metadata_log_dir=self.directory,
             segment_bytes=self.segment_bytes,
-            request_timeout_ms=500,
+            request_timeout_ms=PATIENT_MS if self.fetch_timeout_ms == PATIENT_MS else 500,
         )
 
     def open(self, ports: dict[NodeId, int], disk: int = 0) -> Quorum:

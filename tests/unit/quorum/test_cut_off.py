@@ -1,7 +1,6 @@
 """A controller gives no leases while the other voters are lost, and only then."""
 
 import asyncio
-from collections.abc import Callable
 from functools import partial
 from uuid import UUID
 
@@ -15,13 +14,7 @@ from klamm.common.ids import DirectoryId, NodeId
 from klamm.common.metadata.records import Endpoint
 from klamm.common.rpc import liveness
 from klamm.v1.controller_pb2_grpc import add_LivenessServiceServicer_to_server
-from tests.deadline import DEADLINE_S
-
-
-async def wait_until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(DEADLINE_S):
-        while not condition():
-            await asyncio.sleep(0.005)
+from tests.deadline import wait_until
 
 
 async def test_voters_that_respond_without_pings_are_not_lost(

@@ -17,7 +17,7 @@ from klamm.common.log.records import NewRecord
 from klamm.common.rpc.channel import open_channel
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
-from tests.deadline import DEADLINE_MS, DEADLINE_S
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.quorum.nodes import CLUSTER, Member, VoterChanges, members
 
 
@@ -238,9 +238,7 @@ async def test_only_the_leader_answers_read_index(tmp_path: Path) -> None:
         async with calling(active) as stub:
             answer = await stub.ReadIndex(pb.ReadIndexRequest(caller=caller()))
             assert (answer.error, answer.offset) == (pb.QUORUM_ERROR_UNSPECIFIED, end)
-        async with asyncio.timeout(DEADLINE_S):
-            while standby.node.leader != active.node_id:
-                await asyncio.sleep(0.001)
+        await wait_until(lambda: standby.node.leader == active.node_id)
         async with calling(standby) as stub:
             answer = await stub.ReadIndex(pb.ReadIndexRequest(caller=caller()))
             assert answer.error == pb.QUORUM_ERROR_NOT_LEADER_OR_FOLLOWER

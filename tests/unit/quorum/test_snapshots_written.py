@@ -23,7 +23,7 @@ from klamm.common.log.snapshot import PartFile, format_name
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import Cause, MetadataRecord
 from klamm.common.telemetry import metrics
-from tests.deadline import DEADLINE_MS, DEADLINE_S
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.metadata.histories import history
 from tests.unit.quorum.nodes import Member
@@ -77,9 +77,7 @@ def parts(directory: Path) -> list[Path]:
 
 
 async def held(it: SingleVoter, count: int) -> None:
-    async with asyncio.timeout(DEADLINE_S):
-        while len(it.node.snapshots) != count:
-            await asyncio.sleep(0.001)
+    await wait_until(lambda: len(it.node.snapshots) == count)
 
 
 async def test_after_a_restart_the_state_comes_from_the_snapshot(tmp_path: Path) -> None:
@@ -204,9 +202,7 @@ async def test_a_snapshot_that_was_damaged_on_the_disk_is_replaced(
         downloads = it.node._service.downloads
         assert await downloads.is_sound(first, it.node.snapshots)
         path = flip(tmp_path, first)
-        async with asyncio.timeout(DEADLINE_S):
-            while it.node.damaged_snapshots != {first}:
-                await asyncio.sleep(0.001)
+        await wait_until(lambda: it.node.damaged_snapshots == {first})
         assert metrics.RAFT_LOG_DAMAGE._value.get() == before + 1, (
             "the damage was reported more than once"
         )

@@ -1,6 +1,5 @@
 """A wrong host name in `controller.quorum.voters` is reported."""
 
-import asyncio
 from uuid import UUID
 
 import pytest
@@ -9,7 +8,7 @@ from controller.quorum.wire import peers
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.ids import DirectoryId, NodeId
 from klamm.common.metadata.records import Endpoint
-from tests.deadline import DEADLINE_S
+from tests.deadline import wait_until
 
 UNKNOWN = "x" * 64
 """Longer than a host name can be, so that no name server is asked."""
@@ -23,9 +22,7 @@ async def test_a_voter_whose_host_does_not_resolve_is_named(
     others = peers.GrpcPeers(me=me, cluster_id="c", request_timeout_ms=1_000)
     endpoint = Endpoint(name="CONTROLLER", host=UNKNOWN, port=9093)
     others.use(VoterSet((Voter(node_id=NodeId(2), endpoint=endpoint),)))
-    async with asyncio.timeout(DEADLINE_S):
-        while "cannot connect to a controller" not in caplog.text:
-            await asyncio.sleep(0.01)
+    await wait_until(lambda: "cannot connect to a controller" in caplog.text)
     await others.close()
     (said,) = [record for record in caplog.records if "cannot connect" in record.message]
     assert UNKNOWN in str(said.__dict__)

@@ -27,7 +27,7 @@ from klamm.common.clock import SystemClock
 from klamm.common.errors import ApiError, ErrorCode, NotControllerError
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
 from klamm.common.metadata.records import Endpoint
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.quorum.nodes import Member, VoterChanges, members, place
 
 pytestmark = pytest.mark.slow  # Each test waits for elections between real nodes.
@@ -114,9 +114,7 @@ async def test_a_change_takes_effect_at_once_and_returns_after_its_commit(
         gone = next(member.node_id for member in group.all if member is not active)
         asked = RemoveVoter(key=ReplicaKey(node_id=gone))
         change = asyncio.create_task(changes(active).change(asked, LONG_MS))
-        async with asyncio.timeout(DEADLINE_S):
-            while gone in active.node.voters.ids:
-                await asyncio.sleep(0.001)
+        await wait_until(lambda: gone not in active.node.voters.ids)
         await asyncio.wait([change], timeout=NOT_LONG_MS / 1_000)
         assert not change.done(), "the call returned before the commit"
         committed.set()

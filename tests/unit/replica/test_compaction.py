@@ -17,7 +17,7 @@ from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import build_batch, iter_batches, read_records
 from klamm.common.log.records import NewRecord
-from tests.deadline import DEADLINE_S
+from tests.deadline import wait_until
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.api.worlds import ME, TOPIC, TWO, Replicas, partition_image
 
@@ -176,9 +176,7 @@ async def test_the_time_between_compactions_can_change_meanwhile(
     periodic = Compaction([world.partition], config, clock, world.storage)
     task = asyncio.create_task(periodic.run())
     config.dynamic.update({"log.cleaner.backoff.ms": "1"})
-    async with asyncio.timeout(DEADLINE_S):
-        while world.storage.read_cleaned(NAME) is None:
-            await asyncio.sleep(0.001)
+    await wait_until(lambda: world.storage.read_cleaned(NAME) is not None)
     task.cancel()
 
 

@@ -15,6 +15,7 @@ from klamm.common.errors import ApiError, ErrorCode, StorageError
 from klamm.common.ids import NO_NODE, NodeId, Offset, TopicPartition
 from klamm.common.log.files import SystemFiles
 from klamm.common.log.record_batch import LENGTH_END, MAGIC_AT
+from tests.deadline import wait_until
 from tests.unit.api.worlds import EPOCHS, ME, THREE, TOPIC, TWO, Replicas, partition_image
 from tests.unit.replica.test_manager import OTHER_ID, append, partition, restarted, started
 
@@ -322,9 +323,7 @@ async def test_a_leader_without_a_directory_asks_for_another_one(tmp_path: Path)
     replicas.publish(partition_image())
     replicas.losses.reported.clear()  # A new replica has nothing.
     running = asyncio.create_task(replicas.manager.run())
-    async with asyncio.timeout(10):
-        while not replicas.losses.reported:
-            await asyncio.sleep(0.001)
+    await wait_until(lambda: replicas.losses.reported)
     running.cancel()
     with suppress(asyncio.CancelledError):
         await running

@@ -9,8 +9,8 @@ from broker.replica.fenced import JUST_FENCED_MS
 from broker.replica.link import Link
 from broker.replica.manager import SUSPICION_MS_MAX
 from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
+from tests.deadline import wait_until
 from tests.unit.api.worlds import EPOCHS, ME, TWO, Replicas, partition_image
-from tests.unit.replica.test_manager import until
 
 
 class BreakingLink:
@@ -57,7 +57,7 @@ async def test_a_broker_is_suspected_after_a_broken_connection_until_it_is_fence
     replicas, link, running = await following_two(tmp_path)
     assert not replicas.manager.suspects()
     link.breaks.set()
-    await until(replicas.manager.suspects)
+    await wait_until(replicas.manager.suspects)
     fence(replicas)
     assert not replicas.manager.suspects(), "the controllers have fenced the broker"
     running.cancel()
@@ -67,7 +67,7 @@ async def test_a_broker_is_suspected_after_a_broken_connection_until_it_is_fence
 async def test_a_suspicion_ends_after_some_time(tmp_path: Path) -> None:
     replicas, link, running = await following_two(tmp_path)
     link.breaks.set()
-    await until(replicas.manager.suspects)
+    await wait_until(replicas.manager.suspects)
     replicas.clock.now_ms += SUSPICION_MS_MAX + 1
     assert not replicas.manager.suspects(), "only the connection was broken"
     running.cancel()

@@ -24,7 +24,7 @@ from klamm.common.protocol.messages.fetch import (
     PartitionData,
 )
 from tests.clock import FakeClock
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.api.worlds import EPOCHS, ME, TOPIC, TWO, Replicas, batch, context, partition_image
 
 
@@ -150,11 +150,11 @@ async def test_idle_partitions_are_sent_only_once(tmp_path: Path) -> None:
     # has last fetched under the former epoch.
     epochs.append(EPOCHS[TWO] + 1)
     count = len(asked)
-    async with asyncio.timeout(DEADLINE_S):
-        while not any(
+    await wait_until(
+        lambda: any(
             len(topic.partitions) == 50 for request in asked[count:] for topic in request.topics
-        ):
-            await asyncio.sleep(0.001)
+        )
+    )
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 

@@ -1,7 +1,7 @@
 """The replica manager: from metadata to leaders and followers, and over restarts of the broker."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -20,7 +20,7 @@ from klamm.common.metadata.records import ResourceType
 from klamm.common.persistent_map import Map
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
-from tests.deadline import DEADLINE_MS, DEADLINE_S
+from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.api.worlds import (
     EPOCHS,
     ME,
@@ -187,9 +187,7 @@ class TestRestart:
     async def test_the_previous_broker_epoch_is_known(self, replicas: Replicas) -> None:
         replicas.publish(partition_image(replicas=(ME,)))
         running = asyncio.create_task(replicas.manager.run())
-        async with asyncio.timeout(DEADLINE_S):
-            while not (replicas.directory / "broker-epoch").exists():
-                await asyncio.sleep(0.01)
+        await wait_until(lambda: (replicas.directory / "broker-epoch").exists())
         running.cancel()
         await asyncio.wait([running])
         again = await started(replicas)
@@ -296,12 +294,6 @@ async def two_brokers(tmp_path: Path, **keys: str) -> AsyncIterator[tuple[Replic
                 await task
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(DEADLINE_S):
-        while not condition():
-            await asyncio.sleep(0)
-
-
 def lead(both: tuple[Replicas, Replicas], leader: NodeId, epoch: int, *partitions: int) -> None:
     for one_replicas in both:
         one_replicas.publish(
@@ -324,10 +316,10 @@ class TestReplication:
             one, two = both
             lead(both, ME, 1)
             append(one, b"a", b"b")
-            await until(lambda: partition(one).high_watermark == 2)
+            await wait_until(lambda: partition(one).high_watermark == 2)
             assert partition(two).log.end_offset == 2
             append(one, b"c")
-            await until(lambda: partition(two).high_watermark >= 2)
+            await wait_until(lambda: partition(two).high_watermark >= 2)
 
     async def test_a_new_partition_is_fetched_at_once(self, tmp_path: Path) -> None:
         long_ms = str(10 * DEADLINE_MS)
@@ -335,10 +327,10 @@ class TestReplication:
         async with two_brokers(tmp_path, **keys) as both:
             one, _ = both
             lead(both, ME, 1, 0)
-            await until(lambda: one.manager.purgatory.fetches == 1)
+            await wait_until(lambda: one.manager.purgatory.fetches == 1)
             lead(both, ME, 1, 0, 1)
             partition(one, 1).append_as_leader(batch(b"x"), needs_in_sync=True)
-            await until(lambda: partition(one, 1).high_watermark == 1)
+            await wait_until(lambda: partition(one, 1).high_watermark == 1)
 
     async def test_a_leader_that_does_not_know_its_role_yet_is_asked_again_soon(
         self, tmp_path: Path
@@ -350,7 +342,7 @@ class TestReplication:
             one.publish(partition_image(leader=ME, replicas=(ME, TWO)))
             append(one, b"a")
             two.clock.now_ms += 5
-            await until(lambda: partition(one).high_watermark == 1)
+            await wait_until(lambda: partition(one).high_watermark == 1)
 
     async def test_a_former_leader_truncates_records_that_no_other_replica_has(
         self, tmp_path: Path
@@ -359,7 +351,7 @@ class TestReplication:
             one, two = both
             lead(both, ME, 1)
             append(one, b"a")
-            await until(lambda: partition(one).high_watermark == 1)
+            await wait_until(lambda: partition(one).high_watermark == 1)
             # TWO leads, but ONE does not know it yet.
             image = partition_image(
                 leader=TWO, leader_epoch=2, partition_epoch=2, replicas=(ME, TWO)
@@ -368,7 +360,7 @@ class TestReplication:
             append(one, b"lost", producer_id=9, producer_epoch=0, base_sequence=0)
             append(two, b"kept")
             one.publish(image)
-            await until(lambda: partition(two).high_watermark == 2)
+            await wait_until(lambda: partition(two).high_watermark == 2)
             assert partition(one).log.epochs == partition(two).log.epochs
             assert partition(one).log.epochs.last_epoch == 2
             assert 9 not in partition(one).producers.table, (
@@ -379,10 +371,10 @@ class TestReplication:
         async with two_brokers(tmp_path) as both:
             one, two = both
             lead(both, ME, 1)
-            await until(lambda: one.manager.purgatory.fetches == 1)
+            await wait_until(lambda: one.manager.purgatory.fetches == 1)
             two.publish(partition_image(leader=NO_NODE, leader_epoch=2, replicas=(ME, TWO)))
             append(one, b"a")
-            await until(lambda: one.manager.purgatory.fetches == 0)
+            await wait_until(lambda: one.manager.purgatory.fetches == 0)
             one.clock.now_ms += 60_000
             partition(one).on_time_passed(one.clock.now_ms)
             ((change, answered),) = one.proposals.asked
@@ -399,7 +391,7 @@ class TestReplication:
                     leader=ME, leader_epoch=3, partition_epoch=3, replicas=(ME, TWO), isr=(ME,)
                 )
             )
-            await until(lambda: len(one.proposals.asked) == 2)
+            await wait_until(lambda: len(one.proposals.asked) == 2)
             assert one.proposals.asked[1][0].isr == (ME, TWO)
             assert one.proposals.asked[1][0].members[1].broker_epoch == EPOCHS[TWO]
 
@@ -417,11 +409,11 @@ class TestReplication:
             one.image = replace(one.image, brokers=brokers.set(TWO, fenced))
             one.publish(image)
             two.publish(image)
-            await until(lambda: one.manager.purgatory.fetches == 1)
+            await wait_until(lambda: one.manager.purgatory.fetches == 1)
             assert not one.proposals.asked
             one.image = replace(one.image, brokers=brokers)
             one.publish(image)
-            await until(lambda: bool(one.proposals.asked))
+            await wait_until(lambda: bool(one.proposals.asked))
             assert one.proposals.asked[0][0].isr == (ME, TWO)
 
 
@@ -477,5 +469,5 @@ async def test_producers_expire_after_the_time_that_is_set_now(replicas: Replica
     replicas.config.dynamic.update({"producer.id.expiration.ms": "1"})
     await asyncio.sleep(0)
     replicas.clock.now_ms += maintenance.EXPIRE_PRODUCERS_MS
-    await until(lambda: not held.producers.table)
+    await wait_until(lambda: not held.producers.table)
     ticking.cancel()

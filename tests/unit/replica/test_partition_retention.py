@@ -18,7 +18,7 @@ from broker.replica.retention import SegmentSummary, expired_before
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset, TopicId
 from klamm.common.log.index import NO_TIMESTAMP
-from tests.deadline import DEADLINE_S
+from tests.deadline import wait_until
 from tests.unit.api.worlds import ME, TWO, Replicas, batch, partition_image
 from tests.unit.replica.test_manager import OTHER_ID, partition, restarted
 
@@ -124,9 +124,7 @@ async def test_expired_segments_that_cannot_be_deleted_take_only_the_partition_o
     expiring = asyncio.create_task(
         maintenance.expire_all([held], interval_ms=1, context=held._context)
     )
-    async with asyncio.timeout(DEADLINE_S):
-        while held.usable:
-            await asyncio.sleep(0.001)
+    await wait_until(lambda: not held.usable)
     assert not expiring.done()
     expiring.cancel()
     assert files(replicas) == [0, 1, 2]

@@ -22,7 +22,7 @@ from klamm.common.ids import Epoch, Offset, TopicPartition
 from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
 from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.common.log.record_batch import assign_offsets
-from tests.deadline import DEADLINE_S
+from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image
 from tests.unit.replica.test_manager import append, partition, restarted, started
@@ -83,9 +83,7 @@ async def test_a_broker_with_a_full_disk_syncs_its_logs_when_it_stops(
     replicas.publish(partition_image(replicas=(ME,)))
     the_one(replicas).append_as_leader(batch(b"first"), needs_in_sync=False)
     running = asyncio.create_task(replicas.manager.run())
-    async with asyncio.timeout(DEADLINE_S):
-        while not files.exists(replicas.directory / HIGH_WATERMARKS):
-            await asyncio.sleep(0.01)
+    await wait_until(lambda: files.exists(replicas.directory / HIGH_WATERMARKS))
     running.cancel()
     await asyncio.wait([running])
     before = files.durable()
@@ -266,9 +264,7 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     assert again.manager._storage.read_high_watermarks() == {name: 2, TopicPartition(TOPIC, 1): 0}
     files.heal()
     running = asyncio.create_task(again.manager.run())
-    async with asyncio.timeout(DEADLINE_S):
-        while again.manager.partition(TOPIC, 0) is None:
-            await asyncio.sleep(0.01)
+    await wait_until(lambda: again.manager.partition(TOPIC, 0) is not None)
     running.cancel()
     await asyncio.wait([running])
     append(again, b"3")

@@ -10,6 +10,7 @@ import pytest
 from klamm.common.errors import ApiError, DefiniteError, ErrorCode, IndefiniteError
 from klamm.common.rpc.channel import CALLS_MAX, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, open_channel
 from klamm.common.rpc.status import from_call
+from tests.deadline import wait_until
 from tests.unit.rpc.echo import Echo, path, serving
 from tests.unit.rpc.raw_calls import stream_stream, unary_stream, unary_unary
 
@@ -177,8 +178,7 @@ async def test_too_many_calls_on_a_connection_wait(echo: Echo) -> None:
     ):
         one = unary_unary(busy, path("One"))
         running = [one(b"wait") for _ in range(CALLS_MAX)]
-        while echo.waiting < CALLS_MAX:
-            await asyncio.sleep(0.005)
+        await wait_until(lambda: echo.waiting >= CALLS_MAX)
         late = one(b"ab")
         assert await unary_unary(other, path("One"))(b"ab") == b"ba"
         assert not late.done()

@@ -15,7 +15,7 @@ from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.security import TlsConfig
 from klamm.common.errors import StartError
 from klamm.common.security import tls
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -193,9 +193,9 @@ async def test_renewed_certificates_are_used(
     renewing = asyncio.create_task(tls.keep(server, made))
     assert await shown(server, authority) == "CN=first"
     written(tmp_path / "new", b"broken").rename(store)
-    async with asyncio.timeout(DEADLINE_S):
-        while "cannot load the new certificate, so the old one stays in use" not in caplog.text:
-            await asyncio.sleep(0.001)
+    await wait_until(
+        lambda: "cannot load the new certificate, so the old one stays in use" in caplog.text
+    )
     assert await shown(server, authority) == "CN=first"
     put("CN=second")
     async with asyncio.timeout(DEADLINE_S):

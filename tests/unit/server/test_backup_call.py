@@ -175,7 +175,7 @@ async def test_a_backup_ends_if_its_caller_stops_reading(world: BackupSource) ->
 
     callers = [asyncio.create_task(stalls()) for _ in range(BACKUPS_MAX)]
     await took.wait()
-    done, _ = await asyncio.wait(callers, timeout=30)
+    done, _ = await asyncio.wait(callers, timeout=DEADLINE_S)
     assert len(done) == BACKUPS_MAX
     assert all(task.cancelled() for task in done)
 

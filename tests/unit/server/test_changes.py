@@ -1,7 +1,6 @@
 """AdminService and ControllerService over real gRPC connections: validation, results, errors and
 sessions."""
 
-import asyncio
 from collections.abc import AsyncIterator
 from typing import Any, cast
 from uuid import UUID
@@ -34,7 +33,7 @@ from klamm.v1.controller_pb2_grpc import (
     ControllerServiceStub,
     add_ControllerServiceServicer_to_server,
 )
-from tests.deadline import DEADLINE_S
+from tests.deadline import wait_until
 from tests.unit.fake_quorum import FakeQuorum
 from tests.unit.server.fakes import serving
 
@@ -269,9 +268,7 @@ async def test_a_session_ends_with_its_stream(world: ServedController) -> None:
     assert [call[0] for call in world.active.asked] == ["open_session", "heartbeat", "heartbeat"]
     assert world.active.closed == []
     call.cancel()
-    async with asyncio.timeout(DEADLINE_S):
-        while not world.active.closed:
-            await asyncio.sleep(0.001)
+    await wait_until(lambda: world.active.closed)
     assert world.active.closed == [(7, 5)]
 
 
@@ -283,9 +280,7 @@ async def test_a_refused_session_is_closed(world: ServedController) -> None:
     assert isinstance(back, ApiError)
     assert back.code == ErrorCode.STALE_BROKER_EPOCH
     # The caller may get the status before the server's handler has ended.
-    async with asyncio.timeout(DEADLINE_S):
-        while not world.active.closed:
-            await asyncio.sleep(0.001)
+    await wait_until(lambda: world.active.closed)
     assert world.active.closed == [(7, 5)]
 
 

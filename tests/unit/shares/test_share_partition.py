@@ -2,7 +2,6 @@
 what the group's coordinator gets to store."""
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -13,7 +12,7 @@ from broker.shares.deliveries import Acknowledgement, Acquired, Answer, Limits, 
 from broker.shares.share_partition import Readable, Services, SharePartition, Stored
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
-from tests.deadline import DEADLINE_MS, DEADLINE_S
+from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image
 
 GROUP = "workers"
@@ -83,7 +82,7 @@ class PartitionLeader:
             timeout_ms=DEADLINE_MS,
         )
         shared = SharePartition(GROUP, partition, services)
-        await until(lambda: take(shared, "nobody", 0) is not None)
+        await wait_until(lambda: take(shared, "nobody", 0) is not None)
         return shared
 
 
@@ -97,12 +96,6 @@ def take(shared: SharePartition, member: str, records_max: int) -> list[Acquired
     if readable is None:
         return None
     return shared.acquire(member, readable, Wanted(records_max, 100, is_exact=True))[1]
-
-
-async def until(is_so: Callable[[], object]) -> None:
-    async with asyncio.timeout(DEADLINE_S):
-        while not is_so():
-            await asyncio.sleep(0)
 
 
 @pytest.fixture
@@ -132,7 +125,7 @@ async def test_it_ends_when_nobody_reads_it_or_can_acknowledge_anything(
     shared.end_if_idle()
     assert not leader.ended, "the member still has records"
     await accept(shared, "a", 0, 1)
-    await until(lambda: leader.ended)
+    await wait_until(lambda: leader.ended)
     assert leader.coordinator.stored.start == 2
 
 
@@ -142,7 +135,7 @@ async def test_a_late_write_undoes_nothing(leader: PartitionLeader) -> None:
     take(shared, "a", 3)
     leader.coordinator.is_away = True
     first = asyncio.create_task(accept(shared, "a", 0, 0))
-    await until(lambda: leader.coordinator.late)
+    await wait_until(lambda: leader.coordinator.late)
     second = asyncio.create_task(accept(shared, "a", 1, 2))
     leader.coordinator.is_away = False
     await asyncio.gather(first, second)
@@ -167,7 +160,7 @@ async def test_it_ends_if_offsets_were_altered_while_the_coordinator_was_away(
     take(shared, "a", 1)
     leader.coordinator.is_away = True
     accepting = asyncio.create_task(accept(shared, "a", 0, 0))
-    await until(lambda: leader.coordinator.late)
+    await wait_until(lambda: leader.coordinator.late)
     leader.coordinator.stored = Stored(state_epoch=9, start=7, runs=[])
     leader.coordinator.is_away = False
     with pytest.raises(ApiError, match="altered"):
@@ -181,7 +174,7 @@ async def test_the_next_leader_writes_the_dead_letters_that_are_left(
     runs = [Run(1, 2, State.ARCHIVING, 5)]
     leader.coordinator.stored = Stored(state_epoch=0, start=1, runs=runs)
     await leader.begin()
-    await until(lambda: leader.coordinator.stored.start == 3)
+    await wait_until(lambda: leader.coordinator.stored.start == 3)
     assert leader.dead == [(1, 2)]
 
 
@@ -191,7 +184,7 @@ async def test_the_next_leader_knows_which_dead_letters_were_rejected(
     runs = [Run(1, 1, State.ARCHIVING, 5), Run(2, 2, State.ARCHIVING, 4)]
     leader.coordinator.stored = Stored(state_epoch=0, start=1, runs=runs)
     await leader.begin()
-    await until(lambda: leader.coordinator.stored.start == 3)
+    await wait_until(lambda: leader.coordinator.stored.start == 3)
     assert leader.rejected == [2]
 
 
@@ -202,7 +195,7 @@ async def test_members_look_after_a_gap(leader: PartitionLeader) -> None:
     shared.waiting[lambda: woken.append(True)] = None
     gap = Readable(memoryview(b""), (0, 3), [])
     assert shared.acquire("a", gap, Wanted(10, 10))[1] == []
-    await until(lambda: woken)
+    await wait_until(lambda: woken)
     assert take(shared, "a", 1) == [Acquired(4, 4, 1)]
 
 
@@ -211,4 +204,4 @@ async def test_the_coordinator_learns_that_records_were_deleted(leader: Partitio
     shared = await leader.begin()
     shared.partition.delete_before(Offset(10))
     assert take(shared, "a", 1) is None
-    await until(lambda: leader.coordinator.stored.start == 10)
+    await wait_until(lambda: leader.coordinator.stored.start == 10)

@@ -28,7 +28,7 @@ from klamm.common.protocol.messages.share_acknowledge import (
 from klamm.common.protocol.messages.share_fetch import FetchPartition, FetchTopic, ShareFetchRequest
 from klamm.common.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
 from klamm.v1 import admin_pb2 as pb
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.api_admin.one_broker import OneBroker, RawClient
 
 ACCEPT, RELEASE, REJECT = 1, 2, 3
@@ -292,9 +292,7 @@ async def test_a_copy_that_is_too_large_does_not_stop_the_dead_letters(
     await member.acknowledge(1, (0, 2, REJECT))
     dead = one.replicas.partition("dlq.t", 0)
     assert dead is not None
-    async with asyncio.timeout(DEADLINE_S):
-        while dead.high_watermark < 3:
-            await asyncio.sleep(0.01)
+    await wait_until(lambda: dead.high_watermark >= 3)
     batches = iter_batches(dead.log.read(Offset(0), 1_000_000))
     letters = [record.value for _, batch in batches for record in read_records(batch)]
     assert letters == [b"first", None, b"last"]

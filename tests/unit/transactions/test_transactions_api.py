@@ -61,7 +61,7 @@ from klamm.common.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequestTopic,
 )
 from klamm.v1 import admin_pb2 as pb
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.api_admin.asking import ask, context_of, versions
 from tests.unit.api_admin.one_broker import OneBroker
 
@@ -335,9 +335,7 @@ async def test_a_verified_batch_is_refused_after_the_end_of_its_transaction(
     assert partition is not None
     verified = await verify(ID, mine, [partition.name], adds=False)
     assert await ended(one, mine, is_commit=False) is ALL
-    async with asyncio.timeout(DEADLINE_S):
-        while not partition.log.end_offset:
-            await asyncio.sleep(0.001)
+    await wait_until(lambda: partition.log.end_offset)
     monkeypatch.setattr(one.transactions.verification, "verify", lambda *_, **__: _given(verified))
     assert await send(one, mine, b"late") is ErrorCode.INVALID_TXN_STATE
 
