@@ -37,7 +37,7 @@ FORMER = with_topic(cluster([ME]), ((ME,), (ME,), ME)).image
 UNKNOWN = r"do not know its directory .* would have it delete orders-0\."
 
 
-class Controller(FakeController, MetadataServiceServicer, ControllerServiceServicer):
+class Controller(FakeController, MetadataServiceServicer, ControllerServiceServicer):  # type: ignore[misc]
     """Serves `FORMER` at first, and accepts the registration. It never responds to heartbeats."""
 
     def __init__(self) -> None:
@@ -62,12 +62,12 @@ class Controller(FakeController, MetadataServiceServicer, ControllerServiceServi
         return controller_pb2.RegisterBrokerResponse(broker_epoch=FORMER.brokers[ME].broker_epoch)
 
     async def Session(self, requests: Any, context: Any) -> Any:
-        await asyncio.Event().wait()
+        yield await asyncio.Event().wait()
 
 
 @pytest.fixture
 async def controller() -> AsyncIterator[Controller]:
-    it = Controller()
+    it = Controller()  # type: ignore[abstract]
     await it.server.start()
     yield it
     await it.server.stop(grace_ms=0)
