@@ -1,8 +1,16 @@
 """An interface for clocks, which the simulator implements too. Pure functions take `now_ms` as an
 argument instead."""
 
+import asyncio
 import time
 from typing import Protocol
+
+TICK_MS = 200
+PAUSE_MS_MIN = 50
+"""A `RunningClock` ticks every TICK_MS, and stands still while a tick is later than this."""
+
+_WITH_SUSPEND = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+"""The monotonic clock that goes on while the machine sleeps: on Linux, and on macOS."""
 
 
 class Clock(Protocol):
@@ -20,7 +28,33 @@ class SystemClock:
     """The system's clocks."""
 
     def monotonic_ms(self) -> int:
-        return time.monotonic_ns() // 1_000_000
+        return time.clock_gettime_ns(_WITH_SUSPEND) // 1_000_000
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
+
+
+class RunningClock:
+    """A monotonic clock that stands still while the process is paused or its event loop is blocked.
+
+    A node measures the silence of others with it: what they have sent meanwhile is not read yet.
+    """
+
+    def __init__(self, machine: Clock) -> None:
+        self._machine = machine
+        self._last_tick = machine.monotonic_ms(), 0
+        """The machine's time then, and the sum of the pauses before. Threads read both at once."""
+
+    def monotonic_ms(self) -> int:
+        tick_ms, paused_ms = self._last_tick
+        return min(self._machine.monotonic_ms(), tick_ms + TICK_MS + PAUSE_MS_MIN) - paused_ms
+
+    def wall_ms(self) -> int:
+        return self._machine.wall_ms()
+
+    async def run(self) -> None:
+        """Keep the clock going, until cancelled."""
+        while True:
+            now_ms, (tick_ms, paused_ms) = self._machine.monotonic_ms(), self._last_tick
+            self._last_tick = now_ms, paused_ms + max(0, now_ms - tick_ms - TICK_MS - PAUSE_MS_MIN)
+            await asyncio.sleep(TICK_MS / 1_000)
