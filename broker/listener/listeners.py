@@ -255,6 +255,9 @@ class Listeners:
 
     def _close_idle_connections(self, loop: asyncio.AbstractEventLoop) -> None:
         """Close connections that have sent no whole request for too long."""
+        if self._sweep is not None and loop.time() - self._sweep.when() > 1:
+            self._sweep_later(loop)  # This process was paused: first read what clients have sent.
+            return
         max_idle_ms = self._config.connections_max_idle_ms
         idle_since_s = loop.time() - max_idle_ms / 1_000 if max_idle_ms >= 0 else -math.inf
         linger_since_s = loop.time() - LINGER_MS_MAX / 1_000
