@@ -1,9 +1,9 @@
 """The metadata state machine, and the tasks of the active controller, which leads the quorum.
 
 controller       handles the requests that change metadata
-sessions         which brokers are alive
+failure_detector decides which brokers are lost, and which may hold a lease
 periodic_tasks   fences brokers, elects preferred leaders, writes no-op records
-listener_check   whether a broker's process still accepts connections
+port_probes      finds out whether a broker's port still accepts connections
 mutation_quotas  limits how many partitions clients create and delete (KIP-599)
 feature_updates  changes feature levels, after asking the voters what they support
 voter_changes    adds, removes and replaces voters (KIP-853)

@@ -8,16 +8,16 @@ that loses leadership just drops it. Kafka's timeline package does the same with
 mutable tables.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from operator import attrgetter
 from typing import NamedTuple
 
 from controller.plan import name_collisions, replica_index
 from controller.plan.replica_index import NOTHING, PartitionsByBroker
-from klamm.common.ids import NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.ids import NO_NODE, NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import EMPTY, MetadataImage, PartitionImage
-from klamm.common.metadata.records import MetadataRecord
+from klamm.common.metadata.image import EMPTY, BrokerImage, MetadataImage, PartitionImage
+from klamm.common.metadata.records import MetadataRecord, PartitionChangeRecord
 from klamm.common.persistent_map import Map
 
 
@@ -45,6 +45,17 @@ class View(NamedTuple):
             for _, held in self.partitions_on(broker)
             for partition in held
         )
+
+    def deposed(self, records: Iterable[MetadataRecord]) -> list[BrokerImage]:
+        """The brokers from which these records take the leadership of a partition."""
+        found: set[NodeId] = set()
+        for record in records:
+            if isinstance(record, PartitionChangeRecord):
+                partitions = self.image.topics.by_id[record.topic_id].partitions
+                for change in record.changes:
+                    if change.leader not in (None, leader := partitions[change.partition].leader):
+                        found.add(leader)
+        return [self.image.brokers[leader] for leader in sorted(found - {NO_NODE})]
 
     def after(self, delta: MetadataDelta, image: MetadataImage) -> "View":
         if not (delta.topics_changed or delta.topics_removed):

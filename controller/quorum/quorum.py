@@ -281,11 +281,6 @@ class Quorum:
         )
 
     @property
-    def is_cut_off(self) -> bool:
-        """Whether the voters that no longer respond to pings are enough to elect a leader."""
-        return self._peers.is_cut_off()
-
-    @property
     def unreachable(self) -> tuple[Peer, ...]:
         """The `peers` to which this controller has no connection now."""
         silent = self._peers.unreachable()

@@ -1,12 +1,10 @@
 """ControllerService: registration, heartbeats, AlterPartition and producer ids for brokers.
 
-A broker sends its heartbeats on one stream, the session. When the stream ends, for any reason, the
-broker is fenced after a grace period, unless it opens another one: `controller.active.sessions`.
-
 The status of failed calls is as in `admin_service`.
 """
 
 from collections.abc import AsyncIterator
+from contextlib import ExitStack
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
@@ -89,19 +87,18 @@ class ControllerService(ControllerServiceServicer):
     ) -> AsyncIterator[pb.SessionResponse]:
         """Respond to each heartbeat. Ends when the broker or the controller stops, or when this
         controller is not active any more."""
-        broker_id, stream = NodeId(-1), 0
-        try:
-            async for request in request_iterator:
-                validation.check(validation.session(request))
-                if not stream:
-                    broker_id = NodeId(request.broker_id)
-                    stream = self._controller.open_session(broker_id, Offset(request.broker_epoch))
-                yield await self._heartbeat(request)
-        except KlammError as error:
-            await self._error_responder.abort(context, error)
-        finally:
-            if stream:
-                self._controller.close_session(broker_id, stream)
+        with ExitStack() as session:
+            is_first = True
+            try:
+                async for request in request_iterator:
+                    validation.check(validation.session(request))
+                    if is_first:
+                        broker = NodeId(request.broker_id), Offset(request.broker_epoch)
+                        session.enter_context(self._controller.session(*broker))
+                        is_first = False
+                    yield await self._heartbeat(request)
+            except KlammError as error:
+                await self._error_responder.abort(context, error)
 
     async def _heartbeat(self, request: pb.SessionRequest) -> pb.SessionResponse:
         result = await self._controller.heartbeat(
@@ -111,15 +108,15 @@ class ControllerService(ControllerServiceServicer):
             want_fence=request.want_fence,
             want_shut_down=request.want_shut_down,
             timeout_ms=COMMIT_TIMEOUT_MS,
-            fence_after_ms=request.fence_after_ms,
+            is_pinged=request.is_pinged,
+            wants_lease=request.wants_lease,
         )
         return pb.SessionResponse(
             is_caught_up=result.is_caught_up,
             is_fenced=result.is_fenced,
             should_shut_down=result.should_shut_down,
             controller_epoch=self._quorum.epoch,
-            unfenced_offset=result.unfenced_offset,
-            is_cut_off=self._quorum.is_cut_off,
+            lease_offset=result.lease_offset,
         )
 
     async def AlterPartition(

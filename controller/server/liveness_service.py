@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
 from controller.active.controller import ActiveController
-from klamm.common.ids import NodeId
+from klamm.common.ids import NodeId, Offset
 from klamm.v1 import controller_pb2 as pb
 from klamm.v1.controller_pb2_grpc import LivenessServiceServicer
 
@@ -19,6 +19,9 @@ if TYPE_CHECKING:
     Context = grpc.aio.ServicerContext[Any, Any]
 
 NAME = "klamm.v1.LivenessService"
+
+REGISTRATION_WAIT_MS = 5_000
+"""How long a standby waits until it has replayed the registration of a broker that calls."""
 
 
 class LivenessService(LivenessServiceServicer):
@@ -32,7 +35,12 @@ class LivenessService(LivenessServiceServicer):
     async def Hold(
         self, request: pb.HoldRequest, context: "Context"
     ) -> AsyncIterator[pb.HoldResponse]:
-        """Respond once, and keep the stream open until its connection is closed."""
-        with self._controller.responding_to_pings(NodeId(request.broker_id)):
-            yield pb.HoldResponse()
-            await asyncio.get_running_loop().create_future()
+        """Respond once, and keep the stream open until its connection is closed. End without a
+        response if the broker is not registered with this epoch."""
+        log = self._controller.log
+        await log.wait_applied(Offset(request.broker_epoch + 1), REGISTRATION_WAIT_MS)
+        broker = log.image.brokers.get(NodeId(request.broker_id))
+        if broker is not None and broker.broker_epoch == request.broker_epoch:
+            with self._controller.responding_to_pings(broker):
+                yield pb.HoldResponse()
+                await asyncio.get_running_loop().create_future()

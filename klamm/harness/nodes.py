@@ -45,7 +45,7 @@ async def restart(harness: Harness, node: str) -> None:
 
 async def pause(harness: Harness, node: str) -> None:
     """Pause a node's process with SIGSTOP. Its connections stay open, but it does not respond.
-    Other nodes take over within a second.
+    Other nodes take over within a second; if most brokers are paused, after nine.
 
     Raises:
         CommandError: The node is down.

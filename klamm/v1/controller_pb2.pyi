@@ -65,16 +65,20 @@ class HoldRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     BROKER_ID_FIELD_NUMBER: _builtins.int
+    BROKER_EPOCH_FIELD_NUMBER: _builtins.int
     broker_id: _builtins.int
     """node.id of the broker."""
+    broker_epoch: _builtins.int
+    """Its broker epoch."""
     def __init__(
         self,
         *,
         broker_id: _builtins.int = ...,
+        broker_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_epoch", b"broker_epoch", "broker_id", b"broker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -244,7 +248,8 @@ class SessionRequest(_message.Message):
     APPLIED_OFFSET_FIELD_NUMBER: _builtins.int
     WANT_FENCE_FIELD_NUMBER: _builtins.int
     WANT_SHUT_DOWN_FIELD_NUMBER: _builtins.int
-    FENCE_AFTER_MS_FIELD_NUMBER: _builtins.int
+    IS_PINGED_FIELD_NUMBER: _builtins.int
+    WANTS_LEASE_FIELD_NUMBER: _builtins.int
     broker_id: _builtins.int
     """node.id of the broker."""
     broker_epoch: _builtins.int
@@ -255,10 +260,12 @@ class SessionRequest(_message.Message):
     """The broker wants to be fenced, or to stay so, because it is not ready to serve."""
     want_shut_down: _builtins.bool
     """The broker wants to begin or complete a controlled shutdown."""
-    fence_after_ms: _builtins.int
-    """The controller may fence the broker this many milliseconds after this heartbeat, if no other one
-    has arrived and the broker holds no stream of LivenessService. 0: only after the session timeout.
+    is_pinged: _builtins.bool
+    """The broker holds a stream of LivenessService to this controller, and sends several heartbeats
+    per second. If both stop, the controller fences it within a second.
     """
+    wants_lease: _builtins.bool
+    """The broker asks for a lease, to acknowledge records with acks=1 without its followers."""
     def __init__(
         self,
         *,
@@ -267,11 +274,12 @@ class SessionRequest(_message.Message):
         applied_offset: _builtins.int = ...,
         want_fence: _builtins.bool = ...,
         want_shut_down: _builtins.bool = ...,
-        fence_after_ms: _builtins.int = ...,
+        is_pinged: _builtins.bool = ...,
+        wants_lease: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_offset", b"applied_offset", "broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "fence_after_ms", b"fence_after_ms", "want_fence", b"want_fence", "want_shut_down", b"want_shut_down"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_offset", b"applied_offset", "broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "is_pinged", b"is_pinged", "want_fence", b"want_fence", "want_shut_down", b"want_shut_down", "wants_lease", b"wants_lease"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -287,8 +295,7 @@ class SessionResponse(_message.Message):
     IS_FENCED_FIELD_NUMBER: _builtins.int
     SHOULD_SHUT_DOWN_FIELD_NUMBER: _builtins.int
     CONTROLLER_EPOCH_FIELD_NUMBER: _builtins.int
-    UNFENCED_OFFSET_FIELD_NUMBER: _builtins.int
-    IS_CUT_OFF_FIELD_NUMBER: _builtins.int
+    LEASE_OFFSET_FIELD_NUMBER: _builtins.int
     is_caught_up: _builtins.bool
     """The broker has applied the metadata log up to its own registration."""
     is_fenced: _builtins.bool
@@ -297,13 +304,9 @@ class SessionResponse(_message.Message):
     """The broker may stop: it leads no partitions, and all other brokers know that."""
     controller_epoch: _builtins.int
     """The controller's epoch."""
-    unfenced_offset: _builtins.int
-    """The end offset of the decision with which this controller has last unfenced the broker, or 0.
-    Until the broker has applied it, the broker may not know that it has lost partitions.
-    """
-    is_cut_off: _builtins.bool
-    """The controller has lost its connections to a majority of the voters. They may have elected
-    another controller, which may fence the broker.
+    lease_offset: _builtins.int
+    """Present if the controller grants a lease: for 400 ms from when the heartbeat was sent, the
+    broker loses no partition, except by the records before this offset.
     """
     def __init__(
         self,
@@ -312,14 +315,15 @@ class SessionResponse(_message.Message):
         is_fenced: _builtins.bool = ...,
         should_shut_down: _builtins.bool = ...,
         controller_epoch: _builtins.int = ...,
-        unfenced_offset: _builtins.int = ...,
-        is_cut_off: _builtins.bool = ...,
+        lease_offset: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lease_offset", b"_lease_offset", "lease_offset", b"lease_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["controller_epoch", b"controller_epoch", "is_caught_up", b"is_caught_up", "is_cut_off", b"is_cut_off", "is_fenced", b"is_fenced", "should_shut_down", b"should_shut_down", "unfenced_offset", b"unfenced_offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lease_offset", b"_lease_offset", "controller_epoch", b"controller_epoch", "is_caught_up", b"is_caught_up", "is_fenced", b"is_fenced", "lease_offset", b"lease_offset", "should_shut_down", b"should_shut_down"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__lease_offset: _TypeAlias = _typing.Literal["lease_offset"]  # noqa: Y015
+    _WhichOneofArgType__lease_offset: _TypeAlias = _typing.Literal["_lease_offset", b"_lease_offset"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lease_offset) -> _WhichOneofReturnType__lease_offset | None: ...
 
 Global___SessionResponse: _TypeAlias = SessionResponse  # noqa: Y015
 

@@ -56,8 +56,7 @@ class ControllerServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Session(self, request_iterator, context):
-        """Heartbeats over a stream. The open stream itself shows that the broker is alive: if it breaks
-        and the broker does not open a new one within a short grace period, the broker is fenced.
+        """Heartbeats over a stream. A broker whose stream breaks opens another one, and keeps its session.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -247,8 +246,8 @@ class LivenessServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Hold(self, request, context):
-        """A broker calls this on the liveness port. It responds once, and stays open. Meanwhile
-        `SessionRequest.fence_after_ms` has no effect.
+        """A broker calls this on the liveness port of each controller. It responds once, and stays open.
+        Meanwhile the broker is fenced only after the session timeout.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -38,9 +38,7 @@ class ControllerServiceStub:
     RegisterBroker: _grpc.UnaryUnaryMultiCallable[_controller_pb2.RegisterBrokerRequest, _controller_pb2.RegisterBrokerResponse]
     """Registers a broker after its start; responds when the registration is committed."""
     Session: _grpc.StreamStreamMultiCallable[_controller_pb2.SessionRequest, _controller_pb2.SessionResponse]
-    """Heartbeats over a stream. The open stream itself shows that the broker is alive: if it breaks
-    and the broker does not open a new one within a short grace period, the broker is fenced.
-    """
+    """Heartbeats over a stream. A broker whose stream breaks opens another one, and keeps its session."""
     AlterPartition: _grpc.UnaryUnaryMultiCallable[_controller_pb2.AlterPartitionRequest, _controller_pb2.AlterPartitionResponse]
     """A partition leader proposes a new ISR."""
     ReportLostReplicas: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ReportLostReplicasRequest, _controller_pb2.ReportLostReplicasResponse]
@@ -60,9 +58,7 @@ class ControllerServiceAsyncStub(ControllerServiceStub):
     RegisterBroker: _aio.UnaryUnaryMultiCallable[_controller_pb2.RegisterBrokerRequest, _controller_pb2.RegisterBrokerResponse]  # type: ignore[assignment]
     """Registers a broker after its start; responds when the registration is committed."""
     Session: _aio.StreamStreamMultiCallable[_controller_pb2.SessionRequest, _controller_pb2.SessionResponse]  # type: ignore[assignment]
-    """Heartbeats over a stream. The open stream itself shows that the broker is alive: if it breaks
-    and the broker does not open a new one within a short grace period, the broker is fenced.
-    """
+    """Heartbeats over a stream. A broker whose stream breaks opens another one, and keeps its session."""
     AlterPartition: _aio.UnaryUnaryMultiCallable[_controller_pb2.AlterPartitionRequest, _controller_pb2.AlterPartitionResponse]  # type: ignore[assignment]
     """A partition leader proposes a new ISR."""
     ReportLostReplicas: _aio.UnaryUnaryMultiCallable[_controller_pb2.ReportLostReplicasRequest, _controller_pb2.ReportLostReplicasResponse]  # type: ignore[assignment]
@@ -91,9 +87,7 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_controller_pb2.SessionRequest],
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_controller_pb2.SessionResponse], _abc.AsyncIterator[_controller_pb2.SessionResponse]]:
-        """Heartbeats over a stream. The open stream itself shows that the broker is alive: if it breaks
-        and the broker does not open a new one within a short grace period, the broker is fenced.
-        """
+        """Heartbeats over a stream. A broker whose stream breaks opens another one, and keeps its session."""
 
     @_abc_1.abstractmethod
     def AlterPartition(
@@ -135,8 +129,8 @@ class LivenessServiceStub:
     Locate: _grpc.UnaryUnaryMultiCallable[_controller_pb2.LocateRequest, _controller_pb2.LocateResponse]
     """Returns the number of the liveness port. Call it on the controller's usual port."""
     Hold: _grpc.UnaryStreamMultiCallable[_controller_pb2.HoldRequest, _controller_pb2.HoldResponse]
-    """A broker calls this on the liveness port. It responds once, and stays open. Meanwhile
-    `SessionRequest.fence_after_ms` has no effect.
+    """A broker calls this on the liveness port of each controller. It responds once, and stays open.
+    Meanwhile the broker is fenced only after the session timeout.
     """
 
 @_typing.type_check_only
@@ -149,8 +143,8 @@ class LivenessServiceAsyncStub(LivenessServiceStub):
     Locate: _aio.UnaryUnaryMultiCallable[_controller_pb2.LocateRequest, _controller_pb2.LocateResponse]  # type: ignore[assignment]
     """Returns the number of the liveness port. Call it on the controller's usual port."""
     Hold: _aio.UnaryStreamMultiCallable[_controller_pb2.HoldRequest, _controller_pb2.HoldResponse]  # type: ignore[assignment]
-    """A broker calls this on the liveness port. It responds once, and stays open. Meanwhile
-    `SessionRequest.fence_after_ms` has no effect.
+    """A broker calls this on the liveness port of each controller. It responds once, and stays open.
+    Meanwhile the broker is fenced only after the session timeout.
     """
 
 class LivenessServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -172,8 +166,8 @@ class LivenessServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _controller_pb2.HoldRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_controller_pb2.HoldResponse], _abc.AsyncIterator[_controller_pb2.HoldResponse]]:
-        """A broker calls this on the liveness port. It responds once, and stays open. Meanwhile
-        `SessionRequest.fence_after_ms` has no effect.
+        """A broker calls this on the liveness port of each controller. It responds once, and stays open.
+        Meanwhile the broker is fenced only after the session timeout.
         """
 
 def add_LivenessServiceServicer_to_server(servicer: LivenessServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

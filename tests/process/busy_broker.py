@@ -2,7 +2,7 @@
 
     python -m tests.process.busy_broker CLUSTER_ID CONTROLLER...
 
-It prints a line when it holds its connection with pings, and then blocks until its input ends.
+It prints a line when it holds its connections with pings, and then blocks until its input ends.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ async def main(cluster_id: str, *controllers: str) -> None:
     running = asyncio.create_task(session.run())
     session.on_applied(Offset(2**60))
     session.ready()
-    while not (session._is_pinged and session.has_lease and not session._pending_leases):
+    while len(session._pinged_by) < len(controllers) or not session.use_lease():
         await asyncio.sleep(0.01)
     print("busy", flush=True)
     sys.stdin.read()

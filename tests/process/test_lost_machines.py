@@ -5,7 +5,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, ExitStack
 from functools import partial
 
 import pytest
@@ -30,13 +30,13 @@ def shared() -> Iterator[Cluster]:
 
 
 def wait_for_pings(shared: Cluster) -> None:
-    """Wait until each node has a connection with pings to each controller that it needs."""
+    """Wait until each node has a connection with pings to each other controller."""
 
     def is_pinged(node: str, count: int) -> bool:
         log = shared.log(node)
         return log.count("pings began") - log.count("pings ended") == count
 
-    counts = {node: 1 if node in shared.brokers else 2 for node in shared.nodes}
+    counts = {node: 3 if node in shared.brokers else 2 for node in shared.nodes}
     shared.until(lambda: shared.in_sync() and all(map(is_pinged, counts, counts.values())))
 
 
@@ -55,6 +55,13 @@ def test_a_lost_leader_is_replaced(
     lost = leader(shared)
     with lose(shared, lost):
         shared.until(lambda: leader(shared) != lost)
+
+
+def test_a_broker_that_is_lost_with_the_active_controller_is_replaced(shared: Cluster) -> None:
+    wait_for_pings(shared)
+    broker = shared.leader("orders")
+    with shared.paused(shared.active_controller()), shared.paused(broker):
+        shared.until(lambda: shared.leader("orders") != broker)
 
 
 def test_a_leader_without_controllers_loses_no_record_that_it_has_acknowledged_alone(
@@ -87,6 +94,24 @@ def test_a_broker_whose_event_loop_is_blocked_is_not_fenced(shared: Cluster) -> 
             shared.until(lambda: shared.leader("orders") != frozen)
         assert f"broker {BROKER_ID}: state active -> fenced" not in shared.timeline()
     shared.until(lambda: f"broker {BROKER_ID}: state active -> fenced" in shared.timeline())
+
+
+def test_nodes_that_were_paused_together_blame_nobody() -> None:
+    """The pause is longer than each of these timeouts."""
+    timeouts = "broker.session.timeout.ms", "replica.lag.time.max.ms"
+    config = {"broker.heartbeat.interval.ms": "500", **dict.fromkeys(timeouts, "4000")}
+    with Cluster(brokers=3, config=config) as kafka:
+        kafka.create_topic("orders")
+        with Workload(kafka.client_settings, "orders", 1, {}) as load:
+            load.wait_acknowledged(50)
+            with ExitStack() as paused:
+                for node in *kafka.controllers, *kafka.brokers:
+                    paused.enter_context(kafka.paused(node))
+                with pytest.raises(TimeoutError):
+                    load.wait_acknowledged(1_000, deadline_s=5)
+            load.wait_acknowledged(200)
+        assert "-> fenced" not in kafka.timeline()
+        assert not [node for node in kafka.brokers if "isr proposed" in kafka.log(node)]
 
 
 def test_with_kafkas_timing_a_killed_node_is_replaced_only_after_its_timeout() -> None:

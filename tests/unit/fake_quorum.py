@@ -65,10 +65,6 @@ class FakeQuorum(Quorum):
         self._changed = asyncio.Event()
 
     @property
-    def is_cut_off(self) -> bool:
-        return False
-
-    @property
     def log_end(self) -> OffsetAndEpoch:
         return OffsetAndEpoch(self.epoch, self._end)
 

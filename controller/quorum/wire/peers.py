@@ -14,6 +14,7 @@ Long because all three kinds of call share the connection to a peer, and its add
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import grpc
@@ -176,11 +177,6 @@ class GrpcPeers:
             if voter in self._peers and not self._peers[voter].is_connected
         )
 
-    def is_cut_off(self) -> bool:
-        """Whether a majority of the voters has stopped responding to pings."""
-        lost = sum(peer.is_lost for id_, peer in self._peers.items() if id_ in self._voters)
-        return lost > len(self._voters) // 2
-
     def earlier_leader(self) -> tuple[NodeId, Epoch] | None:
         """The leader and epoch that other voters follow, if that epoch is earlier than this node's.
         That lasts only a moment if they accept this node as a voter."""
@@ -323,8 +319,6 @@ class _Peer:
         """The stream of a download, kept open between chunks."""
         self._wrong_peer = False
         self.pinging: asyncio.Task[None] | None = None
-        self.is_lost = False
-        """Whether it has stopped responding to pings, and has not been reached again since."""
         self.earlier_leader: tuple[NodeId, Epoch] | None = None
         """The leader and epoch in its last response, if that epoch is earlier than this node's."""
 
@@ -427,18 +421,11 @@ class _Peer:
 
     async def keep_pinging(self, transport: Transport) -> None:
         """End the stream whenever the peer stops responding to pings, until cancelled."""
-
-        def on_connected() -> None:
-            _log.info("pings began", peer=self.node_id)
-            self.is_lost = False
-
+        on_connected = partial(_log.info, "pings began", peer=self.node_id)
         while True:
             if await transport.wait_lost(self.address, self._channel, on_connected):
                 _log.info("pings ended", peer=self.node_id)
-                self.is_lost = True
                 self.lose_stream()
-            elif self.is_connected:  # It has responded on the usual connection.
-                self.is_lost = False
 
     def lose_stream(self) -> None:
         """End the stream, and post StreamLost."""

@@ -59,7 +59,6 @@ class ControllerConfig:
     metadata_log_max_record_bytes_between_snapshots: int
     metadata_log_max_snapshot_interval_ms: int
     broker_session_timeout_ms: int
-    broker_session_grace_ms: int
     fast_failover_enable: bool
     liveness_port: int
     num_partitions: int

@@ -51,12 +51,6 @@ CONTROLLER_KEYS: KeyTable = table(
         low=10,
     ),
     _controller.integer(
-        "klamm.broker.session.grace.ms",
-        50,
-        "A broker whose connection to the active controller breaks is fenced, unless it "
-        "reconnects within this time.",
-    ),
-    _controller.integer(
         "klamm.liveness.port",
         0,
         "A second port on the controller listener's host, on which brokers are pinged; 0 stands "

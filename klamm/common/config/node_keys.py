@@ -103,7 +103,7 @@ NODE_KEYS: KeyTable = table(
     _node.flag(
         "klamm.fast.failover.enable",
         True,
-        "Replace a node that was killed, is frozen or is cut off within a second. With false on "
+        "Replace a node that was killed, is frozen or is cut off in about a second. With false on "
         "all nodes, only Apache Kafka's timeouts apply: broker.session.timeout.ms and "
         "controller.quorum.fetch.timeout.ms.",
     ),

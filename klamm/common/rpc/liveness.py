@@ -6,13 +6,11 @@ to pings whatever Python is doing. So nodes keep an extra connection with freque
 closes as soon as one response is late.
 
     controller ──▶ the liveness port of each other controller
-    broker     ──▶ the liveness port of the active controller
+    broker     ──▶ the liveness port of each controller
 
 These connections carry no data, so no ping waits for a large message. All other connections keep
-their long timeouts (`channel`).
-
-    last heartbeat ├── LEASE_MS ──▶┤ the broker waits for all in-sync replicas, even with acks=1
-                   ├── FENCE_AFTER_MS ──────────▶┤ it is fenced, if its pings have stopped, too
+their long timeouts (`channel`). What follows from the end of a broker's pings is decided in
+`controller/active/failure_detector.py`.
 
 Source: Leners et al., Detecting failures in distributed systems with the Falcon spy network
 (SOSP 2011).
@@ -32,17 +30,12 @@ longer than this is too slow for pings, and only the usual timeouts apply to it.
 RETRY_MS = 1_000
 """The pause after an attempt to connect has failed or taken too long."""
 
-HEARTBEAT_INTERVAL_MS = 125
-"""The interval of a broker's heartbeats while it holds a connection with pings."""
+HEARTBEAT_INTERVAL_MS = 200
+"""The interval of a broker's heartbeats while the active controller pings it, or it wants a
+lease."""
 
 LEASE_MS = 400
-"""If the controller has responded to a heartbeat, it does not fence the broker for at least this
-time from when the heartbeat was sent, unless both of the broker's connections are closed, as when
-its process ends. Then it is fenced after `klamm.broker.session.grace.ms`."""
-
-FENCE_AFTER_MS = 700
-"""A broker without a connection with pings is fenced this long after its last heartbeat. In the
-time between the end of its lease and this, followers copy what it has acknowledged alone."""
+"""The duration of a broker's lease, in which it acknowledges `acks=1` without its followers."""
 
 _TIMEOUTS = (
     ("grpc.keepalive_timeout_ms", PING_TIMEOUT_MS),

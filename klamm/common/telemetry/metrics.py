@@ -252,7 +252,7 @@ CONTROLLER_SESSIONS_LOST = _counter(
     _C,
     "controller_sessions_lost_total",
     "",
-    "Brokers fenced because their session stream broke.",
+    "Brokers fenced because their process ended, or their pings stopped.",
 )
 CONTROLLER_TOPICS = _gauge(
     _C, "controller_topics", "GlobalTopicCount", "Number of topics in the cluster."

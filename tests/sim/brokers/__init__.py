@@ -1,7 +1,9 @@
 """Simulates whole brokers on one event loop with simulated time, network and disks. Replicas,
 groups, transactions and APIs are the real code.
 
-controllers    the active controller's decisions, without a quorum
+controllers    the metadata log, and the active controller's decisions
+quorum         three controllers with their failure detectors, a model of elections, and pings
+session        a broker's heartbeats and its lease
 broker         a broker that can be killed and restarted, and its disk
 network        requests and responses between nodes: delayed, lost, or cut off
 client         what all simulated clients have in common
@@ -10,6 +12,7 @@ records        a scenario: producers without transactions, and checks of what wa
 copies         a scenario: applications that consume, transform and produce in transactions
 groups         a scenario: consumer groups of both protocols
 shares         a scenario: a share group
+outages        scenarios: lost machines, false alarms, and leases
 applications,
 members,
 share_members  the clients of these scenarios

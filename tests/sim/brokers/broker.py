@@ -4,6 +4,7 @@ stay."""
 import asyncio
 import copy
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -12,7 +13,6 @@ from uuid import UUID
 from broker.advanced_clock import AdvancedClock
 from broker.api.context import BrokerServices
 from broker.api.served import APIS
-from broker.control.session import REOPENED_MS
 from broker.groups.coordinator import GroupCoordinator
 from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
 from broker.replica.fetch_sessions import FetchSessions
@@ -22,14 +22,16 @@ from broker.shares.partition_manager import SharePartitions
 from broker.shares.sessions import Member
 from broker.transactions.wiring import Transactions
 from controller.plan.losses import LostReplica
+from klamm.common.clock import RunningClock
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.directory import identify
 from klamm.common.errors import StartError
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.common.rpc import liveness
+from tests.sim.brokers.controllers import LeaseHeldError
 from tests.sim.brokers.network import SIZE_BYTES, Link, Reply
+from tests.sim.brokers.session import SimSession
 from tests.sim.disk import SimFiles
 from tests.sim.loop import SimulatedLoop
 
@@ -37,10 +39,6 @@ if TYPE_CHECKING:
     from tests.sim.brokers.world import BrokersWorld
 
 DATA = Path("/data")
-FENCE_AFTER_S = liveness.FENCE_AFTER_MS / 1_000
-"""The controllers fence a broker of which they hear nothing for longer."""
-IN_SESSION_S = (liveness.SILENCE_MS + liveness.PING_TIMEOUT_MS + REOPENED_MS) / 1_000
-"""A broker notices this late that it has lost the controllers. Only its lease ends in time."""
 HEARS_S = 0.001, 0.03
 """The shortest and the longest time between two looks at the metadata log."""
 
@@ -85,6 +83,8 @@ class SimBroker:
         self.uptime = Offset(-1)
         self.is_up = False
         """Whether the broker's process is running."""
+        self.has_power = True
+        self.hears_metadata = True
         self.is_stopping = False
         self.has_lost = False
         """It may have lost records, and the controllers do not know that yet."""
@@ -98,15 +98,14 @@ class SimBroker:
         self._dispatcher: Dispatcher | None = None
         self._shares: SharePartitions | None = None
         self._lost: list[LostReplica] = []
-        self._is_whole = False
-        self._answered_s = 0.0
-        """When a controller last answered it."""
-        self._leased_s = 0.0
-        """When a controller last answered it, while it was unfenced and knew that."""
+
+    @property
+    def process(self) -> str:
+        return f"broker-{self.id}.{self._life}"
 
     @property
     def incarnation(self) -> str | None:
-        return f"broker-{self.id}.{self._life}" if self._dispatcher is not None else None
+        return self.process if self._dispatcher is not None else None
 
     def start(self) -> None:
         """Start the process. It does not start if the disk belongs to another broker."""
@@ -118,11 +117,14 @@ class SimBroker:
         self._life += 1
         self.is_up = True
         self.uptime, self.image = Offset(-1), EMPTY
-        self._lost, self._is_whole = [], False
+        self._lost, self.has_power = [], True
+        self.session = SimSession(self._world, self)
+        self.running_clock = RunningClock(self.clock)
+        self._world.loop.spawn(self.process, self.running_clock.run())
         self._running = self._spawn(self._live())
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[Any]":
-        return self._world.loop.spawn(f"broker-{self.id}.{self._life}", self._world.watched(work))
+        return self._world.loop.spawn(self.process, self._world.watched(work))
 
     def stop(self) -> None:
         """In order. It takes a while."""
@@ -148,15 +150,19 @@ class SimBroker:
 
     def end(self, *, power_lost: bool = False) -> None:
         """Kill the process at whatever it is doing, or cut the machine's power."""
-        self._world.loop.kill(f"broker-{self.id}.{self._life}")
+        self._world.loop.kill(self.process)
         self._dispatcher = self.replicas = self.groups = self._shares = None
         self.is_up = self.is_stopping = False
         if power_lost:
+            self.has_power = False
             self.machine += 1
             self.has_lost = True
             self.files.crash(self._world.rng)
         else:
             self.files.kill()
+            for pings in self._world.quorum.pings:
+                if pings.broker is self and self._world.network.links(self.id, pings.controller.id):
+                    pings.close_at_controller()
 
     def replace_disk(self, by: SimFiles | None = None) -> None:
         """Replace the disk by another one, or by an empty one. The broker must be down."""
@@ -178,19 +184,19 @@ class SimBroker:
             config=config,
             files=self.files,
             directory=DATA,
-            clock=self.clock,
+            clock=self.running_clock,
             alter_partition=self,
             losses=self,
             broker_epoch=lambda: self.uptime,
             connect=self._connect,
             boot_id=str(self.machine),
-            on_losses_reported=self._on_losses_reported,
-            in_session=self._is_in_session,
-            has_lease=self._has_lease,
+            on_losses_reported=self.session.on_ready,
+            in_session=self.session.in_session,
+            use_lease=self.session.use_lease,
         )
         replicas.fetch_sessions = FetchSessions(1_000, world.rng.randrange)
         await replicas.load()
-        clock = AdvancedClock(self.clock)
+        clock = AdvancedClock(self.running_clock)
         groups = self.groups = GroupCoordinator(config, replicas, clock)
         transactions = Transactions(config, replicas, groups, world, clock, connect=self._connect)
         shares = self._shares = SharePartitions(config, replicas, groups, clock, self._connect)
@@ -201,6 +207,7 @@ class SimBroker:
             self._serve(config, replicas, groups, shares, transactions)
             publishers = replicas.publish, groups.publish, transactions.coordinator.publish
             tasks.create_task(self._follow(publishers))
+            tasks.create_task(self._register_and_beat(replicas))
 
     def _serve(
         self,
@@ -220,7 +227,7 @@ class SimBroker:
             groups=groups,
             shares=shares,
             transactions=transactions,
-            clock=self.clock,
+            clock=self.running_clock,
         )
         self._dispatcher = Dispatcher(APIS, services)
 
@@ -257,35 +264,34 @@ class SimBroker:
 
     # The metadata.
 
+    async def _register_and_beat(self, replicas: ReplicaManager) -> None:
+        world = self._world
+        while self.uptime < 0:
+            await asyncio.sleep(world.rng.uniform(*HEARS_S))
+            with suppress(LeaseHeldError):
+                if world.reaches_active(self):
+                    previous = replicas.previous_broker_epoch
+                    self.uptime = world.controllers.register(self.id, previous)
+        await self.session.run()
+
     async def _follow(self, publishers: tuple[Callable[[Any, MetadataImage], None], ...]) -> None:
-        """Read the metadata log and send heartbeats, as a broker does."""
+        """Read the metadata log and report lost records, from the registration on."""
         world, seen = self._world, 0
         controllers = world.controllers
         while True:
             await asyncio.sleep(world.rng.uniform(*HEARS_S))
-            if world.hears(self.id):
-                world.heard_s[self.id] = world.loop.time()
-            if not world.reaches_controllers(self.id):
+            if self.uptime < 0 or self.replicas is None:
                 continue
-            self._answered_s = world.loop.time()
-            if self.uptime < 0 and self.replicas is not None:
-                previous = self.replicas.previous_broker_epoch
-                self.uptime = controllers.register(self.id, previous)
-            if self._lost:
-                lost, self._lost = tuple(self._lost), []
-                controllers.report(self.id, self.uptime, lost)
-                if self.replicas is not None:
+            with suppress(LeaseHeldError):
+                if self._lost and world.reaches_active(self):
+                    controllers.report(self.id, self.uptime, tuple(self._lost))
+                    self._lost = []
                     self.replicas.checkpoints.on_losses_received()
-            known, own = self.image.brokers.get(self.id), controllers.image.brokers[self.id]
-            if not own.fenced and known == own:
-                self._leased_s = world.loop.time()
-            if seen < len(controllers.history):
+            is_behind = seen < len(controllers.history)
+            if is_behind and self.hears_metadata and world.quorum.is_heard_by(self):
                 upto = world.rng.randint(seen + 1, len(controllers.history))
                 self._apply(seen, upto, publishers)
                 seen = upto
-            elif self._is_whole and own.fenced and own.broker_epoch == self.uptime:
-                self.has_lost = False
-                controllers.unfence(self.id)
 
     def _apply(
         self, start: int, end: int, publishers: tuple[Callable[[Any, MetadataImage], None], ...]
@@ -298,15 +304,7 @@ class SimBroker:
         self.image = delta.apply(OffsetAndEpoch(Epoch(1), Offset(last + 1)))
         for publish in publishers:
             publish(delta, self.image)
-
-    def _is_in_session(self) -> bool:
-        return self._world.loop.time() - self._answered_s < IN_SESSION_S
-
-    def _has_lease(self) -> bool:
-        return self._world.loop.time() - self._leased_s < liveness.LEASE_MS / 1_000
-
-    def _on_losses_reported(self) -> None:
-        self._is_whole = True
+        self.session.on_applied(self.image.provenance.offset)
 
     # What replicas ask of the controllers.
 
@@ -322,14 +320,18 @@ class SimBroker:
             out more than once."""
             world = self._world
             while True:
-                while not world.reaches_controllers(self.id):
+                while not world.reaches_active(self):
                     await asyncio.sleep(0.05)
                 await asyncio.sleep(world.network.delay_s())
-                answer = world.controllers.alter_partition(
-                    self.id, self.uptime, topic_id, partition, change
-                )
+                try:
+                    answer = world.controllers.alter_partition(
+                        self.id, self.uptime, topic_id, partition, change
+                    )
+                except LeaseHeldError:
+                    await asyncio.sleep(0.05)
+                    continue
                 await asyncio.sleep(world.network.delay_s())
-                if world.reaches_controllers(self.id):
+                if world.reaches_active(self):
                     answered(answer)
                     return
 

@@ -1,7 +1,7 @@
-"""The controllers: real decisions without a quorum, so that no metadata is ever lost. Brokers read
-the metadata log with delay, sometimes several changes at once."""
+"""The metadata log and the controllers' real decisions. No metadata is ever lost. Brokers read the
+log with delay, sometimes several changes at once."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from uuid import UUID
 
 from broker.replica.isr import IsrAnswer, IsrChange
@@ -13,7 +13,7 @@ from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.common.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL, supported
-from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.image import BrokerImage, MetadataImage
 from klamm.common.metadata.records import (
     ConfigRecord,
     Endpoint,
@@ -38,12 +38,17 @@ def rack(broker_id: NodeId) -> str:
     return f"rack-{broker_id}"
 
 
+class LeaseHeldError(Exception):
+    """A decision was not written, since a leader may still have a lease. Make it again later."""
+
+
 class Controllers:
     def __init__(self, ids: tuple[NodeId, ...]) -> None:
         self.history: list[tuple[Offset, tuple[MetadataRecord, ...]]] = []
         """The metadata log: each decision's records, with the offset of the first."""
-        self.is_away = False
-        """There is no active controller at the moment."""
+        self.end_leases: Callable[[list[BrokerImage]], int] = lambda _: 0
+        """As that of `DecisionLog`."""
+        self.on_written: Callable[[], None] = lambda: None
         self._ids = ids
         self._view = View()
         self._incarnations = 0
@@ -104,8 +109,8 @@ class Controllers:
         self._write(*decision.records)
         return decision.results
 
-    def fence(self, broker: NodeId) -> None:
-        self._write(*brokers.fence(self._view, (broker,)).records)
+    def fence(self, *lost: NodeId) -> None:
+        self._write(*brokers.fence(self._view, lost).records)
 
     def unfence(self, broker: NodeId) -> None:
         self._write(*brokers.unfence(self._view, self.image.brokers[broker]).records)
@@ -159,7 +164,10 @@ class Controllers:
         )
 
     def _write(self, *records: MetadataRecord) -> None:
+        if self.end_leases(self._view.deposed(records)):
+            raise LeaseHeldError
         if records:
             self.history.append((self.end, records))
             end = OffsetAndEpoch(Epoch(1), Offset(self.end + len(records)))
             self._view = self._view.replay(records, end)
+            self.on_written()

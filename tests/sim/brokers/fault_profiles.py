@@ -6,8 +6,9 @@ time.
 Long because the profiles build on each other."""
 
 import errno
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import pairwise
 
 from klamm.common.ids import NodeId
@@ -156,10 +157,14 @@ class Faults(FaultProfile):
 
     def _cut(self) -> None:
         rng, victim = self.world.rng, self._victim()
-        ends = [*(broker for broker in BROKERS if broker != victim), CLIENTS, CONTROLLERS]
-        for other in rng.sample(ends, rng.randint(1, len(ends))):
+        ends = [*(broker for broker in BROKERS if broker != victim), CLIENTS, *CONTROLLERS]
+        self._cut_from(victim, rng.sample(ends, rng.randint(1, len(ends))))
+
+    def _cut_from(self, victim: NodeId, others: Iterable[NodeId], both_ways: float = 0.7) -> None:
+        for other in others:
             links = [(victim, other), (other, victim)]
-            self.world.network.cuts.update(links if rng.random() < 0.7 else links[:1])
+            is_both = self.world.rng.random() < both_ways
+            self.world.network.cuts.update(links if is_both else links[:1])
 
     def _mend(self) -> None:
         self.world.network.cuts.clear()
@@ -172,12 +177,14 @@ class Faults(FaultProfile):
     def _move(self) -> None:
         """An operator moves a partition's leader."""
         topic, index = self.world.rng.choice(list(self.scenario.topics)), self._partition()
-        self.world.controllers.move_leader(topic, index, self._victim())
+        move = partial(self.world.controllers.move_leader, topic, index, self._victim())
+        self.world.go_on(self.world.operate(move))
 
     def _fail_over(self) -> None:
         """There is no active controller for a while; or there is one again."""
-        controllers = self.world.controllers
-        controllers.is_away = not controllers.is_away and self.world.rng.random() < 0.7
+        quorum = self.world.quorum
+        quorum.is_away = not quorum.is_away and self.world.rng.random() < 0.7
+        quorum.elect()
 
     def _step_clock(self) -> None:
         """The clock of one machine jumps."""
@@ -371,8 +378,7 @@ class OldLeaders(Disks):
     )
 
     def _isolate(self) -> None:
-        victim = self._victim()
-        self.world.network.cuts.update([(victim, CONTROLLERS), (CONTROLLERS, victim)])
+        self._cut_from(self._victim(), CONTROLLERS, both_ways=1)
 
 
 class Blackouts(RecordFaults):
@@ -402,9 +408,7 @@ class Lonely(Faults):
         scenario.keeps_all = True
 
     def _cut(self) -> None:
-        victim = self._victim()
-        links = [(victim, CONTROLLERS), (CONTROLLERS, victim)]
-        self.world.network.cuts.update(links if self.world.rng.random() < 0.7 else links[:1])
+        self._cut_from(self._victim(), CONTROLLERS)
 
 
 class ApplicationFaults(Faults):
@@ -503,4 +507,5 @@ class Movers(ApplicationFaults):
             return
         target = tuple(rng.sample(BROKERS, rng.randint(2, len(BROKERS))))
         topic, index = rng.choice(list(self.scenario.topics)), self._partition()
-        self.world.controllers.move(topic, index, target if rng.random() < 0.8 else None)
+        to = target if rng.random() < 0.8 else None
+        self.world.go_on(self.world.operate(partial(self.world.controllers.move, topic, index, to)))

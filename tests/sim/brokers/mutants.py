@@ -1,7 +1,7 @@
 """Planted bugs of brokers, which the simulator must find.
 
-This module has those of transactions, and a list of all. Those of groups, share groups, replication
-and storage have modules of their own.
+This module has those of transactions, and a list of all. Those of groups, share groups,
+replication, storage and failover have modules of their own.
 """
 
 import asyncio
@@ -24,7 +24,13 @@ from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset, TopicPartition
 from klamm.common.log.cleaner import Cleaner
 from klamm.common.log.record_batch import BatchHeader
-from tests.sim.brokers import group_mutants, replication_mutants, share_mutants, storage_mutants
+from tests.sim.brokers import (
+    failover_mutants,
+    group_mutants,
+    replication_mutants,
+    share_mutants,
+    storage_mutants,
+)
 from tests.sim.planting import Mutant, Patch
 
 Send = Callable[..., Any]
@@ -247,4 +253,5 @@ MUTANTS = (
         _patch(ProducerStateManager, "take", _without_markers),
     ),
     *share_mutants.MUTANTS,
+    *failover_mutants.MUTANTS,
 )

@@ -18,7 +18,10 @@ from tests.sim.loop import SimulatedLoop
 SIZE_BYTES = 4
 CLIENTS = NodeId(-1)
 """All clients are at the same place in the network."""
-CONTROLLERS = NodeId(-2)
+CONTROLLERS = NodeId(-11), NodeId(-12), NodeId(-13)
+
+RETRANSMIT_S = 0.2
+"""TCP sends a lost packet again after this time, which doubles with each attempt."""
 
 BUNCH_S = 0.001
 BUNCHED = 0.5
@@ -61,6 +64,18 @@ class Network:
     def delay_s(self) -> float:
         is_late = self.is_slow and self._rng.random() < 0.03
         return 0.3 if is_late else self._rng.uniform(0.0002, 0.003)
+
+    def links(self, one: NodeId, other: NodeId) -> bool:
+        """Whether messages are delivered in both directions."""
+        return (one, other) not in self.cuts and (other, one) not in self.cuts
+
+    async def carry(self, sender: NodeId, receiver: NodeId) -> None:
+        """Wait as long as a message takes on a TCP connection that stays open."""
+        pause_s = RETRANSMIT_S
+        while (sender, receiver) in self.cuts or self._rng.random() < self.loss:
+            await asyncio.sleep(pause_s)
+            pause_s *= 2
+        await asyncio.sleep(self.delay_s())
 
     def send(self, sender: NodeId, receiver: NodeId, deliver: Callable[[], None]) -> None:
         if (sender, receiver) not in self.cuts and self._rng.random() >= self.loss:

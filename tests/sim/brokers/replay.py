@@ -15,7 +15,7 @@ import sys
 import time
 
 from klamm.common.errors import KlammError
-from tests.sim.brokers import copies, fault_profiles, groups, records, shares
+from tests.sim.brokers import copies, fault_profiles, groups, outages, records, shares
 from tests.sim.brokers.world import BrokersWorld, FaultProfile, Scenario
 from tests.sim.loop import SimulatedLoop
 
@@ -47,6 +47,9 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "successors": (records.Records, fault_profiles.Successors),
     "blackouts": (records.Durable, fault_profiles.Blackouts),
     "lonely": (records.Records, fault_profiles.Lonely),
+    "false alarms": (outages.FalseAlarms, FaultProfile),
+    "lost machines": (outages.LostMachines, FaultProfile),
+    "leases": (outages.Leases, FaultProfile),
 }
 """For each profile, the scenario and the faults."""
 
@@ -58,7 +61,7 @@ def run_seed(seed: int, profile: str = "") -> Scenario:
     async def main() -> Scenario:
         world, (scenario_of, faults) = BrokersWorld(loop), PROFILES[profile]
         scenario = scenario_of(world)
-        await world.run(scenario, faults, ROUNDS)
+        await world.run(scenario, faults, 0 if isinstance(scenario, outages.Outages) else ROUNDS)
         return scenario
 
     again = f"python -m tests.sim.brokers.replay {seed} --profile={shlex.quote(profile)}"

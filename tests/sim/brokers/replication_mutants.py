@@ -19,7 +19,6 @@ from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.metadata.image import PartitionImage
 from klamm.common.metadata.records import PartitionChange
-from tests.sim.brokers.broker import SimBroker
 from tests.sim.planting import Mutant, Patch
 
 _advanced = leader._advanced
@@ -265,12 +264,6 @@ MUTANTS = (
             (Partition, "_may_be_replaced", lambda self, state: False),
             (ReplicaManager, "in_session", lambda self: True),
         ],
-        LONELY,
-    ),
-    Mutant(
-        "acks=1 without a lease",
-        "a leader acknowledges alone until it notices that it has lost the controllers",
-        _patch(SimBroker, "_has_lease", lambda self: True),
         LONELY,
     ),
 )

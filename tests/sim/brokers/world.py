@@ -13,9 +13,10 @@ from broker.replica import compaction
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.broker_keys import RACK_AWARE
 from klamm.common.ids import NodeId
-from tests.sim.brokers.broker import FENCE_AFTER_S, SimBroker, SimClock
-from tests.sim.brokers.controllers import Controllers
-from tests.sim.brokers.network import CONTROLLERS, Network
+from tests.sim.brokers.broker import SimBroker, SimClock
+from tests.sim.brokers.controllers import Controllers, LeaseHeldError
+from tests.sim.brokers.network import Network
+from tests.sim.brokers.quorum import Quorum, SimController
 from tests.sim.loop import SimulatedLoop
 
 PARTITIONS = 2
@@ -37,9 +38,13 @@ class BrokersWorld:
         self.rng: random.Random = loop.rng
         self.clock = SimClock(loop)
         self.network = Network(loop, self.rng)
-        self.heard_s: dict[NodeId, float] = {}
-        """When the controllers last heard of each broker."""
+        self.busy: set[str] = set()
+        """The paused processes whose event loops are only blocked. For membership only."""
+        self.firewall = ""
+        """What happens to connections from controllers to Kafka ports: "drops" or "rejects"."""
         self.controllers = Controllers(BROKERS)
+        self.controllers.on_written = self._check_leases
+        self.quorum = Quorum(self)
         self.brokers = {broker: SimBroker(self, broker) for broker in BROKERS}
         self.network.servers.update(self.brokers)
         self._errors: list[BaseException] = []
@@ -73,13 +78,26 @@ class BrokersWorld:
             group_share_max_delivery_count_limit="25",
         )
 
-    def hears(self, broker: NodeId) -> bool:
-        """Whether the controllers receive messages of this broker."""
-        return not self.controllers.is_away and (broker, CONTROLLERS) not in self.network.cuts
+    def connects(self, one: SimBroker | SimController, other: SimBroker | SimController) -> bool:
+        """Whether both nodes respond to pings from each other."""
+        for node in one, other:
+            is_frozen = self.loop.is_paused(node.process) and node.process not in self.busy
+            if is_frozen or not node.is_up:
+                return False
+        return self.network.links(one.id, other.id)
 
-    def reaches_controllers(self, broker: NodeId) -> bool:
-        """Whether it also receives their responses."""
-        return self.hears(broker) and (CONTROLLERS, broker) not in self.network.cuts
+    def reaches_active(self, broker: SimBroker) -> bool:
+        """Whether the broker's requests to the controllers are committed and get responses."""
+        return self.quorum.commits(self.quorum.active) and self.connects(broker, self.quorum.active)
+
+    async def operate(self, decide: Callable[[], None]) -> None:
+        """Make an operator's decision, when the leases allow it. Not if no controller is active."""
+        while self.quorum.commits(self.quorum.active):
+            try:
+                return decide()
+            except LeaseHeldError:
+                await asyncio.sleep(0.05)
+        return None
 
     async def next_id(self, timeout_ms: int) -> int:
         """A new producer id."""
@@ -101,7 +119,7 @@ class BrokersWorld:
         ):
             for broker in self.brokers.values():
                 broker.start()
-            self.loop.create_task(self._watch_sessions())
+            self.go_on(self.quorum.run())
             while sum(broker.active for broker in self.controllers.image.brokers.values()) < 3:
                 await asyncio.sleep(0.01)
             scenario.create_topics()
@@ -133,22 +151,12 @@ class BrokersWorld:
         except Exception as error:
             self.found(error)
 
-    async def _watch_sessions(self) -> None:
-        while True:
-            await asyncio.sleep(0.1)
-            if self.controllers.is_away:
-                # Whoever is active next has heard of nobody yet, and waits a whole session.
-                self.heard_s = dict.fromkeys(self.heard_s, self.loop.time())
-            for broker_id, heard_s in self.heard_s.items():
-                known = self.controllers.image.brokers.get(broker_id)
-                if (
-                    known is not None
-                    and known.active
-                    and self.loop.time() - heard_s > FENCE_AFTER_S
-                ):
-                    self.controllers.fence(broker_id)
-
     # What must hold.
+
+    def _check_leases(self) -> None:
+        for broker in self.brokers.values():
+            if broker.is_up:
+                broker.session.check()
 
     def check(self) -> None:
         """Raise what was found so far. Raises: AssertionError."""
@@ -198,7 +206,7 @@ class FaultProfile:
         world = self.world
         world.network.loss = 0.0
         world.network.cuts.clear()
-        world.controllers.is_away = False
+        world.quorum.is_away = False
         for broker in world.brokers.values():
             broker.own_disk.heal()
             broker.clock.ahead_ms = 0

@@ -6,6 +6,7 @@ Long because the short tests of all its calls share their helpers.
 import asyncio
 import random
 from collections.abc import Awaitable, Coroutine
+from contextlib import AbstractContextManager
 from typing import Any, TypeVar
 
 import pytest
@@ -26,7 +27,7 @@ from klamm.common.errors import (
 from klamm.common.ids import NodeId, Offset
 from klamm.common.metadata.features import METADATA_VERSION_LEVEL
 from klamm.common.metadata.image import TopicImage
-from klamm.common.metadata.records import Cause, ResourceType
+from klamm.common.metadata.records import Cause, Endpoint, ResourceType
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS
 from tests.unit.fake_quorum import FakeQuorum, incarnation
@@ -47,6 +48,9 @@ class ActiveWorld:
     def lead(self) -> None:
         self.quorum.elect()
 
+    def pinged(self, broker: int) -> AbstractContextManager[None]:
+        return self.active.responding_to_pings(self.active.log.image.brokers[NodeId(broker)])
+
     async def committed(self, call: Coroutine[Any, Any, T]) -> T:
         """Run a call, and commit the records that it proposes."""
         task = asyncio.ensure_future(call)
@@ -60,14 +64,17 @@ class ActiveWorld:
     def create(self, name: str) -> Coroutine[Any, Any, tuple[tuple[CreateResult, ...], Offset]]:
         return self.active.create_topics((NewTopic(name=name),), CAUSE, DEADLINE_MS)
 
-    async def register(self, broker: int, life: int = 1) -> Offset:
+    async def register(self, broker: int, life: int = 1, port: int = 0) -> Offset:
+        endpoint = Endpoint(name="A", host="127.0.0.1", port=port, security_protocol="PLAINTEXT")
         asked = Registration(
-            broker_id=NodeId(broker), incarnation_id=incarnation(10 * broker + life), endpoints=()
+            broker_id=NodeId(broker),
+            incarnation_id=incarnation(10 * broker + life),
+            endpoints=(endpoint,) if port else (),
         )
         return await self.committed(self.active.register_broker("abc", asked, DEADLINE_MS))
 
     async def beat(
-        self, broker: int, epoch: Offset, applied: int, *, stop: bool = False
+        self, broker: int, epoch: Offset, applied: int, *, stop: bool = False, lease: bool = False
     ) -> HeartbeatResult:
         return await self.committed(
             self.active.heartbeat(
@@ -76,17 +83,17 @@ class ActiveWorld:
                 Offset(applied),
                 want_fence=False,
                 want_shut_down=stop,
+                wants_lease=lease,
                 timeout_ms=1_000,
             )
         )
 
-    async def serving(self, broker: int) -> tuple[Offset, int]:
-        """Register, connect and unfence a broker. Returns its epoch and its stream."""
-        epoch = await self.register(broker)
-        stream = self.active.open_session(NodeId(broker), epoch)
+    async def serving(self, broker: int, port: int = 0) -> Offset:
+        """Register and unfence a broker. Returns its epoch."""
+        epoch = await self.register(broker, port=port)
         standing = await self.beat(broker, epoch, epoch + 1)
         assert not standing.is_fenced
-        return epoch, stream
+        return epoch
 
     def fenced(self, broker: int) -> bool:
         return self.active.log.image.brokers[NodeId(broker)].fenced
@@ -102,6 +109,7 @@ async def run_ready_tasks() -> None:
 async def world() -> ActiveWorld:
     made = ActiveWorld()
     made.lead()
+    made.clock.now_ms += 1_000  # The leases from a former leader have ended.
     return made
 
 
@@ -238,14 +246,14 @@ async def test_registration(world: ActiveWorld) -> None:
     assert code is ErrorCode.INCONSISTENT_CLUSTER_ID
 
 
-async def test_a_second_process_with_the_same_id_is_refused_while_the_first_is_connected(
+async def test_a_second_process_with_the_same_id_is_refused_until_the_first_is_lost(
     world: ActiveWorld,
 ) -> None:
-    _, stream = await world.serving(1)
+    await world.serving(1)
     asked = Registration(broker_id=NodeId(1), incarnation_id=incarnation(99), endpoints=())
     code = await refused(world.active.register_broker("abc", asked, DEADLINE_MS))
     assert code is ErrorCode.DUPLICATE_BROKER_REGISTRATION
-    world.active.close_session(NodeId(1), stream)
+    world.clock.now_ms += 9_001
     assert await world.committed(world.active.register_broker("abc", asked, DEADLINE_MS))
 
 
@@ -253,7 +261,6 @@ async def test_a_broker_is_unfenced_when_it_has_applied_its_registration(
     world: ActiveWorld,
 ) -> None:
     epoch = await world.register(1)
-    world.active.open_session(NodeId(1), epoch)
     early = await world.beat(1, epoch, epoch)
     assert (early.is_caught_up, early.is_fenced) == (False, True)
     then = await world.beat(1, epoch, epoch + 1)
@@ -262,7 +269,7 @@ async def test_a_broker_is_unfenced_when_it_has_applied_its_registration(
 
 async def test_heartbeats_report_the_applied_offset_to_the_quorum(world: ActiveWorld) -> None:
     """So the leader knows the offsets of brokers that fetch from other controllers."""
-    epoch, _ = await world.serving(1)
+    epoch = await world.serving(1)
     await world.beat(1, epoch, epoch + 7)
     assert world.quorum.observers == {1: epoch + 7}
 
@@ -276,8 +283,8 @@ async def test_heartbeats_with_an_old_broker_epoch_are_refused(world: ActiveWorl
 async def test_controlled_shutdown_waits_until_other_brokers_have_applied_the_new_leaders(
     world: ActiveWorld,
 ) -> None:
-    one, _ = await world.serving(1)
-    two, _ = await world.serving(2)
+    one = await world.serving(1)
+    two = await world.serving(2)
     await world.committed(
         world.active.create_topics((NewTopic(name="a", replication_factor=2),), CAUSE, DEADLINE_MS)
     )
@@ -302,10 +309,9 @@ async def test_a_heartbeat_that_comes_late_does_not_undo_a_controlled_shutdown(
     world: ActiveWorld,
 ) -> None:
     await world.serving(2)
-    epoch, stream = await world.serving(1)
+    epoch = await world.serving(1)
     await world.beat(1, epoch, 99, stop=True)
-    world.active.close_session(NodeId(1), stream)
-    world.clock.now_ms += 60
+    world.clock.now_ms += 9_001
     await run_until(world, lambda: world.fenced(1))
     assert (await world.beat(1, epoch, 99)).is_fenced
     assert world.fenced(1)
@@ -328,17 +334,16 @@ async def run_until(world: ActiveWorld, condition: Any) -> None:
 async def test_brokers_that_fail_together_are_fenced_in_one_decision(
     world: ActiveWorld,
 ) -> None:
-    streams = {broker: (await world.serving(broker))[1] for broker in (1, 2, 3)}
-    for broker in (1, 2):
-        world.active.close_session(NodeId(broker), streams[broker])
-    world.clock.now_ms += 60
+    epochs = {broker: await world.serving(broker) for broker in (1, 2, 3)}
+    world.clock.now_ms += 9_001
+    await world.beat(3, epochs[3], 99)
     before = len(world.quorum.proposals)
     await run_until(world, lambda: world.fenced(1) and world.fenced(2))
     assert not world.fenced(3)
     fences = [
         records
         for _, records in world.quorum.proposals[before:]
-        if dict(records[0].headers)["request"] == b"FenceBroker"
+        if dict(records[0].headers)["request"] == b"FenceSilentBroker"
     ]
     assert len(fences) == 1
 
@@ -352,52 +357,77 @@ async def test_the_log_says_if_a_fenced_broker_was_only_silent(world: ActiveWorl
     assert b"FenceBroker" not in requests
 
 
-async def test_a_broker_that_is_resumed_and_then_killed_is_fenced_again(world: ActiveWorld) -> None:
-    """A resumed broker was unfenced by a heartbeat on its old stream, but without a session, so its
-    end was not noticed."""
-    epoch, stream = await world.serving(1)
-    world.clock.now_ms += 9_001
-    await run_until(world, lambda: world.fenced(1))
-    assert not (await world.beat(1, epoch, 99)).is_fenced
-    world.active.close_session(NodeId(1), stream)
-    world.clock.now_ms += 60
-    await run_until(world, lambda: world.fenced(1))
+async def test_a_broker_that_returns_and_is_lost_again_is_fenced_again(world: ActiveWorld) -> None:
+    epoch = await world.serving(1)
+    for _ in range(2):
+        world.clock.now_ms += 9_001
+        await run_until(world, lambda: world.fenced(1))
+        assert not (await world.beat(1, epoch, 99)).is_fenced
 
 
-async def test_a_leader_that_is_elected_again_notices_the_end_of_older_streams(
+async def test_a_new_leader_knows_from_pings_who_was_lost_with_the_former_one(
     world: ActiveWorld,
 ) -> None:
-    epoch, stream = await world.serving(1)
+    for broker in (1, 2):
+        await world.serving(broker)
     world.quorum.elect(2)
-    world.lead()
-    await world.beat(1, epoch, 99)
-    world.active.close_session(NodeId(1), stream)
-    world.clock.now_ms += 60
+    with world.pinged(1):
+        with world.pinged(2):
+            world.clock.now_ms += 5_000
+        world.lead()
+        world.clock.now_ms += 500
+        await run_until(world, lambda: world.fenced(2))
+        assert not world.fenced(1)
+
+
+async def test_a_broker_whose_port_has_closed_is_fenced_without_any_time_passing(
+    world: ActiveWorld,
+) -> None:
+    has_accepted = asyncio.Event()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read()
+        writer.close()
+        has_accepted.set()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        epoch = await world.serving(1, port=server.sockets[0].getsockname()[1])
+        with world.active.session(NodeId(1), epoch):
+            await has_accepted.wait()
+            await run_ready_tasks()
+            server.close()
     await run_until(world, lambda: world.fenced(1))
 
 
-async def test_no_broker_is_fenced_because_the_event_loop_was_blocked(world: ActiveWorld) -> None:
-    """The controller first handles the messages that have arrived meanwhile (Kafka's
-    testTimedOutHeartbeats)."""
-    epoch, stream = await world.serving(1)
-    world.active.close_session(NodeId(1), stream)
-    loop = asyncio.ensure_future(world.active.run())
-    await run_ready_tasks()
-    world.clock.now_ms += 3_000  # The broker opens another stream.
-    await asyncio.sleep(0.06)
-    await run_ready_tasks()
-    world.active.open_session(NodeId(1), epoch)
-    world.clock.now_ms += 200
-    await run_ready_tasks()
-    loop.cancel()
-    world.quorum.commit()
-    assert not world.fenced(1)
+async def test_only_a_leader_that_a_majority_confirms_grants_leases(world: ActiveWorld) -> None:
+    epoch = await world.serving(1)
+    assert (await world.beat(1, epoch, 99, lease=True)).lease_offset is None
+    world.quorum.index = end = world.quorum.high_watermark
+    assert (await world.beat(1, epoch, 99)).lease_offset is None
+    assert (await world.beat(1, epoch, 99, lease=True)).lease_offset == end
+
+
+async def test_a_leader_keeps_its_partition_until_its_lease_has_ended(world: ActiveWorld) -> None:
+    epoch, _ = await world.serving(1), await world.serving(2)
+    topic = NewTopic(name="a", assignments=((0, (NodeId(1), NodeId(2))),))
+    await world.committed(world.active.create_topics((topic,), CAUSE, DEADLINE_MS))
+    world.quorum.index = world.quorum.high_watermark
+    await world.beat(1, epoch, 99, lease=True)
+    before = len(world.quorum.proposals)
+    with pytest.raises(OverloadedError, match="lease ends only in 500 ms"):
+        await world.active.unregister_broker(NodeId(1), CAUSE, 100)
+    world.clock.now_ms += 490
+    removal = asyncio.ensure_future(world.active.unregister_broker(NodeId(1), CAUSE, DEADLINE_MS))
+    assert (await world.beat(1, epoch, 99, lease=True)).lease_offset is None
+    assert len(world.quorum.proposals) == before
+    world.clock.now_ms += 10
+    await run_until(world, removal.done)
+    assert list(world.active.log.image.brokers) == [2]
 
 
 async def test_fencing_is_repeated_after_a_refused_append(world: ActiveWorld) -> None:
-    _, stream = await world.serving(1)
-    world.active.close_session(NodeId(1), stream)
-    world.clock.now_ms += 60
+    await world.serving(1)
+    world.clock.now_ms += 9_001
     world.quorum.refuse_next = OverloadedError("too many events wait")
     loop = asyncio.ensure_future(world.active.run())
     await run_ready_tasks()
@@ -406,38 +436,6 @@ async def test_fencing_is_repeated_after_a_refused_append(world: ActiveWorld) ->
     assert not world.fenced(1)
     world.clock.now_ms += 100
     await run_until(world, lambda: world.fenced(1))
-
-
-async def test_a_broker_that_disconnects_again_while_it_is_being_fenced_is_fenced_again(
-    world: ActiveWorld,
-) -> None:
-    epoch, stream = await world.serving(1)
-    world.active.close_session(NodeId(1), stream)
-    world.clock.now_ms += 60
-    loop = asyncio.ensure_future(world.active.run())
-    await run_ready_tasks()  # The record that fences the broker is not committed yet.
-    stream = world.active.open_session(NodeId(1), epoch)
-    unfenced = asyncio.ensure_future(world.beat(1, epoch, 99))
-    await run_ready_tasks()
-    world.active.close_session(NodeId(1), stream)
-    world.clock.now_ms += 60
-    await run_ready_tasks()
-    assert not (await unfenced).is_fenced
-    loop.cancel()
-    await run_until(world, lambda: world.fenced(1))
-
-
-async def test_a_broker_that_reconnects_within_the_grace_period_is_not_fenced(
-    world: ActiveWorld,
-) -> None:
-    epoch, stream = await world.serving(1)
-    world.active.close_session(NodeId(1), stream)
-    world.clock.now_ms += 40
-    world.active.open_session(NodeId(1), epoch)
-    world.clock.now_ms += 1_000
-    before = len(world.quorum.proposals)
-    await run_until(world, lambda: len(world.quorum.proposals) > before)  # At least a NoOpRecord.
-    assert not world.fenced(1)
 
 
 async def test_all_sessions_begin_again_with_a_new_leader(world: ActiveWorld) -> None:
@@ -489,7 +487,6 @@ async def test_a_restarted_broker_becomes_the_preferred_leader_again(world: Acti
     assert partition.leader == 2
     await world.register(1, life=2)
     epoch = world.active.log.image.brokers[NodeId(1)].broker_epoch
-    world.active.open_session(NodeId(1), epoch)
     await world.beat(1, epoch, epoch + 1)
     in_sync = IsrChange(
         topic_id=topic_a().topic_id,

@@ -64,13 +64,12 @@ class LateController:
     def create(self, name: str) -> Coroutine[Any, Any, tuple[tuple[CreateResult, ...], Offset]]:
         return self.active.create_topics((NewTopic(name=name),), CAUSE, DEADLINE_MS)
 
-    async def with_broker(self) -> tuple[Offset, int]:
-        """Its epoch, and its stream."""
+    async def with_broker(self) -> Offset:
+        """Register and unfence broker 1. Returns its epoch."""
         asked = Registration(broker_id=NodeId(1), incarnation_id=incarnation(1), endpoints=())
         task = asyncio.ensure_future(self.active.register_broker("abc", asked, DEADLINE_MS))
         await self.committed(task)
         epoch = await task
-        stream = self.active.open_session(NodeId(1), epoch)
         beat = self.active.heartbeat(
             NodeId(1),
             epoch,
@@ -80,7 +79,7 @@ class LateController:
             timeout_ms=1_000,
         )
         await self.committed(asyncio.ensure_future(beat))
-        return epoch, stream
+        return epoch
 
     async def committed(self, task: "asyncio.Task[Any]") -> None:
         for _ in range(20):
@@ -142,16 +141,18 @@ async def test_a_decision_made_just_after_a_refusal_uses_the_new_end_of_the_log(
 async def test_sessions_are_checked_again_if_fencing_was_refused(meanwhile: str) -> None:
     """The decision to fence the broker was refused because the log had moved."""
     world = LateController()
-    epoch, stream = await world.with_broker()
+    epoch = await world.with_broker()
     world.quorum.append_control_record()
-    world.active.close_session(NodeId(1), stream)
-    world.clock.now_ms += 60
+    world.clock.now_ms += 9_001
     upkeep = asyncio.ensure_future(world.active.run())
     async with asyncio.timeout(DEADLINE_S):
         while not world.quorum.inbox:
             await asyncio.sleep(0.001)
     if meanwhile == "back":
-        world.active.open_session(NodeId(1), epoch)
+        back = world.active.heartbeat(
+            NodeId(1), epoch, epoch, want_fence=False, want_shut_down=False, timeout_ms=1_000
+        )
+        assert not (await back).is_fenced
     if meanwhile == "forgotten":
         forget = asyncio.ensure_future(
             world.active.unregister_broker(NodeId(1), CAUSE, DEADLINE_MS)

@@ -19,7 +19,7 @@ def cut_off(tmp_path: Path) -> Replicas:
     """It is the leader according to its metadata, but no controller responds to it."""
     made = Replicas(tmp_path)
     made.publish(partition_image())
-    made.in_session = False
+    made.in_session = made.has_lease = False
     return made
 
 
@@ -78,3 +78,22 @@ def test_a_leader_that_is_alone_in_the_isr_serves_without_contact(cut_off: Repli
     cut_off.clock.now_ms += cut_off.config.replica_lag_time_max_ms + 1
     cut_off.publish(partition_image(isr=(ME,), partition_epoch=2))
     assert row(send(cut_off, request(batch(b"a"), acks=1))).base_offset == 0
+
+
+@pytest.mark.parametrize("ended_by", ["follower", "smaller ISR", "lease"])
+async def test_acks_1_without_a_lease_waits_although_too_few_are_in_sync(
+    cut_off: Replicas, ended_by: str
+) -> None:
+    """The high watermark stands still then, and Kafka refuses only acks=all."""
+    cut_off.in_session, configs = True, {"min.insync.replicas": "3"}
+    cut_off.publish(partition_image(isr=(ME, TWO), partition_epoch=2), configs=configs)
+    waiting = send(cut_off, request(batch(b"a"), acks=1))
+    assert not waiting.done()
+    if ended_by == "follower":
+        follow(cut_off, TWO, 1)
+    elif ended_by == "lease":
+        cut_off.manager.on_lease()
+    else:
+        cut_off.publish(partition_image(isr=(ME,), partition_epoch=3), configs=configs)
+    assert waiting.done()
+    assert row(await waiting).error_code == ErrorCode.NONE

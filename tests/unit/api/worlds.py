@@ -106,7 +106,7 @@ class Replicas:
         self.losses = Losses()
         self.config = BrokerConfig.for_tests(**keys)
         self.broker_epoch = EPOCHS[ME]
-        self.in_session = True
+        self.in_session = self.has_lease = True
         self.manager = ReplicaManager(
             config=self.config,
             files=files or SystemFiles(),
@@ -117,6 +117,7 @@ class Replicas:
             broker_epoch=lambda: self.broker_epoch,
             boot_id=boot_id,
             in_session=lambda: self.in_session,
+            use_lease=lambda: self.has_lease,
         )
         self.image = MetadataImage(brokers=Map({epoch: broker(epoch) for epoch in EPOCHS}))
 

@@ -63,8 +63,7 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
         self.server = GrpcServer("127.0.0.1", 0)
         self.address = f"127.0.0.1:{self.server.port}"
         self.calls: list[str] = []
-        self.is_cut_off = False
-        self.unfenced_offset = 0
+        self.lease_offset = 0
         self.heartbeats: list[controller_pb2.SessionRequest] = []
         self.registrations: list[controller_pb2.RegisterBrokerRequest] = []
         self.failures: list[KlammError] = []
@@ -130,8 +129,7 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
                 is_fenced=request.want_fence or not caught_up,
                 should_shut_down=request.want_shut_down and self.quorum.may_stop,
                 controller_epoch=self.quorum.epoch,
-                is_cut_off=self.is_cut_off,
-                unfenced_offset=self.unfenced_offset,
+                lease_offset=self.lease_offset if request.wants_lease else None,
             )
 
     async def Watch(self, request: Any, context: Any) -> Any:

@@ -157,7 +157,6 @@ def test_the_configuration_of_a_controller() -> None:
     config = ControllerConfig.for_tests(node_id="2", log_dirs="/data,/other")
     assert config.listener == Listener(name="CONTROLLER", host="127.0.0.1", port=0)
     assert config.metadata_log_dir == "/data"
-    assert config.broker_session_grace_ms == 50
     assert config.controller_quorum_election_timeout_ms == 1_000
 
 

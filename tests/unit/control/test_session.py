@@ -1,31 +1,38 @@
 """A broker's session with fake controllers, over real gRPC connections."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
-from unittest.mock import AsyncMock
+from dataclasses import replace
+from typing import TypeVar
+from unittest.mock import AsyncMock, Mock
 from uuid import UUID
 
 import pytest
 
 from broker.control.session import NOT_REGISTERED, BrokerSession, Registration, SessionTimes
-from klamm.common.clock import SystemClock
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import ApiError, ErrorCode, KlammError, StartError
 from klamm.common.ids import DirectoryId, NodeId, Offset
 from klamm.common.metadata.codec import features_from_proto
 from klamm.common.metadata.features import supported
+from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.client.fakes import FakeController, Leadership, three_controllers
 
 ME = NodeId(7)
+T = TypeVar("T")
 TIMES = SessionTimes(
-    heartbeat_interval_ms=50, session_timeout_ms=400, registration_timeout_ms=1_000
+    heartbeat_interval_ms=50, session_timeout_ms=DEADLINE_MS, registration_timeout_ms=DEADLINE_MS
 )
 
 
 class RegisteredBroker:
-    def __init__(self, quorum: Leadership, controllers: dict[int, FakeController]) -> None:
+    def __init__(
+        self, quorum: Leadership, controllers: dict[int, FakeController], times: SessionTimes
+    ) -> None:
+        self.clock = FakeClock()
+        self.on_lease = Mock()
         self.quorum = quorum
         self.controllers = controllers
         self.standings: list[bool] = []
@@ -33,11 +40,20 @@ class RegisteredBroker:
         self.session = BrokerSession(
             self.client,
             registration(),
-            TIMES,
-            SystemClock(),
+            times,
+            self.clock,
+            on_lease=self.on_lease,
             on_fenced_changed=self.standings.append,
         )
         self.task: asyncio.Task[None] | None = None
+
+    async def with_time_passing(self, work: Awaitable[T], step_ms: int) -> T:
+        """Run `work`, while the broker's clock advances."""
+        task = asyncio.ensure_future(work)
+        async with asyncio.timeout(DEADLINE_S):
+            while not (await asyncio.wait([task], timeout=0.01))[0]:
+                self.clock.now_ms += step_ms
+        return task.result()
 
     async def serve(self) -> None:
         """Register, catch up and become ready, as a started broker."""
@@ -66,10 +82,10 @@ def registration() -> Registration:
 
 
 @asynccontextmanager
-async def started() -> AsyncIterator[RegisteredBroker]:
+async def started(times: SessionTimes = TIMES) -> AsyncIterator[RegisteredBroker]:
     async with three_controllers() as (quorum, controllers):
         quorum.elect(1)
-        world = RegisteredBroker(quorum, controllers)
+        world = RegisteredBroker(quorum, controllers, times)
         try:
             yield world
         finally:
@@ -140,8 +156,7 @@ async def test_the_session_leaves_a_paused_controller_when_another_is_active() -
 async def test_a_broker_keeps_its_stream_after_a_pause_of_its_process(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """When it resumes, all its timeouts are over before it reads what has arrived. With another
-    stream, the controllers would unfence it, and fence it again when the first one ends."""
+    """When it resumes, all its timeouts are over before it reads what has arrived."""
     loop = asyncio.get_running_loop()
     time_s, paused_s = loop.time, 0.0
     monkeypatch.setattr(loop, "time", lambda: time_s() + paused_s)
@@ -152,7 +167,7 @@ async def test_a_broker_keeps_its_stream_after_a_pause_of_its_process(
         heartbeats = world.controllers[1].heartbeats
         for _ in range(3):
             before = len(heartbeats)
-            paused_s += 12
+            paused_s += 2 * DEADLINE_S
             async with asyncio.timeout(DEADLINE_S):
                 while len(heartbeats) < before + 3:
                     await asyncio.sleep(0.001)
@@ -174,44 +189,36 @@ async def test_a_broker_with_an_unknown_epoch_registers_again() -> None:
 
 
 async def test_a_broker_knows_when_its_session_has_ended() -> None:
-    """Earlier than the controllers, which wait for `session_timeout_ms` before they fence it."""
-    async with started() as world:
+    async with (
+        started(replace(TIMES, session_timeout_ms=400)) as world,
+        asyncio.timeout(DEADLINE_S),
+    ):
         began = world.session.in_session
         await world.serve()
         assert (began, world.session.in_session) == (False, True)
         for controller in world.controllers.values():
             controller.hang.clear()
-        since_s = asyncio.get_running_loop().time()
         while world.session.in_session:
+            world.clock.now_ms += 10
             await asyncio.sleep(0.001)
-        assert asyncio.get_running_loop().time() - since_s < TIMES.session_timeout_ms / 1_000
         for controller in world.controllers.values():
             controller.hang.set()
-        async with asyncio.timeout(DEADLINE_S):
-            while not world.session.in_session:
-                await asyncio.sleep(0.001)
+        while not world.session.in_session:
+            await asyncio.sleep(0.001)
 
 
-async def test_there_is_no_lease_from_a_cut_off_controller_or_with_outdated_metadata() -> None:
-    """In both cases the broker is unfenced as far as it knows, and another one may lead."""
-
-    async def wait_for_lease(expected: bool) -> None:
-        async with asyncio.timeout(DEADLINE_S):
-            while world.session.has_lease != expected or not world.session.in_session:
-                await asyncio.sleep(0.001)
-
-    async with started() as world:
+async def test_a_broker_asks_for_a_lease_when_it_needs_one_and_reports_getting_it() -> None:
+    async with started() as world, asyncio.timeout(DEADLINE_S):
         await world.serve()
-        await wait_for_lease(True)
         active = world.controllers[1]
-        active.is_cut_off = True
-        await wait_for_lease(False)
-        active.is_cut_off = False
-        await wait_for_lease(True)
-        active.unfenced_offset = 1_000
-        await wait_for_lease(False)
+        assert not any(heartbeat.wants_lease for heartbeat in active.heartbeats)
+        active.lease_offset = 1_000
+        assert not world.session.use_lease()
+        while sum(heartbeat.wants_lease for heartbeat in active.heartbeats) < 2:
+            await asyncio.sleep(0.001)
+        assert (world.session.use_lease(), world.on_lease.call_count) == (False, 0)
         world.session.on_applied(Offset(1_000))
-        await wait_for_lease(True)
+        assert (world.session.use_lease(), world.on_lease.call_count) == (True, 1)
 
 
 async def test_stopping_waits_for_the_controllers_permission() -> None:
@@ -230,8 +237,7 @@ async def test_stopping_does_not_wait_for_unreachable_controllers() -> None:
         await world.serve()
         for controller in world.controllers.values():
             await controller.server.stop(grace_ms=0)
-        async with asyncio.timeout(DEADLINE_S):
-            assert not await world.session.shut_down(60_000, 200)
+        assert not await world.with_time_passing(world.session.shut_down(2**40, 200), 50)
 
 
 @pytest.mark.parametrize(
@@ -250,12 +256,12 @@ async def test_a_permanent_refusal_ends_the_start_at_once(code: ErrorCode, said:
 
 
 async def test_a_second_process_with_the_same_id_ends_after_some_time() -> None:
-    async with started() as world:
+    async with started(replace(TIMES, session_timeout_ms=400)) as world:
         refusal: KlammError = ApiError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, "it is alive")
         world.controllers[1].failures = [refusal] * 1_000
         with pytest.raises(StartError, match="another process is running as broker 7"):
-            await world.session.register()
-        assert world.registrations() > 1
+            await world.with_time_passing(world.session.register(), 50)
+        assert world.clock.now_ms - FakeClock().now_ms >= 450
 
 
 async def test_a_broker_waits_for_the_end_of_its_former_session() -> None:
@@ -267,10 +273,7 @@ async def test_a_broker_waits_for_the_end_of_its_former_session() -> None:
 
 
 async def test_the_start_fails_without_controllers_after_some_time() -> None:
-    async with started() as world:
+    async with started(replace(TIMES, registration_timeout_ms=50)) as world:
         world.quorum.leader = NodeId(-1)
-        world.session._times = SessionTimes(
-            heartbeat_interval_ms=50, session_timeout_ms=400, registration_timeout_ms=50
-        )
         with pytest.raises(StartError, match="could not register within"):
-            await world.session.register()
+            await world.with_time_passing(world.session.register(), 50)

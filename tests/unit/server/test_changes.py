@@ -1,7 +1,8 @@
 """AdminService and ControllerService over real gRPC connections: validation, results, errors and
 sessions."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from typing import Any, cast
 from uuid import UUID
 
@@ -58,12 +59,13 @@ class FakeActive:
 
         return call
 
-    def open_session(self, broker_id: NodeId, broker_epoch: Offset) -> int:
-        self.asked.append(("open_session", broker_id, broker_epoch))
-        return 5
-
-    def close_session(self, broker_id: NodeId, stream: int) -> None:
-        self.closed.append((broker_id, stream))
+    @contextmanager
+    def session(self, broker_id: NodeId, broker_epoch: Offset) -> Iterator[None]:
+        self.asked.append(("session", broker_id, broker_epoch))
+        try:
+            yield
+        finally:
+            self.closed.append((broker_id, broker_epoch))
 
 
 class ServedController:
@@ -257,7 +259,7 @@ async def test_alter_partition_and_allocate_producer_ids(world: ServedController
 
 async def test_a_session_ends_with_its_stream(world: ServedController) -> None:
     world.active.answer = HeartbeatResult(
-        unfenced_offset=Offset(0), is_caught_up=True, is_fenced=False, should_shut_down=False
+        lease_offset=None, is_caught_up=True, is_fenced=False, should_shut_down=False
     )
     call = world.control.Session()
     for _ in range(2):
@@ -265,7 +267,7 @@ async def test_a_session_ends_with_its_stream(world: ServedController) -> None:
         answer = await call.read()
         assert isinstance(answer, controller_pb2.SessionResponse)
         assert (answer.is_caught_up, answer.is_fenced) == (True, False)
-    assert [call[0] for call in world.active.asked] == ["open_session", "heartbeat", "heartbeat"]
+    assert [call[0] for call in world.active.asked] == ["session", "heartbeat", "heartbeat"]
     assert world.active.closed == []
     call.cancel()
     await wait_until(lambda: world.active.closed)

@@ -1,0 +1,79 @@
+"""Decides what a partition's leader may acknowledge. Pure: time is an argument.
+
+    the broker                                       `acks=1` is acknowledged
+    has a lease                                      at once: no other broker can be elected
+    is in session, without a lease                   when all in-sync replicas have the record
+    is not in session                                the same, and only while all of them fetch
+
+A broker asks for a lease with its heartbeats, and only while producers use `acks=1`. The lease
+counts from when the heartbeat was sent, so it ends before the controller thinks that it does
+(`controller/active/failure_detector.py`). Times are those of the machine's clock, so a lease also
+runs out while the process is paused.
+"""
+
+from klamm.common.ids import Offset
+from klamm.common.rpc.liveness import LEASE_MS
+
+WANTED_MS = 10_000
+"""A broker asks for a lease for this long after a write with `acks=1`. Each lease costs the
+controllers a round of messages among themselves."""
+
+REOPEN_MS = 500
+"""A broker is still in session for this long after it has lost the active controller, so that
+clients get no errors while another one is elected."""
+
+_NEVER_MS = 1 << 62
+
+
+class LeaderLease:
+    """What one process of a broker knows of its standing with the controllers."""
+
+    def __init__(self) -> None:
+        self.is_fenced = True
+        """Whether the last response to a heartbeat has said so."""
+        self.applied = Offset(0)
+        """The end offset of the metadata that the broker has applied."""
+        self._session_end_ms = 0
+        self._wanted_until_ms = 0
+        self._end_ms = 0
+        self._granted = Offset(0), 0
+        """The latest lease: the offset that has to be applied before it counts, and its end."""
+
+    def on_response(self, sent_ms: int, *, is_fenced: bool, lease_offset: Offset | None) -> None:
+        """The controller has responded to the heartbeat that was sent at `sent_ms`.
+
+        Args:
+            lease_offset: None if it grants no lease. Otherwise the end of its metadata log: until
+                the broker has applied that, it may not know that it has lost partitions.
+        """
+        self.is_fenced, self._session_end_ms = is_fenced, _NEVER_MS
+        if lease_offset is not None:
+            self._granted = lease_offset, sent_ms + LEASE_MS
+            self.on_applied(self.applied)
+
+    def on_applied(self, offset: Offset) -> None:
+        """The broker's partitions have their roles from the metadata up to this end offset."""
+        self.applied = offset
+        needed, end_ms = self._granted
+        if offset >= needed:
+            self._end_ms = end_ms
+
+    def on_controller_lost(self, now_ms: int) -> None:
+        """The heartbeats or the pings have failed. The lease holds until its end all the same."""
+        self._session_end_ms = min(self._session_end_ms, now_ms + REOPEN_MS)
+
+    def on_needed(self, now_ms: int) -> None:
+        """A producer has written with `acks=1`."""
+        self._wanted_until_ms = now_ms + WANTED_MS
+
+    def is_wanted(self, now_ms: int) -> bool:
+        """Whether the next heartbeat should ask for a lease."""
+        return now_ms < self._wanted_until_ms
+
+    def is_held(self, now_ms: int) -> bool:
+        """Whether the broker may acknowledge `acks=1` without its followers."""
+        return not self.is_fenced and now_ms < self._end_ms
+
+    def is_in_session(self, now_ms: int) -> bool:
+        """Whether the broker is unfenced and hears the active controller, as far as it knows."""
+        return not self.is_fenced and now_ms < self._session_end_ms

@@ -1,0 +1,163 @@
+"""Planted bugs in how failures are noticed. Klamm has had most of them."""
+
+from collections.abc import Callable
+from typing import Any
+
+from broker.control.lease import LeaderLease
+from broker.replica import leader
+from broker.replica.partition import Partition
+from controller.active.failure_detector import NEVER_MS, FailureDetector
+from klamm.common.clock import RunningClock
+from klamm.common.ids import Offset
+from klamm.common.metadata.image import BrokerImage
+from tests.sim.brokers.quorum import SimController
+from tests.sim.brokers.session import SimSession
+from tests.sim.planting import Mutant, Patch
+
+ALARMS, MACHINES, LEASES = "false alarms", "lost machines", "leases"
+
+_on_elected = FailureDetector.on_elected
+_on_pings_ended = FailureDetector.on_pings_ended
+_lost_at_ms = FailureDetector.lost_at_ms
+_append_as_leader = Partition.append_as_leader
+_on_response = LeaderLease.on_response
+
+
+def _patch(owner: object, name: str, value: object) -> Callable[[], list[Patch]]:
+    return lambda: [(owner, name, value)]
+
+
+def _closed_means_dead(self: FailureDetector, broker: BrokerImage, *more: Any) -> None:
+    _on_pings_ended(self, broker, *more)
+    self._seen(broker).is_dead = True
+
+
+def _refused_means_dead(self: FailureDetector, broker: BrokerImage) -> None:
+    self._seen(broker).is_dead = True
+
+
+def _after_a_short_grace(self: FailureDetector, broker: BrokerImage) -> int:
+    return min(_lost_at_ms(self, broker), self._find(broker).pings_ended_ms + 50)
+
+
+def _forgetting_pings(self: FailureDetector, now_ms: int) -> None:
+    _on_elected(self, now_ms)
+    for seen in self._brokers.values():
+        seen.pings_ended_ms = NEVER_MS
+
+
+def _without_pings(self: FailureDetector, broker: BrokerImage) -> int:
+    last_ms = max(self._find(broker).heartbeat_ms, self._elected_ms)
+    return min(_lost_at_ms(self, broker), last_ms + 850)
+
+
+def _only_own_leases(self: FailureDetector, seen: Any) -> int:
+    return -NEVER_MS if seen.is_dead else int(seen.lease_end_ms)
+
+
+def _as_acks_all(self: Partition, batch: memoryview, _needs_in_sync: bool, *more: Any) -> Any:
+    return _append_as_leader(self, batch, not self._context.in_session(), *more)
+
+
+def _whatever_is_applied(self: LeaderLease, sent_ms: int, **response: Any) -> None:
+    if response["lease_offset"] is not None:
+        response["lease_offset"] = Offset(0)
+    _on_response(self, sent_ms, **response)
+
+
+MUTANTS = (
+    Mutant(
+        "reset counts as death",
+        "a broker is fenced within its lease if the controller sees its connections end",
+        _patch(FailureDetector, "on_pings_ended", _closed_means_dead),
+        LEASES,
+    ),
+    Mutant(
+        "fenced while it reconnects",
+        "a broker is fenced 50 ms after its connection was reset",
+        _patch(FailureDetector, "lost_at_ms", _after_a_short_grace),
+        ALARMS,
+    ),
+    Mutant(
+        "new controller knows no pings",
+        "a broker that is lost with the active controller is fenced after the session timeout",
+        _patch(FailureDetector, "on_elected", _forgetting_pings),
+        MACHINES,
+    ),
+    Mutant(
+        "firewall counts as death",
+        "a port that refuses connections is proof, although it has never accepted one",
+        _patch(FailureDetector, "on_port_refused", _refused_means_dead),
+        ALARMS,
+    ),
+    Mutant(
+        "busy broker is fenced",
+        "a broker without heartbeats is fenced, although it responds to pings",
+        _patch(FailureDetector, "lost_at_ms", _without_pings),
+        ALARMS,
+    ),
+    Mutant(
+        "one blip fences all",
+        "a controller that loses all brokers together blames the brokers",
+        _patch(
+            FailureDetector,
+            "on_pings_ended",
+            lambda self, broker, _brokers, now_ms: _on_pings_ended(self, broker, {}, now_ms),
+        ),
+        ALARMS,
+    ),
+    Mutant(
+        "own pause counts against others",
+        "a node that resumes finds its brokers silent and its followers behind",
+        _patch(RunningClock, "monotonic_ms", lambda self: self._machine.monotonic_ms()),
+        ALARMS,
+    ),
+    Mutant(
+        "acks=1 needs min.insync.replicas",
+        "a leader without controllers refuses acks=1 with NOT_ENOUGH_REPLICAS",
+        _patch(Partition, "append_as_leader", _as_acks_all),
+        LEASES,
+    ),
+    Mutant(
+        "acks=1 waits for the high watermark",
+        "without a lease, acks=1 hangs while the ISR is smaller than min.insync.replicas",
+        _patch(leader, "copied_offset", lambda state: state.high_watermark),
+        LEASES,
+    ),
+    Mutant(
+        "acks=1 without a lease",
+        "a leader acknowledges alone until it notices that it has lost the controllers",
+        _patch(LeaderLease, "is_held", LeaderLease.is_in_session),
+        LEASES,
+    ),
+    Mutant(
+        "lease outlasts a pause",
+        "a broker does not count its own pause against its lease",
+        _patch(SimSession, "now_ms", lambda self: self._broker.running_clock.monotonic_ms()),
+        LEASES,
+    ),
+    Mutant(
+        "lease with outdated metadata",
+        "a broker uses a lease before it has read that it has lost a partition",
+        _patch(LeaderLease, "on_response", _whatever_is_applied),
+        LEASES,
+    ),
+    Mutant(
+        "deposed controller grants leases",
+        "a controller grants a lease without asking a majority whether it still leads",
+        _patch(SimController, "confirms_leadership", lambda self: True),
+        LEASES,
+    ),
+    Mutant(
+        "leases of the former controller are ignored",
+        "a new active controller waits only for the leases that it has granted itself",
+        _patch(FailureDetector, "_replaceable_at_ms", _only_own_leases),
+        LEASES,
+    ),
+    Mutant(
+        "planned elections ignore leases",
+        "an operator's election takes a partition from a leader that has a lease",
+        _patch(FailureDetector, "end_leases", lambda self, leaders, now_ms: 0),
+        LEASES,
+    ),
+)
