@@ -47,7 +47,7 @@ def test_the_next_test_gets_a_healthy_cluster_without_topics(kafka: Cluster) -> 
 
 
 def test_records_keep_the_order_of_their_partition(kafka: Cluster) -> None:
-    kafka.create_topic("orders", partitions=2)
+    kafka.create_topic("orders", partitions=2, retention_ms=-1)  # The timestamps are from 1970.
     producer = Producer({**kafka.client_settings})
     for partition, time_ms in ((0, 2_000), (0, 1_000), (0, 4_000), (1, 3_000)):
         producer.produce("orders", f"{time_ms}", partition=partition, timestamp=time_ms)
