@@ -220,10 +220,12 @@ def _counts(topic: NewTopic, defaults: Defaults) -> tuple[int, int]:
 
 
 def usable_brokers(view: View) -> list[UsableBroker]:
+    """All registered brokers, except those in the middle of a controlled shutdown. One that has
+    finished it is fenced, and counts like one that was killed."""
     return [
         UsableBroker(broker_id=broker_id, rack=broker.rack, fenced=broker.fenced)
         for broker_id, broker in sorted(view.image.brokers.items())
-        if not broker.in_controlled_shutdown
+        if broker.fenced or not broker.in_controlled_shutdown
     ]
 
 

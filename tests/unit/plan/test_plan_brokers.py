@@ -8,6 +8,7 @@ import pytest
 from controller.plan import brokers
 from controller.plan.brokers import NO_BROKER_EPOCH, Registration
 from controller.plan.decision import Decision
+from controller.plan.topics import usable_brokers
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, DirectoryId, NodeId, Offset
@@ -194,6 +195,15 @@ def test_a_controlled_shutdown_moves_leaders_and_keeps_the_last_replica_eligible
     assert partition(view, 1).elr == nodes(1)
     assert not view.leads(NodeId(1))
     assert not view.image.brokers[NodeId(1)].active
+
+
+def test_a_broker_gets_new_replicas_again_once_it_has_stopped() -> None:
+    """Otherwise, no topic with three replicas could be created during a rolling restart."""
+    one, view = NodeId(1), cluster()
+    view = replayed(view, brokers.begin_shutdown(view, view.image.brokers[one]).records)
+    assert one not in [broker.broker_id for broker in usable_brokers(view)]
+    view = replayed(view, brokers.fence(view, (one,)).records)
+    assert [broker.broker_id for broker in usable_brokers(view) if broker.fenced] == [one]
 
 
 def test_a_stopping_broker_is_not_unfenced_again() -> None:
