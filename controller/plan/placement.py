@@ -1,18 +1,23 @@
 """Chooses brokers for new replicas, so that leaders and replicas are spread over racks and brokers.
 
-    racks A: 0 1   B: 2 3   C: 4           partition 0:  0 2 4
-                                           partition 1:  2 4 1   (0 leads already, so A offers 1)
+    racks  A: 1 2   B: 3 4   C: 5 6          partition 0 takes 1 3 5, and 1 leads
+    taken in turn:  1 3 5 2 4 6 1 3 …        partition 1 takes 2 4 6, and 4 leads
 
-Partition i begins at rack (start + i) and takes one broker from each rack in turn. Within a rack,
-unfenced brokers come before fenced ones. The first replica becomes leader, so it must be unfenced;
-after that, its rack begins with the next broker. (In Kafka, all racks advance with every partition.
-With as many racks as brokers in each, the same few brokers would lead until the next shuffle.) Each
-rack is shuffled again after as many partitions as there are unfenced brokers, so that partitions
-with the same leader have different followers. Source: Kafka's StripedReplicaPlacer.
+Each partition takes the next brokers, from one rack after the other. Of these, the one that leads
+the fewest partitions so far becomes the first replica, the leader. The second replica takes over if
+the leader fails: it is the one that has been second to this leader least often. After as many
+partitions as there are unfenced brokers, racks and brokers are shuffled.
+
+Without racks or with racks of equal size, the brokers' numbers of replicas differ by one at most,
+and so do their numbers of leaders. Kafka's StripedReplicaPlacer has the same rules for racks and
+fenced brokers, but does not count: with three racks of three brokers, it lets three brokers lead
+all of nine partitions.
 """
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections import Counter, deque
+from collections.abc import Iterator, MutableSequence, Sequence
+from dataclasses import dataclass, field
+from itertools import chain, count, islice
 from typing import TypeVar
 
 from controller.plan.decision import Draw
@@ -24,7 +29,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsableBroker:
-    """A registered broker that is not in controlled shutdown."""
+    """A broker that may get new replicas. If it is fenced, it does not become their leader."""
 
     broker_id: NodeId
     rack: str | None
@@ -39,14 +44,28 @@ def place(
     Raises:
         ApiError: INVALID_REPLICATION_FACTOR.
     """
-    unfenced = sum(not broker.fenced for broker in brokers)
-    _check(len(brokers), unfenced, replication_factor)
-    racks = _Racks(brokers, draw)
+    unfenced = {broker.broker_id: broker.rack for broker in brokers if not broker.fenced}
+    _check(len(brokers), len(unfenced), replication_factor)
+    racks = _Racks(brokers)
+    leads: Counter[NodeId] = Counter()
+    rack_leads: Counter[str | None] = Counter()
+    seconds: Counter[tuple[NodeId, NodeId]] = Counter()
     placed: list[tuple[NodeId, ...]] = []
     for number in range(partitions):
-        if number and unfenced > 1 and number % unfenced == 0:
-            racks.shuffle()
-        placed.append(racks.next_partition(replication_factor))
+        if number % len(unfenced) == 0:
+            racks.shuffle(draw)
+        taken = racks.take(replication_factor)
+        leader = min(
+            (broker for broker in taken if broker in unfenced),
+            key=lambda broker: (leads[broker], rack_leads[unfenced[broker]]),
+        )
+        leads[leader] += 1
+        rack_leads[unfenced[leader]] += 1
+        taken.remove(leader)
+        taken.sort(key=lambda other: (other not in unfenced, seconds[leader, other], leads[other]))
+        if taken:
+            seconds[leader, taken[0]] += 1
+        placed.append((leader, *taken))
     return placed
 
 
@@ -69,80 +88,51 @@ def _check(usable: int, unfenced: int, replication_factor: int) -> None:
         )
 
 
+@dataclass(slots=True)
 class _Rack:
-    """The brokers of one rack in rotating order, unfenced ones first."""
+    """The brokers of one rack, in the order in which they are taken next."""
 
-    def __init__(self, unfenced: list[NodeId], fenced: list[NodeId], draw: Draw) -> None:
-        self.unfenced = unfenced
-        self.fenced = fenced
-        self._draw = draw
-        self.start = draw(len(unfenced)) if unfenced else 0
-        self.fenced_start = draw(len(fenced)) if fenced else 0
-
-    def order(self) -> list[NodeId]:
-        return _rotated(self.unfenced, self.start) + _rotated(self.fenced, self.fenced_start)
-
-    def advance(self) -> None:
-        self.start += 1
-        self.fenced_start += 1
-
-    def shuffle(self) -> None:
-        _shuffle(self.unfenced, self._draw)
-        _shuffle(self.fenced, self._draw)
+    unfenced: deque[NodeId] = field(default_factory=deque)
+    fenced: deque[NodeId] = field(default_factory=deque)
 
 
 class _Racks:
-    def __init__(self, brokers: Sequence[UsableBroker], draw: Draw) -> None:
-        names = sorted({broker.rack or "" for broker in brokers})
-        by_id = sorted(brokers, key=lambda broker: broker.broker_id)
-        self.racks = [
-            _Rack(
-                [
-                    broker.broker_id
-                    for broker in by_id
-                    if (broker.rack or "") == name and not broker.fenced
-                ],
-                [
-                    broker.broker_id
-                    for broker in by_id
-                    if (broker.rack or "") == name and broker.fenced
-                ],
-                draw,
-            )
-            for name in names
-        ]
-        self.start = draw(len(self.racks))
+    """Takes brokers in turn, from one rack after the other."""
 
-    def shuffle(self) -> None:
-        for rack in self.racks:
-            rack.shuffle()
+    def __init__(self, brokers: Sequence[UsableBroker]) -> None:
+        racks: dict[str | None, _Rack] = {}
+        for broker in sorted(brokers, key=lambda broker: broker.broker_id):
+            rack = racks.setdefault(broker.rack, _Rack())
+            (rack.fenced if broker.fenced else rack.unfenced).append(broker.broker_id)
+        self._up = deque(rack for rack in racks.values() if rack.unfenced)
+        self._down = deque(rack for rack in racks.values() if not rack.unfenced)
+        """Racks with only fenced brokers. They get a replica before any rack gets its second."""
 
-    def next_partition(self, replication_factor: int) -> tuple[NodeId, ...]:
-        racks = _rotated(self.racks, self.start)
-        orders = [rack.order() for rack in racks]
-        self.start += 1
-        leading = next(at for at, order in enumerate(orders) if self._unfenced(order[0]))
-        racks[leading].advance()
-        replicas = [orders[leading].pop(0)]
-        # The leader is from rack `leading`, so the next replica is from the rack after that.
-        at = leading + 1
-        while len(replicas) < replication_factor:
-            order = orders[at % len(orders)]
-            at += 1
-            if order:
-                replicas.append(order.pop(0))
-        return tuple(replicas)
+    def shuffle(self, draw: Draw) -> None:
+        for racks in (self._up, self._down):
+            _shuffle(racks, draw)
+            for rack in racks:
+                _shuffle(rack.unfenced, draw)
+                _shuffle(rack.fenced, draw)
 
-    def _unfenced(self, broker_id: NodeId) -> bool:
-        return any(broker_id in rack.unfenced for rack in self.racks)
+    def take(self, replicas: int) -> list[NodeId]:
+        """The next `replicas` brokers, from as many racks as possible. The first is unfenced."""
+        taken = list(islice(self._in_turn(), replicas))
+        self._up.rotate(-replicas)
+        return taken
+
+    def _in_turn(self) -> Iterator[NodeId]:
+        """One broker of each rack, then a second one, and so on. Within a rack, unfenced brokers
+        come first. A broker that is taken goes to the back of its queue."""
+        for nth in count():
+            for rack in chain(self._up, self._down):
+                if nth < len(rack.unfenced) + len(rack.fenced):
+                    queue = rack.unfenced if nth < len(rack.unfenced) else rack.fenced
+                    queue.rotate(-1)
+                    yield queue[-1]
 
 
-def _rotated(items: list[T], start: int) -> list[T]:
-    at = start % len(items) if items else 0
-    return items[at:] + items[:at]
-
-
-def _shuffle(items: list[NodeId], draw: Draw) -> None:
+def _shuffle(items: MutableSequence[T], draw: Draw) -> None:
     """Fisher-Yates shuffle with the given source of random numbers."""
     for at in range(len(items) - 1, 0, -1):
         other = draw(at + 1)

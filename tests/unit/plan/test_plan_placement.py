@@ -25,14 +25,29 @@ def placed(
     return place(usable, partitions, factor, random.Random(seed).randrange)
 
 
-def test_even_distribution_over_nine_brokers_in_three_racks() -> None:
-    usable = brokers(9, racks=3)
-    replicas = placed(usable, 999, 3)
+@given(st.integers(1, 5), st.integers(1, 6), st.integers(1, 5), st.integers(1, 100), st.integers())
+def test_leaders_and_replicas_are_as_even_as_possible(
+    racks: int, rack_size: int, factor: int, partitions: int, seed: int
+) -> None:
+    """tests/process/test_placement_beside_kafka.py compares the loss of a broker with Kafka's."""
+    count = racks * rack_size
+    replicas = placed(brokers(count, racks), partitions, min(factor, count), seed)
     leads = Counter(replica[0] for replica in replicas)
     holds = Counter(broker for replica in replicas for broker in replica)
-    assert max(leads.values()) - min(leads.values()) <= 1
-    assert max(holds.values()) - min(holds.values()) <= 3
-    assert all(len({broker % 3 for broker in replica}) == 3 for replica in replicas)
+    for counted in (leads, holds):
+        assert max(counted.values()) - min(counted[NodeId(each)] for each in range(count)) <= 1
+
+
+@given(st.sampled_from([1, 3]), st.integers(1, 20), st.integers())
+def test_the_survivors_of_three_brokers_lead_half_each(racks: int, sixes: int, seed: int) -> None:
+    replicas = placed(brokers(3, racks), 6 * sixes, 3, seed)
+    for lost in range(3):
+        leads = Counter(second if first == lost else first for first, second, _ in replicas)
+        assert list(leads.values()) == [3 * sixes, 3 * sixes]
+
+
+def test_the_first_leaders_are_in_different_racks() -> None:
+    assert {replicas[0] % 3 for replicas in placed(brokers(9, racks=3), 3, 3)} == {0, 1, 2}
 
 
 def test_partitions_with_the_same_leader_have_different_followers() -> None:
