@@ -1,4 +1,8 @@
-"""Brokers that were fenced a moment ago: Metadata still names them for a while."""
+"""Brokers that were fenced a moment ago: Metadata still names them for a while.
+
+A broker that has stopped cleanly is not among them: its partitions have moved before, and
+kafka-python's admin client fails if it picks a listed broker that is gone.
+"""
 
 from klamm.common.clock import Clock
 from klamm.common.ids import NodeId
@@ -22,7 +26,7 @@ class JustFenced:
             now = image.brokers.get(broker_id)
             if now is None:
                 self._at_ms.pop(broker_id, None)
-            elif now.fenced and not was.fenced:
+            elif now.fenced and not was.fenced and not now.in_controlled_shutdown:
                 self._at_ms[broker_id] = now_ms
 
     def list(self, image: MetadataImage) -> tuple[NodeId, ...]:

@@ -27,8 +27,8 @@ class BreakingLink:
         self.breaks.set()
 
 
-def fence(replicas: Replicas, *, fenced: bool = True) -> None:
-    two = replace(replicas.image.brokers[TWO], fenced=fenced)
+def fence(replicas: Replicas, *, fenced: bool = True, has_stopped: bool = False) -> None:
+    two = replace(replicas.image.brokers[TWO], fenced=fenced, in_controlled_shutdown=has_stopped)
     replicas.image = replace(replicas.image, brokers=replicas.image.brokers.set(TWO, two))
     replicas.publish(partition_image(leader=TWO, replicas=(ME, TWO)))
 
@@ -81,6 +81,13 @@ def test_a_fenced_broker_is_remembered_for_a_moment(tmp_path: Path) -> None:
     fence(replicas)
     assert replicas.manager.just_fenced() == (TWO,)
     replicas.clock.now_ms += JUST_FENCED_MS + 1
+    assert replicas.manager.just_fenced() == ()
+
+
+def test_a_broker_that_has_stopped_cleanly_is_forgotten_at_once(tmp_path: Path) -> None:
+    replicas = Replicas(tmp_path, node_id=str(ME))
+    replicas.publish(partition_image(leader=TWO, replicas=(ME, TWO)))
+    fence(replicas, has_stopped=True)
     assert replicas.manager.just_fenced() == ()
 
 
