@@ -10,6 +10,7 @@ from klamm.common.errors import ErrorCode, UnreachableError
 from klamm.common.ids import NodeId
 from klamm.common.metadata.records import ResourceType
 from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.codec import REQUEST, message_class
 from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, Listener
 from klamm.common.protocol.messages.alter_configs import (
     AlterableConfig,
@@ -67,6 +68,13 @@ async def test_create_partitions(one: OneBroker, version: int) -> None:
     one.controllers.failure = UnreachableError("nobody")
     (result,) = (await ask(one, ApiKey.CREATE_PARTITIONS, request, version)).results
     assert result.error_code == ErrorCode.REQUEST_TIMED_OUT
+
+
+@pytest.mark.parametrize("key", [key for key in ApiKey if "DELEGATION_TOKEN" in key.name])
+async def test_delegation_tokens_are_disabled(one: OneBroker, key: ApiKey) -> None:
+    for version in versions(key):
+        response = await ask(one, key, message_class(key, REQUEST)(), version)
+        assert response.error_code == ErrorCode.DELEGATION_TOKEN_AUTH_DISABLED
 
 
 @pytest.mark.parametrize("version", versions(ApiKey.ALTER_CONFIGS))

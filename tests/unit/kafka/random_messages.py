@@ -20,6 +20,10 @@ from klamm.common.protocol.schema import ZERO_UUID, Kind
 
 NOT_IN_KAFKA_PYTHON = frozenset(
     {
+        ApiKey.CREATE_DELEGATION_TOKEN,
+        ApiKey.RENEW_DELEGATION_TOKEN,
+        ApiKey.EXPIRE_DELEGATION_TOKEN,
+        ApiKey.DESCRIBE_DELEGATION_TOKEN,
         ApiKey.CONSUMER_GROUP_HEARTBEAT,
         ApiKey.CONSUMER_GROUP_DESCRIBE,
         ApiKey.UNREGISTER_BROKER,

@@ -1,0 +1,24 @@
+"""The APIs for delegation tokens (keys 38 to 41), which all fail: Klamm has no such tokens.
+
+They are advertised nevertheless, as by a Kafka broker without `delegation.token.secret.key`.
+Clients such as franz-go guess a broker's release from its APIs, and would take one without these
+for Kafka 1.0. Source: KIP-48.
+"""
+
+from broker.api.context import BrokerServices, RequestContext
+from broker.api.declaration import Api, Rule
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.protocol.api import ApiKey
+
+
+def refuse(services: BrokerServices, context: RequestContext, request: object) -> None:
+    """Raise an ApiError with DELEGATION_TOKEN_AUTH_DISABLED."""
+    raise ApiError(ErrorCode.DELEGATION_TOKEN_AUTH_DISABLED, "Klamm has no delegation tokens")
+
+
+APIS = (
+    Api(ApiKey.CREATE_DELEGATION_TOKEN, refuse, Rule()),
+    Api(ApiKey.RENEW_DELEGATION_TOKEN, refuse, Rule()),
+    Api(ApiKey.EXPIRE_DELEGATION_TOKEN, refuse, Rule()),
+    Api(ApiKey.DESCRIBE_DELEGATION_TOKEN, refuse, Rule()),
+)

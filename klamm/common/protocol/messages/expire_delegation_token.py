@@ -1,0 +1,16 @@
+"""ExpireDelegationToken (key 40), versions 1-2: ends the life of a token (KIP-48)."""
+
+from klamm.common.protocol.schema import Bytes, Int16, Int32, Int64, message
+
+
+@message
+class ExpireDelegationTokenRequest:
+    hmac: Bytes = b""
+    expiry_time_period_ms: Int64 = 0
+
+
+@message
+class ExpireDelegationTokenResponse:
+    error_code: Int16 = 0
+    expiry_timestamp_ms: Int64 = 0
+    throttle_time_ms: Int32 = 0

@@ -1,0 +1,16 @@
+"""RenewDelegationToken (key 39), versions 1-2: extends the life of a token (KIP-48)."""
+
+from klamm.common.protocol.schema import Bytes, Int16, Int32, Int64, message
+
+
+@message
+class RenewDelegationTokenRequest:
+    hmac: Bytes = b""
+    renew_period_ms: Int64 = 0
+
+
+@message
+class RenewDelegationTokenResponse:
+    error_code: Int16 = 0
+    expiry_timestamp_ms: Int64 = 0
+    throttle_time_ms: Int32 = 0
