@@ -42,7 +42,7 @@ transaction.partition.verification.enable
 """
 
 _PER_BROKER = """
-cordoned.log.dirs principal.builder.class sasl.kerberos.kinit.cmd
+principal.builder.class sasl.kerberos.kinit.cmd
 sasl.kerberos.min.time.before.relogin sasl.kerberos.ticket.renew.jitter
 sasl.kerberos.ticket.renew.window.factor sasl.login.refresh.buffer.seconds
 sasl.login.refresh.min.period.seconds sasl.login.refresh.window.factor

@@ -22,7 +22,6 @@ controller.performance.sample.period.ms long
 controller.quorum.fetch.max.bytes int 1048576
 controller.quorum.fetch.snapshot.max.bytes int 1048576
 controller.socket.timeout.ms int 30000
-cordoned.log.dirs list
 delegation.token.expiry.check.interval.ms long 3600000
 delegation.token.expiry.time.ms long 86400000
 delegation.token.max.lifetime.ms long 604800000

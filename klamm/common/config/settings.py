@@ -41,6 +41,7 @@ _REFUSED_PREFIXES = {
     "create.topic.policy.": "Klamm does not support policies yet",
     "alter.config.policy.": "Klamm does not support policies yet",
     "client.quota.callback.": "Klamm does not support quota callbacks",
+    "cordoned.log.dirs": "Klamm does not support cordoned.log.dirs: all brokers get new replicas",
     "remote.log.storage.system.enable": "Klamm does not support tiered storage yet",
 }
 """Unknown keys that Klamm refuses, because ignoring them could be unsafe. Without a value, or with
