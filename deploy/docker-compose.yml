@@ -57,8 +57,9 @@ x-broker: &broker
   KAFKA_PROCESS_ROLES: broker
   KAFKA_LISTENERS: PLAINTEXT://:19092,PLAINTEXT_HOST://:9092
   KAFKA_INTER_BROKER_LISTENER_NAME: PLAINTEXT
-  # The first broker creates them, and the others see that they exist.
+  # They are created once all three brokers are there, so that each leads some partitions.
   KAFKA_CREATE_TOPICS: ${KAFKA_CREATE_TOPICS:-}
+  KLAMM_CREATE_TOPICS_MIN_BROKERS: 3
 
 services:
   controller-1:

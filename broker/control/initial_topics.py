@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Protocol
 
-from klamm.common.config.initial_topics import KEY, InitialTopic
+from klamm.common.config.initial_topics import KEY, MIN_BROKERS_KEY, InitialTopic
 from klamm.common.errors import ErrorCode, KlammError, StartError
 from klamm.common.ids import Offset
 from klamm.common.metadata.image import MetadataImage
@@ -42,9 +42,17 @@ class Metadata(Protocol):
 
 
 async def create(
-    topics: Sequence[InitialTopic], controllers: Controllers, metadata: Metadata, timeout_ms: int
+    topics: Sequence[InitialTopic],
+    controllers: Controllers,
+    metadata: Metadata,
+    timeout_ms: int,
+    *,
+    min_brokers: int = 1,
 ) -> None:
     """Create those that do not exist, and return when all of them are in the image.
+
+    They are created only once `min_brokers` are unfenced, since no other broker would become the
+    preferred leader of a partition.
 
     Raises:
         StartError: A topic is refused, or there are too few brokers after `timeout_ms`.
@@ -57,9 +65,13 @@ async def create(
             ]:
                 if reason:
                     await asyncio.sleep(RETRY_S)
-                reason = await _create(missing, controllers, metadata)
-                if reason != reported:
-                    _log.warning("waiting until the topics can be created", reason=reason)
+                active = sum(broker.active for broker in metadata.image.brokers.values())
+                if active < min_brokers:
+                    reason = f"{MIN_BROKERS_KEY} is {min_brokers}, and only {active} are unfenced"
+                else:
+                    reason = await _create(missing, controllers, metadata)
+                if reason and reason != reported:
+                    _log.info("waiting until the topics can be created", reason=reason)
                     reported = reason
     except TimeoutError:
         raise StartError(f"{KEY}: not created within {timeout_ms:,} ms: {reason}.") from None

@@ -205,9 +205,13 @@ class LocalCluster:
         if self._can_cut:
             await self.network.start()
             await self._name_controllers()
+        variables = {
+            variable_of_key(initial_topics.KEY): self.initial_topics,
+            variable_of_key(initial_topics.MIN_BROKERS_KEY): str(max(1, len(self.layout.brokers))),
+        }
         try:
             for node in self.nodes.values():
-                await node.start({variable_of_key(initial_topics.KEY): self.initial_topics})
+                await node.start(variables)
             async with asyncio.TaskGroup() as waits:
                 for node in self.nodes.values():
                     waits.create_task(self._wait_ready(node, timeout_s, on_ready))

@@ -57,6 +57,8 @@ def test_initial_topics_exist_again_without_records() -> None:
                 for topic in cluster.topics()
             }
             assert sizes == {"orders": (6, 3), "events": (1, 1)}
+            (orders,) = [topic for topic in cluster.topics() if topic.name == "orders"]
+            assert sorted(each.replicas[0] for each in orders.partitions) == [1, 1, 2, 2, 3, 3]
             assert cluster.records("orders") == []
             cluster.produce("orders", "one")
             cluster.delete_topics("events")

@@ -66,6 +66,7 @@ class BrokerConfig:
     controlled_shutdown_timeout_ms: int
     auto_create_topics_enable: bool
     create_topics: tuple[InitialTopic, ...]
+    create_topics_min_brokers: int
     num_partitions: int
     default_replication_factor: int
 

@@ -60,6 +60,13 @@ BROKER_KEYS: KeyTable = table(
         "Topics that the broker creates before it serves clients, if they do not exist: "
         "NAME:PARTITIONS:REPLICAS[:CLEANUP_POLICY],… KAFKA_CREATE_TOPICS sets it, too.",
     ),
+    _broker.integer(
+        "klamm.create.topics.min.brokers",
+        1,
+        "How many brokers must be unfenced before those topics are created. Brokers that come "
+        "later lead none of their partitions.",
+        low=1,
+    ),
     _shared.integer("num.partitions", 1, "The default number of partitions of a topic.", low=1),
     _shared.integer(
         "default.replication.factor", 1, "The default number of replicas of a partition.", low=1

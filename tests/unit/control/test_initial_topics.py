@@ -1,5 +1,6 @@
 """A broker creates its initial topics before it serves clients."""
 
+from dataclasses import replace
 from uuid import uuid4
 
 import pytest
@@ -7,9 +8,9 @@ import pytest
 from broker.control import initial_topics
 from klamm.common.config.initial_topics import parse_topics
 from klamm.common.errors import ErrorCode, StartError, UnreachableError
-from klamm.common.ids import Offset, TopicId
+from klamm.common.ids import NodeId, Offset, TopicId
 from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import EMPTY
+from klamm.common.metadata.image import EMPTY, BrokerImage
 from klamm.common.metadata.records import TopicRecord
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_MS
@@ -23,6 +24,7 @@ class Cluster:
     def __init__(self, *answers: ErrorCode | UnreachableError) -> None:
         """`answers` are those for `orders`; then it is created."""
         self.image = EMPTY
+        self.unfence(1)
         self.requests: list[pb.CreateTopicsRequest] = []
         self._answers = list(answers)
 
@@ -45,6 +47,16 @@ class Cluster:
         delta = MetadataDelta(self.image)
         delta.replay(TopicRecord(topic_id=TopicId(uuid4()), name=name), Offset(0))
         self.image = delta.apply(self.image.provenance)
+
+    def unfence(self, node: int) -> None:
+        broker = BrokerImage(
+            broker_id=NodeId(node),
+            broker_epoch=Offset(0),
+            incarnation_id=uuid4(),
+            endpoints=(),
+            fenced=False,
+        )
+        self.image = replace(self.image, brokers=self.image.brokers.set(broker.broker_id, broker))
 
     async def wait_for(self, offset: Offset, timeout_ms: int) -> None:
         pass
@@ -79,6 +91,16 @@ async def test_it_waits_for_the_rest_of_the_cluster(answer: ErrorCode | Unreacha
     cluster = Cluster(answer)
     await initial_topics.create(TOPICS, cluster, cluster, DEADLINE_MS)
     assert set(cluster.image.topics.by_name) == {"orders", "events"}
+
+
+async def test_topics_are_created_only_when_enough_brokers_are_unfenced() -> None:
+    cluster = Cluster()
+    with pytest.raises(StartError, match=r"min\.brokers is 2, and only 1 are unfenced"):
+        await initial_topics.create(TOPICS, cluster, cluster, 100, min_brokers=2)
+    assert not cluster.requests
+    cluster.unfence(2)
+    await initial_topics.create(TOPICS, cluster, cluster, DEADLINE_MS, min_brokers=2)
+    assert len(cluster.requests) == 1
 
 
 async def test_a_broker_without_its_topics_does_not_start() -> None:
