@@ -17,7 +17,7 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from typing import Any, NoReturn, Protocol, TypeVar
 
 from klamm.common.config.load import Arguments, parse_arguments
@@ -114,7 +114,7 @@ async def while_running(
             awaited_task.cancel()
 
 
-async def end(tasks: Sequence[asyncio.Task[None]]) -> None:
+async def end(tasks: Collection[asyncio.Task[object]]) -> None:
     """Cancel tasks, and wait until they have ended."""
     for task in tasks:
         task.cancel()
