@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[3]
-PAGE = ROOT / "docs/explanation/code-paths.md"
+PAGE = ROOT / "docs/development/code-paths.md"
 ROW = re.compile(r"^\| `([^`]+\.py)` \| (?:`(\w+)`)? \|", re.MULTILINE)
 STEPS = [(file, name) for file, name in ROW.findall(PAGE.read_text()) if name]
 

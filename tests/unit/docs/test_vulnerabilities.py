@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGE = ROOT / "docs" / "explanation" / "past-vulnerabilities.md"
+PAGE = ROOT / "docs" / "development" / "past-vulnerabilities.md"
 
 
 def test_each_named_test_exists() -> None:
