@@ -50,6 +50,16 @@ class Change(NamedTuple):
         return f"{self.field} {self.before} -> {self.after}"
 
 
+class NodeEvent(NamedTuple):
+    """Something that happened to the process of a node."""
+
+    at_ms: int
+    """In ms since the Unix epoch."""
+    node: str
+    what: str
+    """started, ended, was killed, was paused or was resumed"""
+
+
 def broker(node_id: int) -> Key:
     return Key(f"broker {node_id}")
 

@@ -9,16 +9,12 @@ it. `History` is pure; `read` gets the events from a cluster.
 
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from dataclasses import dataclass
-from functools import lru_cache, partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from klamm.admin import changes, reasons
-from klamm.admin.changes import INTERNAL, Change, Key, Value
+from klamm.admin.changes import INTERNAL, Change, Key, NodeEvent, Value
 from klamm.admin.controllers import Controllers, all_pages
 from klamm.admin.reasons import Reason, reason
-from klamm.cluster import cluster_file
-from klamm.cluster.cluster_file import NodeEvent
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
 
@@ -245,17 +241,12 @@ class History:
             self._facts.setdefault(key, {})[field] = Fact(key, field, value, decision)
 
 
-def of_cluster(directory: Path | None) -> History:
-    """A new history. `directory`: that of a local cluster, whose controllers have names."""
-    return History(lru_cache(partial(cluster_file.controller_label, directory=directory)))
-
-
 async def read(
     controllers: Controllers,
     history: History,
     timeout_ms: int,
     *,
-    directory: Path | None = None,
+    node_events: Callable[[], Iterable[NodeEvent]] = tuple,
     follow: bool = False,
 ) -> AsyncIterator[Decision]:
     """Read the decisions of the whole log.
@@ -263,7 +254,7 @@ async def read(
     Args:
         history: A new one. It has all present values at the end.
         timeout_ms: How long to wait for a response.
-        directory: That of a local cluster, to include what happened to its processes.
+        node_events: Returns what has happened to the processes of a local cluster so far.
         follow: Continue with new decisions, without end.
 
     Raises:
@@ -293,10 +284,9 @@ async def read(
                 until_ms = (
                     None if is_last else max((decision.at_ms for decision in found), default=0)
                 )
-                events = () if directory is None else cluster_file.read(directory).events
                 new = [
                     event
-                    for event in events
+                    for event in node_events()
                     if event not in shown and (until_ms is None or event.at_ms <= until_ms)
                 ]
                 if new:

@@ -2,6 +2,7 @@
 
 import re
 from datetime import datetime, time, timedelta
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -14,6 +15,7 @@ from klamm.admin.reasons import FAILOVER
 from klamm.cli import output, target
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
+from klamm.cluster import cluster_file
 
 DURATION = re.compile(r"([0-9]{1,5})([smhd])", re.ASCII)
 UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
@@ -57,13 +59,13 @@ def events(
     """
     now = datetime.now().astimezone()
     since_ms = 0 if since is None else round(begin_of(since, now).timestamp() * 1_000)
-    past = history.of_cluster(connection.target.directory)
+    past = history.History(cluster_file.controller_labels(connection.target.directory))
 
     async def question(controllers: Controllers) -> None:
         before, is_explained = None, False
-        where = connection.target.directory
+        of_nodes = partial(cluster_file.node_events, connection.target.directory)
         async for decision in history.read(
-            controllers, past, connection.timeout_ms, directory=where, follow=follow
+            controllers, past, connection.timeout_ms, node_events=of_nodes, follow=follow
         ):
             if decision.at_ms < since_ms or (decision.is_internal and not all_):
                 continue
@@ -97,7 +99,7 @@ def why(
     klamm why orders
     klamm why orders 0
     """
-    past = history.of_cluster(connection.target.directory)
+    past = history.History(cluster_file.controller_labels(connection.target.directory))
 
     async def question(controllers: Controllers) -> None:
         async for _ in history.read(controllers, past, connection.timeout_ms):

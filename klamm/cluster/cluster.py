@@ -22,6 +22,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from klamm.admin.changes import NodeEvent
 from klamm.cluster import cluster_file, credentials, ports
 from klamm.cluster.fault_service import FaultService
 from klamm.cluster.fork_server import fork_server
@@ -95,7 +96,7 @@ class LocalCluster:
         self._states: dict[str, str] = {}
         self._killed_ms: dict[str, int] = {}
         """When nodes were killed whose end is not known yet. Others may notice it earlier."""
-        self._events: deque[cluster_file.NodeEvent] = deque(maxlen=EVENTS_KEPT)
+        self._events: deque[NodeEvent] = deque(maxlen=EVENTS_KEPT)
 
     @classmethod
     def open(
@@ -372,7 +373,7 @@ class LocalCluster:
 
     def _processes(
         self,
-    ) -> tuple[dict[str, int | None], list[str], Iterable[cluster_file.NodeEvent]]:
+    ) -> tuple[dict[str, int | None], list[str], Iterable[NodeEvent]]:
         """The pids of all nodes, the names of those that are paused, and what has happened."""
         nodes = self._nodes.values()
         for node in nodes:
@@ -381,7 +382,7 @@ class LocalCluster:
                 what, at_ms = EVENTS.get(change, "ended"), round(time.time() * 1_000)
                 if what == "ended" and node.name in self._killed_ms:
                     what, at_ms = "was killed", self._killed_ms.pop(node.name)
-                self._events.append(cluster_file.NodeEvent(at_ms, node.name, what))
+                self._events.append(NodeEvent(at_ms, node.name, what))
                 self._states[node.name] = node.state
         paused = [node.name for node in nodes if node.paused]
         return {node.name: node.pid for node in nodes}, paused, self._events
@@ -573,7 +574,7 @@ def _write_layout(
     layout: ClusterLayout,
     pids: Mapping[str, int | None],
     paused: Collection[str] = (),
-    events: Iterable[cluster_file.NodeEvent] = (),
+    events: Iterable[NodeEvent] = (),
 ) -> None:
     try:
         for node in layout.nodes:

@@ -3,11 +3,13 @@ nodes."""
 
 import json
 import os
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
+from functools import lru_cache, partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
+from klamm.admin.changes import NodeEvent
 from klamm.cluster.layout import ClusterLayout, NodeLayout, controller_name
 from klamm.common.errors import CommandError
 
@@ -29,16 +31,6 @@ class RunningNode:
     def state(self) -> str:
         """running, paused or down."""
         return "down" if self.pid is None else "paused" if self.paused else "running"
-
-
-class NodeEvent(NamedTuple):
-    """Something that happened to the process of a node."""
-
-    at_ms: int
-    """In ms since the Unix epoch."""
-    node: str
-    what: str
-    """started, ended, was killed, was paused or was resumed"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -152,6 +144,20 @@ def controller_label(node_id: int, directory: Path | None) -> str:
     rows = () if directory is None else read(directory).controllers
     names = {row.node_id: row.name for row in rows}
     return names.get(node_id, f"controller {node_id}")
+
+
+def controller_labels(directory: Path | None) -> Callable[[int], str]:
+    """`controller_label` for one cluster. It reads the file only once for each controller."""
+    return lru_cache(partial(controller_label, directory=directory))
+
+
+def node_events(directory: Path | None) -> tuple[NodeEvent, ...]:
+    """What has happened to the processes of a local cluster; nothing without a directory.
+
+    Raises:
+        CommandError: The local cluster does not exist any more.
+    """
+    return () if directory is None else read(directory).events
 
 
 def replace_file(path: Path, text: str) -> None:

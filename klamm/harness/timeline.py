@@ -5,6 +5,7 @@ import time
 from datetime import datetime
 
 from klamm.admin import history
+from klamm.cluster import cluster_file
 from klamm.common.errors import KlammError
 from klamm.harness.harness import TIMEOUT_S, Harness
 
@@ -43,7 +44,7 @@ def unused_faults(harness: Harness) -> list[str]:
 async def _decisions(harness: Harness) -> list[tuple[float, str]]:
     """The time and text of each decision. If no controller responds, the last text says so: an
     error in a hook of pytest would end the whole session."""
-    past = history.of_cluster(harness.local.layout.directory)
+    past = history.History(cluster_file.controller_labels(harness.local.layout.directory))
     events = []
     try:
         async with harness.client() as client, asyncio.timeout(TIMEOUT_S):

@@ -14,9 +14,8 @@ from enum import StrEnum
 from itertools import groupby
 from typing import NamedTuple
 
-from klamm.admin.changes import LEADER, STATE, Key
+from klamm.admin.changes import LEADER, STATE, Key, NodeEvent
 from klamm.admin.history import ACTIVE_CONTROLLER, Decision
-from klamm.cluster.cluster_file import NodeEvent
 
 GAP_MS = 3_000
 """A mark that comes later than this after the previous mark begins a new failover."""

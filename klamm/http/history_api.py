@@ -1,12 +1,14 @@
 """What has happened, and why the metadata is as it is, over HTTP: see `klamm.admin.history`."""
 
 from collections import deque
+from functools import partial
 from pathlib import Path
 
 from fastapi import APIRouter, HTTPException
 
 from klamm.admin import history
 from klamm.admin.controllers import Controllers
+from klamm.cluster import cluster_file
 from klamm.common.errors import ApiError
 from klamm.http.cluster_api import Model
 
@@ -67,8 +69,9 @@ def history_routes(controllers: Controllers, directory: Path | None) -> APIRoute
         seconds since the Unix epoch, are left out. With `internal`, events of internal topics are
         included."""
         found = deque[Event](maxlen=EVENTS_MAX)
-        past = history.of_cluster(directory)
-        async for event in history.read(controllers, past, TIMEOUT_MS, directory=directory):
+        past = history.History(cluster_file.controller_labels(directory))
+        of_nodes = partial(cluster_file.node_events, directory)
+        async for event in history.read(controllers, past, TIMEOUT_MS, node_events=of_nodes):
             if event.at_ms >= 1_000 * since and (internal or not event.is_internal):
                 found.append(Event(**event.to_json(internal=internal)))
         return list(found)
@@ -76,7 +79,7 @@ def history_routes(controllers: Controllers, directory: Path | None) -> APIRoute
     @routes.get("/why/{topic}/{partition}")
     async def explain(topic: str, partition: int) -> list[Fact]:
         """Why a partition has its leader, ISR and replicas, and why the topic has its configs."""
-        past = history.of_cluster(directory)
+        past = history.History(cluster_file.controller_labels(directory))
         async for _ in history.read(controllers, past, TIMEOUT_MS):
             pass
         try:

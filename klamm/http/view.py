@@ -5,6 +5,7 @@ import time
 from collections import deque
 from contextlib import suppress
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -163,9 +164,10 @@ class View:
             decisions = deque[Json](maxlen=DECISIONS_MAX)
             marks = deque[failovers.Mark](maxlen=MARKS_MAX)
             with suppress(KlammError):
-                past = history.of_cluster(self.directory)
+                past = history.History(cluster_file.controller_labels(self.directory))
+                of_nodes = partial(cluster_file.node_events, self.directory)
                 async for decision in history.read(
-                    self.controllers, past, TIMEOUT_MS, directory=self.directory, follow=True
+                    self.controllers, past, TIMEOUT_MS, node_events=of_nodes, follow=True
                 ):
                     if decision.offset is not None:
                         self._known_since_ms = min(self._known_since_ms, decision.at_ms)

@@ -2,8 +2,8 @@
 
 import pytest
 
+from klamm.admin.changes import NodeEvent
 from klamm.admin.history import History
-from klamm.cluster.cluster_file import NodeEvent
 from klamm.http import failovers
 from klamm.http.failovers import GAP_MS, STEPS_MAX, WAITING_GAP_MS, Kind, Lane, Mark
 from klamm.v1 import metadata_pb2 as pb
