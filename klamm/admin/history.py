@@ -28,7 +28,7 @@ silent for the timeout, another is used."""
 LINES_MAX = 20
 """Limit for a decision. A broker may have thousands of partitions."""
 
-QUORUM, ACTIVE_CONTROLLER = Key("quorum"), "active controller"
+QUORUM = Key("quorum")
 
 
 class Earlier(NamedTuple):
@@ -117,7 +117,7 @@ class Fact(NamedTuple):
 class History:
     """Follows the metadata log, and keeps all present values."""
 
-    def __init__(self, controller: Callable[[int], str] = "controller {}".format) -> None:
+    def __init__(self, controller: Callable[[int], str] = "controller-{}".format) -> None:
         """`controller` returns the name of a controller."""
         self.begins_at = Offset(0)
         """The log has nothing before this offset."""
@@ -206,7 +206,7 @@ class History:
             self._topics[record.topic.topic_id] = record.topic.name
         if event.HasField("leader_change"):
             name = self._controller(event.leader_change.leader_id)
-            new: Iterable[Value] = [Value(QUORUM, ACTIVE_CONTROLLER, name)]
+            new: Iterable[Value] = [Value(QUORUM, changes.LEADER, name)]
         elif event.HasField("voters"):
             voters = changes.nodes_text(voter.voter_id for voter in event.voters.voters)
             new = [Value(QUORUM, "voters", voters)]

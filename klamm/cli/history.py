@@ -138,7 +138,7 @@ def event_text(
     decision: Decision, before: Decision | None, now: datetime, *, internal: bool = False
 ) -> str:
     """An event with its time, in one line, and its results in others."""
-    after = "" if before is None else f"+{_duration(decision.at_ms - before.at_ms)}"
+    after = "" if before is None else f"+{_step(decision.at_ms - before.at_ms)}"
     request = f" ({decision.request})" if decision.request else ""
     if decision.who and decision.who not in decision.what:
         request = f" ({decision.request} by {decision.who})"
@@ -171,9 +171,12 @@ def _clock(at_ms: int, now: datetime) -> str:
     return at.strftime("%H:%M:%S.%f" if at.date() == now.date() else "%Y-%m-%d %H:%M:%S.%f")[:-3]
 
 
+def _step(ms: int) -> str:
+    """The time between two events: in milliseconds for the steps of a failover."""
+    return f"{ms} ms" if ms < 10_000 else _duration(ms)
+
+
 def _duration(ms: int) -> str:
-    if ms < 10_000:
-        return f"{ms} ms"
     if ms < 120_000:
         return f"{ms // 1_000} s"
     return f"{ms // 60_000} min" if ms < 7_200_000 else f"{ms // 3_600_000} h"

@@ -136,13 +136,17 @@ def read(directory: Path) -> ClusterFile:
 
 
 def controller_label(node_id: int, directory: Path | None) -> str:
-    """A controller for use in a sentence: its name in the local cluster, or else its id.
+    """The name of a controller, for use in a sentence.
+
+    Without a directory it is `controller-ID`, as in the Compose file. In a local cluster, where
+    `controller-1` has the id 101, a controller that has joined from elsewhere is `controller ID`.
 
     Raises:
         CommandError: The local cluster does not exist any more.
     """
-    rows = () if directory is None else read(directory).controllers
-    names = {row.node_id: row.name for row in rows}
+    if directory is None:
+        return f"controller-{node_id}"
+    names = {row.node_id: row.name for row in read(directory).controllers}
     return names.get(node_id, f"controller {node_id}")
 
 

@@ -15,7 +15,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from klamm.admin.changes import LEADER, STATE, Key, NodeEvent
-from klamm.admin.history import ACTIVE_CONTROLLER, Decision
+from klamm.admin.history import QUORUM, Decision
 
 GAP_MS = 3_000
 """A mark that comes later than this after the previous mark begins a new failover."""
@@ -116,7 +116,7 @@ def of_decision(decision: Decision) -> Iterator[Mark]:
     at_ms = decision.at_ms
     partitions: dict[tuple[str, Kind], list[Key]] = {}
     for key, name, before, after in decision.changes:
-        if name == ACTIVE_CONTROLLER and after is not None:
+        if key == QUORUM and name == LEADER and after is not None:
             kind = Kind.ELECTION if decision.offset else Kind.FIRST_ELECTION
             text = "elected"
             if before is not None and before != after:

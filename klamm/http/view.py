@@ -154,8 +154,6 @@ class View:
         return {"processes": processes, "failovers": [asdict(failover) for failover in found]}
 
     def _controller(self, node_id: int) -> str:
-        if self.directory is None:
-            return f"controller-{node_id}"
         return cluster_file.controller_label(node_id, self.directory)
 
     async def _follow(self) -> None:

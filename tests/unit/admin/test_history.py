@@ -237,7 +237,7 @@ def test_the_controllers_records_are_decisions_too() -> None:
         (
             "controller-2 became the active controller",
             "",
-            ["quorum: active controller controller-2"],
+            ["quorum: leader controller-2"],
         ),
         ("the voters changed", "", ["quorum: voters 1,2"]),
     ]

@@ -216,7 +216,7 @@ def test_status(controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
     assert (told["leader_id"], told["epoch"], told["offset"]) == (2, 3, 42)
     succeed(controllers, "status")
     said = capsys.readouterr().out
-    assert "controller 2 leads epoch 3" in said
+    assert "controller-2 leads epoch 3" in said
     assert "controller-2" in said
 
 
@@ -267,10 +267,10 @@ def test_leadership_is_transferred(
 ) -> None:
     succeed(controllers, "quorum", "transfer", "--to", "3")
     assert capsys.readouterr().out == (
-        "The leader was controller 2; controller 3 leads epoch 4, after 7 ms.\n"
+        "The leader was controller-2; controller-3 leads epoch 4, after 7 ms.\n"
     )
     succeed(controllers, "quorum", "transfer", "--to", "2")
-    assert capsys.readouterr().out == "The leader is controller 2 already, in epoch 4.\n"
+    assert capsys.readouterr().out == "The leader is controller-2 already, in epoch 4.\n"
     succeed(controllers, "quorum", "transfer", "--to", "3", "-o", "json")
     assert json.loads(capsys.readouterr().out) == {
         "former_leader_id": 2,

@@ -60,9 +60,9 @@ def test_events_have_the_time_since_the_one_before(
     out, notes = capsys.readouterr()
     lines = [line.partition("  ")[2].strip() for line in out.splitlines()]
     assert lines == [
-        "controller 3 became the active controller",
-        "quorum: active controller controller 3",
-        "+52 ms  broker 2 lost the connection (FenceBroker by controller 3)",
+        "controller-3 became the active controller",
+        "quorum: leader controller-3",
+        "+52 ms  broker 2 lost the connection (FenceBroker by controller-3)",
         "broker 2: state fenced",
         "orders-0: leader 2 -> 1, ISR 2,1 -> 1",
     ]
@@ -82,7 +82,7 @@ def test_only_events_since_a_time_are_shown(
         "at_ms": 1_052,
         "what": "broker 2 lost the connection",
         "changes": ["broker 2: state fenced", "orders-0: leader 2 -> 1, ISR 2,1 -> 1"],
-        "who": "controller 3",
+        "who": "controller-3",
         "request": "FenceBroker",
         "after": None,
         "link": "docs/explanation/failover.md#a-broker-dies",

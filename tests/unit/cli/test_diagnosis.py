@@ -101,7 +101,7 @@ def test_a_controller_that_knows_no_leader(capsys: pytest.CaptureFixture[str]) -
 
 def test_a_leader_that_does_not_respond_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     told = said(capsys, network(up=3, leader=2), "brokers", "list", "--controller", "a:1,b:2,c:3")
-    assert "The leader, controller 2, did not respond within 0.2 s" in told
+    assert "The leader, controller-2, did not respond within 0.2 s" in told
     assert "--timeout" in told
 
 
@@ -109,7 +109,7 @@ def test_a_leader_whose_address_is_unknown_outside_of_its_network(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     told = said(capsys, network(up=2, leader=3), "brokers", "list", "--controller", "a:1,b:2")
-    assert "The leader, controller 3, cannot be reached at the address" in told
+    assert "The leader, controller-3, cannot be reached at the address" in told
     assert "set --controller to the addresses of all controllers" in told
 
 
