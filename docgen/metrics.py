@@ -6,7 +6,8 @@ _HEAD = """\
 # Metrics
 
 Every node has these metrics on `/metrics`, in Prometheus' text format. The port is
-`klamm.http.port`. [Monitor a cluster](../how-to/monitor.md) explains the most important ones.
+`klamm.http.port`. [Monitor a cluster](../how-to/monitor-and-limit.md) explains the most important
+ones.
 
 "Kafka's name" is the JMX attribute or sensor with the same meaning. Kafka's rates are counters
 here. A histogram has the series `_bucket`, `_sum` and `_count`, in seconds. Each node also has the

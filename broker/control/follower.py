@@ -10,7 +10,7 @@ That is downloaded, published as one delta, and the log is followed from its end
 The metadata is kept in memory only: it is small, and every controller has it. Observers receive
 only committed records, so nothing has to be truncated. If the controllers' log diverges from this
 image nevertheless, the quorum was recovered or restored from a backup
-(docs/how-to/recover-a-lost-majority.md), and the broker has to be restarted.
+(docs/how-to/back-up-and-recover.md), and the broker has to be restarted.
 """
 
 import asyncio

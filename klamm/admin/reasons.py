@@ -45,7 +45,8 @@ SENTENCES = {
     "IncrementalAlterConfigs": Reason("{who} altered the configs of {names}"),
     "RegisterBroker": Reason("{who} registered", RETURNS),
     "ReportLostReplicas": Reason(
-        "{who} reported lost records", "docs/how-to/bring-back-a-partition.md"
+        "{who} reported lost records",
+        "docs/how-to/manage-partitions.md#bring-back-an-offline-partition",
     ),
     "UnfenceBroker": Reason("{who} was ready", RETURNS),
     "UnregisterBroker": Reason("{who} unregistered {brokers}"),
