@@ -1,0 +1,78 @@
+"""Three containers with both roles lose the one with the active controller.
+
+With `-s`, each test prints for how long `acks=all` was stopped: the times in the README.
+Skipped if there is no Docker engine.
+"""
+
+import subprocess
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import pairwise
+
+import pytest
+from confluent_kafka.admin import AdminClient, NewTopic
+
+from tests.deadline import PROCESSES_S, until
+from tests.docker.test_compose import ON_THE_HOST, consume, docker, is_whole, leaders, producing
+from tests.docker.test_image import image  # noqa: F401 - a fixture
+from tests.docker.test_switched import PROJECT, Project, container, up  # noqa: F401 - a fixture
+
+NODES = (1, 2, 3)
+LOOK_EVERY_S = 0.005
+FAILURES = {
+    "kill": ("kill",),
+    "pause": ("pause",),
+    "disconnect": ("network", "disconnect", f"{PROJECT}_default"),
+}
+
+pytestmark = [pytest.mark.docker, pytest.mark.usefixtures("image")]
+
+
+def longest_stop_s(acknowledged: list[int], is_over: Callable[[], bool]) -> float:
+    """The longest time without an acknowledgement, until `is_over` and for 100 records more."""
+    changes = {len(acknowledged): time.monotonic()}
+
+    def has_seen(goal: Callable[[], bool]) -> bool:
+        changes.setdefault(len(acknowledged), time.monotonic())
+        return goal()
+
+    until(partial(has_seen, is_over), "the failure", LOOK_EVERY_S)
+    count = len(acknowledged) + 100
+    until(partial(has_seen, lambda: len(acknowledged) > count), "more records", LOOK_EVERY_S)
+    return max(later - earlier for earlier, later in pairwise(changes.values()))
+
+
+@pytest.mark.parametrize("failure", FAILURES)
+def test_the_container_of_the_active_controller_is_replaced(
+    up: Callable[[str], Project],  # noqa: F811 - the fixture
+    failure: str,
+) -> None:
+    up("both-roles")
+    admin = AdminClient({"bootstrap.servers": ON_THE_HOST, "log_level": 0})
+    until(lambda: len(admin.list_topics(timeout=PROCESSES_S).brokers) == 3, "three brokers")
+    for node in NODES:
+        replicas = [*NODES[node - 1 :], *NODES[: node - 1]]
+        topic = NewTopic(f"led-by-{node}", 1, replica_assignment=[replicas])
+        admin.create_topics([topic])[topic.topic].result(PROCESSES_S)
+        until(partial(is_whole, topic.topic), "three replicas in sync")
+    for node in NODES:  # Its broker has three connections with pings, and its controller two.
+        until(partial(has_pings, container(f"kafka-{node}")), "pings")
+    lost = leaders("led-by-1", 1)["controller"]
+    other, name = lost % 3 + 1, container(f"kafka-{lost}")
+    with producing(f"led-by-{lost}") as moved, producing(f"led-by-{other}") as stayed:
+        until(lambda: moved and stayed, "acknowledgements")
+        with ThreadPoolExecutor(1) as thread:
+            failing = thread.submit(docker, *FAILURES[failure], name)
+            stop_s = longest_stop_s(stayed, failing.done)
+        failing.result()
+        print(f"{failure}: acks=all was stopped for {stop_s:.2f} s")
+        assert leaders(f"led-by-{lost}", other)["broker"] != lost
+        docker("rm", "--force", name)
+    assert (consume(f"led-by-{lost}"), consume(f"led-by-{other}")) == (moved, stayed)
+
+
+def has_pings(name: str) -> bool:
+    logs = subprocess.run(["docker", "logs", name], capture_output=True, text=True, check=True)
+    return logs.stderr.count("pings began") - logs.stderr.count("pings ended") >= 5
