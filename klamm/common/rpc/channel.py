@@ -88,6 +88,8 @@ CHANNEL_OPTIONS: Options = (
     ("grpc.max_reconnect_backoff_ms", RECONNECT_MS),
     # In spite of its name, this is the timeout of an attempt to connect.
     ("grpc.min_reconnect_backoff_ms", CONNECT_TIMEOUT_MS),
+    # A node that is back may have another IP address. By default, gRPC asks DNS every 30 s.
+    ("grpc.dns_min_time_between_resolutions_ms", 500),
     # Channels to the same address share no connection, so that each can be closed alone.
     ("grpc.use_local_subchannel_pool", 1),
     # The caller decides about retries, because it knows which calls are idempotent.
