@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from controller.plan import name_collisions, replica_index
 from controller.plan.replica_index import NOTHING, PartitionsByBroker
-from klamm.common.ids import NO_NODE, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.ids import NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import EMPTY, BrokerImage, MetadataImage, PartitionImage
 from klamm.common.metadata.records import MetadataRecord, PartitionChangeRecord
@@ -55,7 +55,9 @@ class View(NamedTuple):
                 for change in record.changes:
                     if change.leader not in (None, leader := partitions[change.partition].leader):
                         found.add(leader)
-        return [self.image.brokers[leader] for leader in sorted(found - {NO_NODE})]
+        return [
+            self.image.brokers[leader] for leader in sorted(found) if leader in self.image.brokers
+        ]
 
     def after(self, delta: MetadataDelta, image: MetadataImage) -> "View":
         if not (delta.topics_changed or delta.topics_removed):
