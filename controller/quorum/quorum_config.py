@@ -58,13 +58,14 @@ class QuorumConfig:
         )
         voter_set = VoterSet(tuple(voters))
         me, advertised = voter_set.find(config.node_id), config.advertised
+        told = config.settings.members("advertised.listeners")
         servers = config.controller_quorum_bootstrap_servers
         raft = RaftConfig(
             me=config.node_id,
             directory_id=directory_id,
             voters=voter_set,
             endpoint=Endpoint(name=advertised.name, host=advertised.host, port=advertised.port)
-            if me is None or config.settings.members("advertised.listeners")
+            if me is None or any(it.upper().startswith(f"{advertised.name}:") for it in told)
             else me.endpoint,
             bootstrap=tuple(NodeId(FIRST_BOOTSTRAP - place) for place, _ in enumerate(servers)),
             election_timeout_ms=config.controller_quorum_election_timeout_ms,

@@ -162,6 +162,14 @@ def test_a_disk_that_was_replaced_is_not_found_as_its_own_replacement() -> None:
     [
         ({}, "127.0.0.1"),
         ({"advertised.listeners": "CONTROLLER://told.example:9093"}, "told.example"),
+        (
+            {
+                "process.roles": "broker,controller",
+                "listeners": "PLAINTEXT://:9092,CONTROLLER://:9093",
+                "advertised.listeners": "PLAINTEXT://of-the-broker.example:9092",
+            },
+            "127.0.0.1",
+        ),
         ({"node.id": "9", "listeners": "CONTROLLER://new.example:9093"}, "new.example"),
     ],
 )
