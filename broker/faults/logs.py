@@ -1,7 +1,7 @@
 """Makes a partition's log look as it does in production, and puts odd records into it.
 
     a test's log      0 a   1 b   2 c
-    production log    5000000000 a   …01 marker   …02 b   …03 marker   …04 c   …05 marker
+    production log    5000000000 a  …01 commit  …02 b  …03 commit  …04 c  …05 abort  …06 commit
 
 Retention has deleted the first records of a real log, and transactions and compaction leave offsets
 without records. Everything here is appended by the leader, and replicated as usual. If the leader
@@ -25,6 +25,7 @@ from klamm.common.faults.fault import (
     PRODUCTION_LOG_START,
     TEST_PRODUCER,
     TOMBSTONE,
+    UNDECODABLE,
 )
 from klamm.common.faults.matching import Place
 from klamm.common.ids import Epoch, Offset
@@ -48,6 +49,9 @@ MARKER = Marker(producer_id=2**62, epoch=0, is_commit=True, coordinator_epoch=0)
 """The end of a transaction whose records were compacted away. No client gets this producer id."""
 
 HEADER_NAME = "klamm-null"
+
+UNDECODABLE_VALUE = b"\xff\xff klamm: undecodable \xff"
+"""Not UTF-8, JSON or Protocol Buffers, and without the first byte of a schema registry's values."""
 
 
 async def change(
@@ -83,9 +87,11 @@ async def change(
 
 
 def append_markers(services: BrokerServices, places: Iterable[Place]) -> None:
-    """End the logs of these partitions with a transaction marker."""
+    """End the logs of these partitions with the markers of an aborted and a committed transaction.
+    The aborted one has no records, which consumers with read_uncommitted would get."""
     for partition in _led(services, places):
         with suppress(ApiError):
+            partition.end_transaction(MARKER._replace(is_commit=False))
             partition.end_transaction(MARKER)
 
 
@@ -133,8 +139,9 @@ def _changed(
     ]
     if not records:
         return batch
-    if then == TOMBSTONE:
-        partition.append_as_leader(_batch([records[0]._replace(value=None)]), needs_in_sync=True)
+    if then in (TOMBSTONE, UNDECODABLE):
+        odd = records[0]._replace(value=None if then == TOMBSTONE else UNDECODABLE_VALUE)
+        partition.append_as_leader(_batch([odd]), needs_in_sync=True)
         return batch
     if then == PRODUCTION_LOG:
         for record in records[:-1]:

@@ -81,8 +81,9 @@ async def fault(
             the broker handles the request, and is then killed. Or Kafka's name of an error, such as
             "NOT_LEADER_OR_FOLLOWER": the matching parts of the request get this error, and the
             other parts are handled. For consumers there are "rebalance", "member expelled",
-            "application killed", "application stopped", "production log", "tombstone", "no key" and
-            "null header": see [Test a consumer](../how-to/test-a-consumer.md).
+            "application killed", "application stopped", "production log", "tombstone", "no key",
+            "null header" and "undecodable value": see
+            [Test a consumer](../how-to/test-a-consumer.md).
         topic: The name of a topic in the request.
         partition: The number of a partition in the request.
         group: The id of a consumer group.

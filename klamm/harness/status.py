@@ -86,7 +86,8 @@ async def until(
     Raises:
         TimeoutError: The condition was not true in time. The message has `what`, and the `state`.
     """
-    deadline_s = time.monotonic() + timeout_s + harness.extra_wait_s
+    timeout_s += harness.extra_wait_s
+    deadline_s = time.monotonic() + timeout_s
     while True:
         why = ""
         try:

@@ -272,7 +272,7 @@ def _fault_routes(harness: Harness, injected: Numbered[AsyncRequestFault]) -> AP
 
         For consumers, `then` can be "rebalance", "member expelled", "application killed" or
         "application stopped", with `when` ("before" or "after" the request); or "production log",
-        "tombstone", "no key" or "null header"."""
+        "tombstone", "no key", "null header" or "undecodable value"."""
         return _fault_state(*injected.add(await harness.call(faults.inject(harness, fault))))
 
     @routes.get("")
@@ -380,8 +380,9 @@ def _test_routes(
         fault = None if condition.fault is None else injected.find(condition.fault)
         if condition.leader_not is not None:
             check_known("leader_not", condition.leader_not, harness.brokers)
+        timeout_s = condition.timeout_s + harness.extra_wait_s
         try:
-            async with asyncio.timeout(condition.timeout_s + harness.extra_wait_s):
+            async with asyncio.timeout(timeout_s):
                 while True:
                     with suppress(KlammError):  # The condition is false if no node responds.
                         if await harness.call(_is_true(harness, condition, fault)):
@@ -390,7 +391,7 @@ def _test_routes(
         except TimeoutError:
             what = condition.model_dump(exclude_unset=True)
             state = await harness.call(status.state(harness))
-            raise status.timed_out(str(what), condition.timeout_s, f" {state}") from None
+            raise status.timed_out(str(what), timeout_s, f" {state}") from None
 
     @routes.post("/advance", status_code=204)
     async def advance(time: Advance) -> None:

@@ -280,7 +280,8 @@ class Cluster(Addresses):
         Raises:
             TimeoutError: The condition was not true in time. The message has the cluster's `state`.
         """
-        deadline_s = time.monotonic() + timeout + self.harness.extra_wait_s
+        timeout += self.harness.extra_wait_s
+        deadline_s = time.monotonic() + timeout
         while True:
             why = ""
             try:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition
 
+from broker.faults.logs import UNDECODABLE_VALUE
 from klamm.common.errors import CommandError
 from klamm.common.faults.fault import PRODUCTION_LOG_START as START
 from klamm.testing import Cluster
@@ -157,7 +158,7 @@ def test_a_production_log_begins_at_a_large_offset_and_has_gaps(kafka: Cluster) 
         partition = TopicPartition("orders", 0)
         assert consumer.get_watermark_offsets(partition, DEADLINE_S) == (START, START)
         kafka.produce("orders", "a", "b", linger_ms=100)
-        assert consumer.get_watermark_offsets(partition, DEADLINE_S) == (START, START + 4)
+        assert consumer.get_watermark_offsets(partition, DEADLINE_S) == (START, START + 5)
     offsets: list[int | None] = []
     producer = Producer({**kafka.client_settings, "enable.idempotence": True, "linger.ms": 100})
     for value in "cd":
@@ -194,6 +195,7 @@ def test_a_marker_at_the_end_of_a_log_is_no_lag(kafka: Cluster) -> None:
     ("then", "first"),
     [
         ("tombstone", [("k", None, []), ("k", "a", [])]),
+        ("undecodable value", [("k", UNDECODABLE_VALUE.decode("latin-1"), []), ("k", "a", [])]),
         ("no key", [(None, "a", [])]),
         ("null header", [("k", "a", [("klamm-null", None)])]),
     ],
@@ -206,4 +208,8 @@ def test_odd_records(kafka: Cluster, then: str, first: list[object]) -> None:
     for value in "ab":
         producer.produce("orders", value, key="k")
         producer.flush(DEADLINE_S)
-    assert kafka.records("orders", "key", "value", "headers") == [*first, ("k", "b", [])]
+    stored = kafka.records("orders", "key", "value", "headers", text=False)
+    assert [
+        (key and key.decode(), value and value.decode("latin-1"), headers)
+        for key, value, headers in stored
+    ] == [*first, ("k", "b", [])]

@@ -27,7 +27,8 @@ OF_APPLICATIONS = (APPLICATION_KILLED, APPLICATION_STOPPED)
 
 PRODUCTION_LOG = "production log"
 TOMBSTONE, NO_KEY, NULL_HEADER = "tombstone", "no key", "null header"
-ODD_RECORDS = (TOMBSTONE, NO_KEY, NULL_HEADER)
+UNDECODABLE = "undecodable value"
+ODD_RECORDS = (TOMBSTONE, NO_KEY, NULL_HEADER, UNDECODABLE)
 OF_LOGS = (PRODUCTION_LOG, *ODD_RECORDS)
 """These change what a log has; see `broker.faults.logs`."""
 
