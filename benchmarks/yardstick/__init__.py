@@ -1,5 +1,6 @@
 """The yardstick of the sweep: which bugs of public projects does it find?
 
+    README.md    the results, and those on other applications
     bugs.toml    the bugs, each with the last release that has it and the first that does not
     bugs.py      reads that table, and installs the releases
     __main__.py  sweeps both releases of each bug, or runs the proofs, and prints a table

@@ -27,6 +27,7 @@ class Bug:
     kind: Literal["consumer", "producer"]
     needs: list[str]
     bug: str
+    strict: bool = False
 
     @property
     def folder(self) -> Path:

@@ -4,6 +4,7 @@ import json
 import shlex
 import shutil
 import signal
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -16,12 +17,13 @@ from klamm.common.faults.fault import Fault, InvalidFaultError
 
 if TYPE_CHECKING:
     from klamm.sweep.report import Report
+    from klamm.sweep.search import Settings
 
-SECONDS = 120.0
+TIMEOUT_S = 120.0
 BROKERS = 3
 """With a single one, librdkafka 2.16 can need 45 s to find it again after a lost connection."""
 
-BREAKS, FAILS_ALREADY = 1, 2
+BREAKS, UNFINISHED = 1, 2
 """Exit statuses."""
 
 ApplicationOption = Annotated[
@@ -31,6 +33,31 @@ ApplicationOption = Annotated[
         metavar="COMMAND",
         help="Run this program beside the test, and kill it. Can be given several times.",
     ),
+]
+AllOption = Annotated[
+    bool, typer.Option("--all", help="Try the full list of faults, instead of about ten.")
+]
+ExactlyOnceOption = Annotated[
+    bool, typer.Option("--exactly-once", help="Count duplicates as findings.")
+]
+StrictOption = Annotated[
+    bool,
+    typer.Option("--strict", help="Count every failed run, also if no harm to records was seen."),
+]
+AcceptedOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--accepted",
+        metavar="FILE",
+        help="The findings that do not count. By default klamm-accepted.txt, if it exists.",
+    ),
+]
+TimeoutOption = Annotated[
+    float, typer.Option("--timeout", min=1, help="Seconds that the test may take without faults.")
+]
+FaultOption = Annotated[
+    str | None,
+    typer.Option("--fault", metavar="JSON", help="Run the command once, with this fault."),
 ]
 OnlyOption = Annotated[
     list[str] | None,
@@ -60,15 +87,14 @@ def sweep(
     command: Annotated[
         list[str], typer.Argument(metavar="-- COMMAND…", help="The command that runs the test.")
     ],
-    seconds: Annotated[
-        float, typer.Option("--seconds", min=1, help="How long to try faults.")
-    ] = SECONDS,
-    fault: Annotated[
-        str | None,
-        typer.Option("--fault", metavar="JSON", help="Run the command once, with this fault."),
-    ] = None,
     application: ApplicationOption = None,
+    is_all: AllOption = False,
     only: OnlyOption = None,
+    exactly_once: ExactlyOnceOption = False,
+    strict: StrictOption = False,
+    accepted: AcceptedOption = None,
+    timeout: TimeoutOption = TIMEOUT_S,
+    fault: FaultOption = None,
     topics: TopicsOption = "",
     brokers: Annotated[int, typer.Option("--brokers", min=1, help="How many brokers.")] = BROKERS,
     base_port: BasePortOption = None,
@@ -87,7 +113,7 @@ def sweep(
     a broker's address in the environment variables KAFKA_BOOTSTRAP_SERVERS, BOOTSTRAP_SERVERS,
     KAFKA_BROKERS and SPRING_KAFKA_BOOTSTRAP_SERVERS, and the URL of the HTTP API in KLAMM.
 
-    Exit status: 0 if there are no findings, 1 if there are, 2 if nothing could be swept.
+    Exit status: 0 if there are no findings, 1 if there are, 2 if the sweep was not finished.
     """
     applications = application or []
     _check([command, *map(_words, applications)], only or [])
@@ -96,14 +122,21 @@ def sweep(
     options += ["--topics", topics] if topics else []
     options += ["--brokers", str(brokers)] if brokers != BROKERS else []
     options += ["--base-port", str(base_port)] if base_port else []
+    from klamm.sweep.accepted import read_accepted
+    from klamm.sweep.judgement import Demands
     from klamm.sweep.report import Report
+    from klamm.sweep.search import Settings
 
-    report = Report(shlex.join(command), command, options)
-    cluster = brokers, topics, base_port
-    _run(report, cluster, applications, alone, seconds, only or [], format_)
+    try:
+        known = read_accepted(accepted, Path())
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from error
+    report = Report(" ".join(shlex.join(command).split()), known, command, options)
+    settings = Settings(timeout, is_all, only or [], Demands(exactly_once, strict))
+    _run(report, (brokers, topics, base_port), applications, alone, settings, format_)
     if report.findings:
         raise typer.Exit(BREAKS)
-    raise typer.Exit(FAILS_ALREADY if report.unsuitable or report.later_failure else 0)
+    raise typer.Exit(UNFINISHED if report.unsuitable or report.unfinished else 0)
 
 
 def _run(
@@ -111,8 +144,7 @@ def _run(
     cluster: tuple[int, str, int | None],
     applications: list[str],
     alone: Fault | None,
-    seconds: float,
-    only: list[str],
+    settings: "Settings",
     format_: Output,
 ) -> None:
     """Sweep, and print the report, also after Ctrl-C; or run once with the fault `alone`."""
@@ -128,7 +160,7 @@ def _run(
             if alone is not None:
                 raise typer.Exit(0 if swept.run_alone(programs, alone, output.note) else BREAKS)
             try:
-                swept.sweep(report, programs, seconds, only, output.note)
+                swept.sweep(report, programs, settings, output.note)
             finally:
                 if format_ is Output.JSON:
                     output.write_json(report.to_dict())

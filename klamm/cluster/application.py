@@ -73,6 +73,8 @@ class ApplicationProcess:
         self.events: list[tuple[float, str]] = []
         """For the timeline, with the time in seconds since the Unix epoch."""
         self.failures: list[Failure] = []
+        self.is_gone = False
+        """Whether it has ended by itself, and is not started again."""
         self._output = tempfile.TemporaryFile("ab+")  # noqa: SIM115 - `close` closes it.
         self._last_output = ""
         self._process: asyncio.subprocess.Process | None = None
@@ -110,7 +112,7 @@ class ApplicationProcess:
             if self._output.closed:
                 raise StartError(f"The application {self.name} is closed.")
             if not self.is_running:
-                self._is_wanted, since = True, self._output_bytes()
+                self._is_wanted, self.is_gone, since = True, False, self._output_bytes()
                 supervising = self._supervise(await self._execute(), since)
                 self._supervising = asyncio.create_task(supervising, name="application")
 
@@ -155,12 +157,14 @@ class ApplicationProcess:
                 await self._end_sessions()
             may_repeat = status != 0 and len(self.failures) <= RESTARTS_MAX
             if not self._is_wanted or not (is_signalled or may_repeat):
+                self.is_gone = self._is_wanted
                 return
             since = self._output_bytes()
             try:
                 process = await self._execute()
             except StartError as error:
                 self.failures.append(Failure(1, str(error)))
+                self.is_gone = True
                 return
 
     def interrupt(self, number: signal.Signals) -> None:

@@ -56,10 +56,6 @@ class InjectedFault:
     """The number of requests that the fault has affected."""
     first_hits: list[tuple[float, str]] = field(default_factory=list)
     """For each of the first hits: its time in seconds since 1970, and the broker's name."""
-    recorded_before: int = 0
-    """The number of requests that were recorded before the first hit."""
-    on_first_hit: Callable[[], None] = lambda: None
-    """Called in the service's event loop, while the request waits."""
     is_meant: Callable[[Sequence[str]], bool] = lambda _: True
     """Gets the topics that a matching request writes to. If it says no, the request is neither
     counted nor affected."""
@@ -121,7 +117,8 @@ class FaultService:
         self._cut: dict[str, set[str]] = {}
         """For each broker's name, the callers that get no responses from it."""
         self._is_recording = False
-        self._recorded: list[recorded.RecordedRequest] = []
+        self.requests: list[recorded.RecordedRequest] = []
+        """What the brokers have reported since `start_recording`."""
         self._notices_reads = self._watches_sessions = False
         self.noticed: list[recorded.AffectedPartition | recorded.ReadStart] = []
         """The writes that faults have affected, and the offsets at which clients have begun to
@@ -226,7 +223,7 @@ class FaultService:
         Raises:
             TimeoutError: A broker does not confirm the change in time.
         """
-        self._recorded, self._is_recording = [], True
+        self.requests, self._is_recording = [], True
         await self._apply()
 
     async def stop_recording(self) -> list[recorded.RecordedRequest]:
@@ -238,7 +235,7 @@ class FaultService:
         """
         self._is_recording = False
         await self._apply()  # What a broker has recorded arrives before its confirmation.
-        return self._recorded
+        return self.requests
 
     async def notice_reads(self) -> None:
         """Let the brokers report the offsets at which clients begin to read; see `noticed`.
@@ -419,8 +416,8 @@ class FaultService:
             case recorded.ReadStart():
                 self._notice([message])
             case recorded.RecordedRequest():
-                if len(self._recorded) < RECORDED_MAX:
-                    self._recorded.append(message)
+                if len(self.requests) < RECORDED_MAX:
+                    self.requests.append(message)
             case _:
                 assert_never(message)
 
@@ -435,9 +432,6 @@ class FaultService:
         happens = injected is not None and injected.is_meant(topics) and injected.count(broker.name)
         if injected is not None and happens:
             self._notice(matched.affected)
-            if injected.hits == 1:
-                injected.recorded_before = len(self._recorded)
-                injected.on_first_hit()
         if injected is not None and injected.fault.is_used_up(injected.matches):
             self._send(self._state)
         go_on = partial(broker.send, messages.Decision(matched.number, happens))

@@ -2,21 +2,20 @@
 injects faults before their topics exist, and examines the data after a test."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 
 from klamm.cluster.application import ApplicationProcess
 from klamm.cluster.fault_service import NOTICED_MAX, InjectedFault
 from klamm.common.errors import KlammError
-from klamm.common.faults.fault import OBSERVER
-from klamm.common.faults.recorded import ReadStart
+from klamm.common.faults.recorded import ReadStart, RecordedRequest
 from klamm.harness import records, status
 from klamm.sweep import errors
 from klamm.sweep.evidence import read_logs
-from klamm.sweep.runs import ApplicationRun, Run, has_deleted_topics, topics_of
-from klamm.sweep.trials import Aiming, Trial
+from klamm.sweep.runs import ApplicationRun, Run, topics_of
+from klamm.sweep.search import Attempt
+from klamm.sweep.trials import Aiming
 from klamm.sweep.verdict import NOT_LOOKED_AT, Evidence, Fact, FactKind, contents, facts
 from klamm.testing import Cluster
 
@@ -29,6 +28,9 @@ READ_S = 0.4
 """The part of that time in which logs are read. Comparing their records takes as long."""
 SWEEP_READ_S = 5.0
 """In a sweep, the data decides what is a finding, so a busy machine gets more time."""
+
+POLL_S = 0.25
+"""How often to look whether the data has settled after a test."""
 
 OUTPUT_CHARACTERS_MAX = 16_384
 """How much of the end of a program's output is searched for its error."""
@@ -48,16 +50,17 @@ def examine_data(kafka: Cluster) -> list[str]:
 class Watch:
     """One run of a test on a cluster, with a fault or without. It begins when this is created."""
 
-    def __init__(self, kafka: Cluster, trial: Trial | None, limit_s: float = 0.0) -> None:
-        """The fault's topic need not exist yet, and the fault outlives resets. With a fault, the
-        test's waits get half of the run's time limit in addition."""
+    def __init__(self, kafka: Cluster, attempt: Attempt, *, was_empty: bool) -> None:
+        """The fault's topic need not exist yet, and the fault outlives resets. After the first two
+        runs, the test's waits get half of the run's time limit in addition. `was_empty` says
+        whether the topics that exist already have no records."""
+        self._attempt, trial = attempt, attempt.trial
         self._kafka, self._harness = kafka, kafka.harness
         self._service = service = kafka.harness.local.faults
         self._began_s = time.time()
-        self._topics_before = {topic.name for topic in kafka.topics()}
+        self._old_topics = set() if was_empty else {topic.name for topic in kafka.topics()}
         self._failures_before = {one: len(one.failures) for one in self._harness.applications}
         service.noticed = [one for one in service.noticed if isinstance(one, ReadStart)]
-        self._noticed_before = len(service.noticed)
         self._harness.run(service.start_recording())
         self.injected: InjectedFault | None = None
         self._aiming: Aiming | None = None
@@ -68,7 +71,7 @@ class Watch:
                 self._aiming = Aiming(trial.aim)
                 self.injected.is_meant = self._aiming.is_meant
             self._harness.faults.append(self.injected)
-            self._harness.extra_wait_s = limit_s / 2
+        self._harness.extra_wait_s = round(attempt.limit_s / 2) if attempt.usual else 0.0
 
     @property
     def matches(self) -> int:
@@ -76,46 +79,65 @@ class Watch:
         passed_over = self._aiming.passed_over if self._aiming else 0
         return passed_over + (self.injected.matches if self.injected else 0)
 
-    def finish(self, run: Run, root: Path, *, was_empty: bool) -> None:
-        """End the fault, and add to `run` what has happened in the cluster.
+    def why_to_stop(self) -> str:
+        """Why the test need not go on; or empty."""
+        applications = self._harness.applications
+        is_over = bool(applications) and all(one.is_gone for one in applications)
+        is_over &= self._attempt.needs_applications
+        return "because the application had ended for good" if is_over else ""
 
-        Args:
-            run: Has the test's error.
-            root: Files below this directory are named relative to it.
-            was_empty: Whether the topics that existed before the run had no records.
-        """
+    def finish(self, run: Run) -> None:
+        """Wait for the fault's effect, end the fault, and add to `run` what has happened in the
+        cluster. `run` has the test's error."""
         kafka, harness = self._kafka, self._harness
         harness.extra_wait_s = 0.0
-        run.requests = harness.run(self._service.stop_recording())
-        noticed = self._service.noticed[self._noticed_before :]
-        run.reads = [
-            one for one in noticed if isinstance(one, ReadStart) and one.client_id != OBSERVER
-        ]
+        end_s = time.monotonic() + (0.0 if run.is_stopped else self._attempt.settle_s)
+        while time.monotonic() < end_s and self._may_go_on([*self._service.requests]):
+            self._examine(run, [*self._service.requests])
+            if self._attempt.is_settled(run):
+                break
+            time.sleep(POLL_S)
+        self._examine(run, harness.run(self._service.stop_recording()))
         run.applications = [
-            _application_run(one, self._failures_before.get(one, 0), root)
-            for one in harness.applications
+            _application_run(one, self._failures_before.get(one, 0)) for one in harness.applications
         ]
-        used = {topic for request in run.requests for topic in topics_of(request)}
-        evidence = _evidence(kafka, SWEEP_READ_S, lambda name: name in used)
-        if isinstance(evidence, Fact):
-            run.facts = [evidence]
-        else:
-            run.facts = facts(evidence)
-            old = set() if was_empty else self._topics_before
-            run.topics = {name: one for name, one in contents(evidence).items() if name not in old}
         if self.injected is None:
             run.can_kill = self._can_lose_a_broker(run)
             return
-        run.hits, run.requests_before = self.injected.hits, self.injected.recorded_before
-        if run.error is not None or run.crashes:
+        run.hits = self.injected.hits
+        if run.error is not None or run.crashes or not self._attempt.usual:
             run.timeline = kafka.timeline(self._began_s)
         harness.run(self._service.remove(self.injected))
         harness.faults = [fault for fault in harness.faults if fault is not self.injected]
 
+    def _may_go_on(self, requests: Sequence[RecordedRequest]) -> bool:
+        """Whether an application runs, or a consumer is still a member of its group."""
+        if any(application.is_running for application in self._harness.applications):
+            return True
+        groups = {
+            str(place["group"]) for one in requests for place in one.places if "group" in place
+        }
+        for group in groups:
+            with suppress(KlammError, TimeoutError):  # It is deleted, or no consumer group.
+                if self._kafka.group(group).members:
+                    return True
+        return False
+
+    def _examine(self, run: Run, requests: Sequence[RecordedRequest]) -> None:
+        """Put the requests into `run`, and what their topics have now."""
+        used = {topic for request in requests for topic in topics_of(request)}
+        evidence = _evidence(self._kafka, SWEEP_READ_S, lambda name: name in used)
+        run.requests = requests
+        if isinstance(evidence, Fact):
+            run.facts, run.topics = [evidence], {}
+        else:
+            run.facts, topics = facts(evidence), contents(evidence)
+            run.topics = {name: topics[name] for name in topics.keys() - self._old_topics}
+
     def _can_lose_a_broker(self, run: Run) -> bool:
         """Whether all partitions have enough replicas, and the test itself has done nothing to the
         cluster. The replicas of a topic that it has deleted are not known."""
-        if has_deleted_topics(run):
+        if any(request.api == "DeleteTopics" for request in run.requests):
             return False
         with suppress(KlammError):
             return not any(at_s >= self._began_s for at_s, _ in [*self._harness.actions]) and all(
@@ -148,12 +170,15 @@ class Leftovers:
                 harness.run(records.delete_records(harness, filled))
 
 
-def _application_run(application: ApplicationProcess, skipped: int, root: Path) -> ApplicationRun:
+def _application_run(application: ApplicationProcess, skipped: int) -> ApplicationRun:
     found = [
-        errors.in_output(output[-OUTPUT_CHARACTERS_MAX:], f"exit status {exit_status}", root)
+        errors.of_application(output[-OUTPUT_CHARACTERS_MAX:], f"exit status {exit_status}")
         for exit_status, output in application.failures[skipped:]
     ]
-    return ApplicationRun(application.name, found, application.is_running)
+    # The log of a process that has crashed says more than that of the next one.
+    logs = [one.output for one in application.failures[skipped:]] or [application.output()]
+    log = logs[-1][-OUTPUT_CHARACTERS_MAX:]
+    return ApplicationRun(application.name, found, application.is_gone, log)
 
 
 def _evidence(kafka: Cluster, read_s: float, is_wanted: Callable[[str], bool]) -> Evidence | Fact:

@@ -7,9 +7,8 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
 from typing import IO, NamedTuple
 
 from klamm.common.faults.fault import Fault
@@ -21,7 +20,7 @@ from klamm.sweep.cluster import OUTPUT_CHARACTERS_MAX, Watch
 from klamm.sweep.judgement import described
 from klamm.sweep.report import Report
 from klamm.sweep.runs import Difference, Run
-from klamm.sweep.search import search
+from klamm.sweep.search import Attempt, Settings, search
 from klamm.sweep.trials import Trial
 from klamm.testing import Cluster
 
@@ -59,81 +58,61 @@ def running_cluster(
 
 
 def sweep(
-    report: Report,
-    programs: Programs,
-    seconds: float,
-    only: Collection[str],
-    say: Callable[[str], None],
+    report: Report, programs: Programs, settings: Settings, say: Callable[[str], None]
 ) -> None:
-    """Find the faults that break a command; `search` describes the arguments. `say` gets a line
-    before each run."""
-    before: Trial | None = None
+    """Find the faults that break a command; `search` describes the arguments."""
 
-    def run(trial: Trial | None, limit_s: float) -> Run:
-        nonlocal before
-        if trial is None:
-            say(
-                "  running it again without the fault"
-                if report.tried
-                else "running the test without faults, to record its requests"
-            )
-        elif trial is before:
-            say("  the test failed; repeating it with the same fault")
-        else:
-            say(f"{report.tried + 1} of {report.planned}: {trial.what}")
-        before = trial
+    def run(attempt: Attempt) -> Run:
         with tempfile.TemporaryFile() as output:
-            return _run(programs, trial, limit_s, output)
+            return run_once(programs, attempt, output)
 
-    search(report, run, time.monotonic, seconds, only)
+    search(report, run, settings, say)
 
 
 def run_alone(programs: Programs, fault: Fault, say: Callable[[str], None]) -> bool:
     """Run a command once with a fault, as long as it takes, and say what has happened to the
     cluster. Returns whether the command has passed, and no application has failed."""
-    began_s = time.time()
-    result = _run(programs, Trial(fault, str(fault), fault), None, None)
-    timeline = result.timeline or programs.kafka.timeline(began_s)
-    say("\n".join((*described(result, Difference()), timeline)))
+    result = run_once(programs, Attempt(Trial(fault, str(fault), fault), math.inf), None)
+    say("\n".join((*described(result, Difference()), result.timeline)))
     return result.error is None and not result.crashes
 
 
-def _run(
-    programs: Programs, trial: Trial | None, limit_s: float | None, output: IO[bytes] | None
-) -> Run:
+def run_once(programs: Programs, attempt: Attempt, output: IO[bytes] | None) -> Run:
+    """Reset the cluster, and run the applications and the command. `output` gets the command's."""
     kafka, harness, result = programs.kafka, programs.kafka.harness, Run()
     kafka.reset()
-    watch, began_s = Watch(kafka, trial, limit_s or 0.0), time.monotonic()
+    watch, began_s = Watch(kafka, attempt, was_empty=True), time.monotonic()
     try:
         for command in programs.applications:
             started = harness.run(
                 applications.application(harness, command, env=programs.variables)
             )
             started.process.outlives_reset = True
-        status = ended(programs.command, {**os.environ, **programs.variables}, limit_s, output)
+        status = ended(
+            programs.command,
+            {**os.environ, **programs.variables},
+            lambda: watch.why_to_stop() or time.monotonic() >= began_s + attempt.limit_s,
+            output,
+        )
         result.took_s, result.is_stopped = time.monotonic() - began_s, status is None
-        if status != 0:
-            result.output = "" if output is None else _end_of(output)
-            result.error = _error(status, result)
-        watch.finish(result, Path.cwd(), was_empty=True)
+        result.output = "" if output is None else _end_of(output)
+        if status is None:
+            why = watch.why_to_stop() or f"after {attempt.limit_s:.0f} s"
+            result.error = errors.Error(f"the command was stopped {why}")
+        elif status != 0:
+            how = f"exit status {status}" if status > 0 else f"ended by signal {-status}"
+            result.error = errors.of_command(result.output, how)
+        watch.finish(result)
         result.can_kill = False  # The command knows the address of only one broker.
     finally:
         harness.run(applications.close_all_but(harness, ()))
     return result
 
 
-def _error(status: int | None, run: Run) -> errors.Error:
-    if status is None:
-        text = f"the command was stopped after {run.took_s:.0f} s"
-        return errors.Error(text=text, is_timeout=True)
-    how = f"exit status {status}" if status > 0 else f"ended by signal {-status}"
-    return errors.in_output(run.output, how, Path.cwd())
-
-
 def ended(
     command: Sequence[str],
     environment: Mapping[str, str],
-    limit_s: float | None = None,
+    is_over: Callable[[], object] = bool,
     output: IO[bytes] | None = None,
 ) -> int | None:
     """Run a command, and end all processes that it has left in its session.
@@ -141,13 +120,12 @@ def ended(
     Args:
         command: The program and its arguments.
         environment: Its variables.
-        limit_s: The timeout of the command, in seconds.
+        is_over: Is asked again and again whether to stop the command.
         output: Gets its output, which is otherwise that of this process.
 
     Returns:
         Its exit status; None if it was stopped.
     """
-    end_s = time.monotonic() + (math.inf if limit_s is None else limit_s)
     # An exception within Popen could leave a process that is not known here, or one of its locks
     # held, so that the next wait would never end.
     with _interrupted_later() as signals:
@@ -160,7 +138,7 @@ def ended(
             start_new_session=True,
         )
         try:
-            while not signals and time.monotonic() < end_s:
+            while not signals and not is_over():
                 with suppress(subprocess.TimeoutExpired):
                     return process.wait(POLL_S)
             return None

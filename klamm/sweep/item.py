@@ -8,13 +8,10 @@ import asyncio
 import gc
 import signal
 import sys
-import threading
 import time
-import traceback
-from collections.abc import Collection, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from types import FrameType
 from typing import Any
 
 import pytest
@@ -25,8 +22,10 @@ from klamm.sweep.cluster import OUTPUT_CHARACTERS_MAX, Leftovers, Watch
 from klamm.sweep.fixture_names import CLUSTER, WIDE
 from klamm.sweep.report import Report
 from klamm.sweep.runs import Run
-from klamm.sweep.search import search
-from klamm.sweep.trials import Trial
+from klamm.sweep.search import Attempt, Settings, search
+
+POLL_S = 0.5
+"""How often a signal interrupts a test, to look whether it is to be stopped."""
 
 STOP_AGAIN_S = 2.0
 """A test is stopped again after this time: the error may have ended only a task of asyncio."""
@@ -36,27 +35,21 @@ TEARDOWN_S = 15.0
 
 
 class StillRunning(BaseException):
-    """A test takes too long. It is no `Exception`, which loops that try again would catch."""
+    """The sweep stops a test. It is no `Exception`, which loops that try again would catch."""
 
 
 class SweptRun:
     """One run of a test, as a plugin of pytest that is registered while it lasts."""
 
-    def __init__(self, item: pytest.Item, trial: Trial | None, limit_s: float) -> None:
-        """`limit_s` is for the test function."""
+    def __init__(self, item: pytest.Item, attempt: Attempt) -> None:
         self.result = Run()
         self.watch: Watch | None = None
         self.leftovers: Leftovers | None = None
         self.outlives_test = any(name in getattr(item, "fixturenames", ()) for name in WIDE)
         """Whether the cluster is that of the module or the session, which is not reset."""
-        self._item, self._trial, self._limit_s = item, trial, limit_s
-        self._stopped_at: list[tuple[FrameType, int]] | None = None
+        self._item, self._attempt, self._limit_s = item, attempt, attempt.limit_s
         self._fixtures: list[tuple[Any, Any]] = []
         """The definitions and requests of this run's own fixtures."""
-
-    def forget_frames(self) -> None:
-        """The frames have the test's local variables; see `_forget_error`."""
-        self._stopped_at = None
 
     def _begin(self) -> None:
         """Begin as soon as the cluster is ready, and the fixtures that outlive the test are. Other
@@ -64,15 +57,8 @@ class SweptRun:
         if self.watch is None and CLUSTER in self._item.stash:
             if self.outlives_test:
                 self.leftovers = Leftovers(self._item.stash[CLUSTER])
-            self.watch = Watch(self._item.stash[CLUSTER], self._trial, self._limit_s)
-            if self.watch.injected is not None:
-                self.watch.injected.on_first_hit = partial(self._on_hit, threading.get_ident())
-
-    def _on_hit(self, test_thread: int) -> None:
-        frame = sys._current_frames().get(test_thread)  # noqa: SLF001
-        frames = [one for one, _ in traceback.walk_stack(frame)] if frame else []
-        api = self._trial.fault.api if self._trial else None
-        self.result.is_sent_by_test = errors.is_test_calling_client(frames, api)
+            kafka = self._item.stash[CLUSTER]
+            self.watch = Watch(kafka, self._attempt, was_empty=not self.outlives_test)
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: Any, request: Any) -> Generator[None, Any, None]:
@@ -89,7 +75,7 @@ class SweptRun:
             # A fault that is set in the test does not see the requests of fixtures.
             self.result.by_fixtures = self.watch.matches
         began_s = time.monotonic()
-        with self._limited(self._limit_s):
+        with self._limited(self._limit_s, self.watch.why_to_stop if self.watch else str):
             yield
         self.result.took_s = time.monotonic() - began_s
 
@@ -98,8 +84,7 @@ class SweptRun:
         """Look at the cluster before its fixture ends, which it must do in any case."""
         try:
             if self.watch is not None:
-                root = self._item.config.rootpath
-                self.watch.finish(self.result, root, was_empty=not self.outlives_test)
+                self.watch.finish(self.result)
         finally:
             with self._limited(self._limit_s + TEARDOWN_S):
                 yield
@@ -116,66 +101,49 @@ class SweptRun:
                     definition.finish(request)
 
     @contextmanager
-    def _limited(self, limit_s: float) -> Iterator[None]:
-        """Stop the block after a time."""
+    def _limited(self, limit_s: float, why_to_stop: Callable[[], str] = str) -> Iterator[None]:
+        """Stop the block after a time, or as soon as `why_to_stop` gives a reason."""
+        end_s = time.monotonic() + limit_s
 
-        def stop(_: int, frame: FrameType | None) -> None:
-            if not self.result.is_stopped:
-                self._stopped_at = [*reversed([*traceback.walk_stack(frame)]), *self._awaiting()]
-            self.result.is_stopped = True
-            raise StillRunning(f"the test was stopped after {limit_s:.0f} s")
+        def look(*_: object) -> None:
+            if why := why_to_stop() or (time.monotonic() >= end_s and f"after {limit_s:.0f} s"):
+                self.result.is_stopped = True
+                signal.setitimer(signal.ITIMER_REAL, STOP_AGAIN_S, STOP_AGAIN_S)
+                raise StillRunning(f"the test was stopped {why}")
 
-        before = signal.signal(signal.SIGALRM, stop)
-        timer = signal.setitimer(signal.ITIMER_REAL, limit_s, STOP_AGAIN_S)
+        before = signal.signal(signal.SIGALRM, look)
+        timer = signal.setitimer(signal.ITIMER_REAL, POLL_S, POLL_S)
         try:
             yield
         finally:
             signal.setitimer(signal.ITIMER_REAL, *timer)
             signal.signal(signal.SIGALRM, before)
 
-    def _awaiting(self) -> Iterator[tuple[FrameType, int]]:
-        """The frames and lines of a test that is a waiting coroutine, the innermost last."""
-        name = getattr(self._item, "originalname", None)
-        with suppress(RuntimeError):  # No event loop runs.
-            for task in asyncio.all_tasks():
-                awaited: Any = task.get_coro()
-                while frame := getattr(awaited, "cr_frame", None):
-                    if name in (None, frame.f_code.co_name):
-                        name = None
-                        yield frame, frame.f_lineno
-                    awaited = awaited.cr_await
-                if name is None:
-                    return
-
     @pytest.hookimpl(hookwrapper=True)
     def pytest_runtest_makereport(
         self, call: "pytest.CallInfo[None]"
     ) -> Generator[None, Any, None]:
-        """Keep the first error."""
+        """Keep the first error, and what the test has printed until then."""
         report, result = (yield).get_result(), self.result
         result.is_skipped |= report.skipped
-        if report.failed and result.error is None:
-            result.phase = report.when
-            result.output = "\n".join(text for _, text in report.sections)[-OUTPUT_CHARACTERS_MAX:]
-            if call.excinfo is None:  # As for a test that should have failed.
-                result.error = errors.Error(text=report.longreprtext.partition("\n")[0])
-                return
-            error = call.excinfo.value
-            result.error = errors.of_exception(
-                error,
-                self._item.config.rootpath,
-                is_check=isinstance(error, pytest.fail.Exception),
-                stopped_at=self._stopped_at,
-            )
+        if result.error is None:
+            captured = (text for title, text in report.sections if title.startswith("Captured"))
+            result.output = "\n".join(captured)[-OUTPUT_CHARACTERS_MAX:]
+            if report.failed and call.excinfo is not None:
+                result.error = errors.of_exception(call.excinfo.value, self._item.config.rootpath)
+            elif report.failed:  # As for a test that should have failed.
+                result.error = errors.Error(report.longreprtext.partition("\n")[0])
 
 
-def sweep(item: pytest.Item, report: Report, seconds: float, only: Collection[str]) -> None:
+def sweep(
+    item: pytest.Item, report: Report, settings: Settings, say: Callable[[str], None]
+) -> None:
     """Find the faults that break a test; `search` describes the arguments."""
-    search(report, partial(_run, item), time.monotonic, seconds, only)
+    search(report, partial(_run, item), settings, say)
 
 
-def _run(item: pytest.Item, trial: Trial | None, limit_s: float) -> Run:
-    run = SweptRun(item, trial, limit_s)
+def _run(item: pytest.Item, attempt: Attempt) -> Run:
+    run = SweptRun(item, attempt)
     plugins = item.config.pluginmanager
     plugins.register(run)
     properties = len(item.user_properties)
@@ -187,7 +155,6 @@ def _run(item: pytest.Item, trial: Trial | None, limit_s: float) -> Run:
         runtestprotocol(item, log=False, nextitem=item.parent)  # type: ignore[arg-type]
     finally:
         plugins.unregister(run)
-        run.forget_frames()
         del item.user_properties[properties:]
         attributes.clear()
         attributes.update(attributes_before)

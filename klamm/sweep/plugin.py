@@ -15,11 +15,16 @@ import pytest
 from klamm.sweep.fixture_names import FIXTURES
 
 if TYPE_CHECKING:  # As in `klamm.pytest_plugin`.
+    from klamm.sweep.accepted import Accepted
     from klamm.sweep.report import Report, Summary
 
-SECONDS = 60.0
+TIMEOUT_S = 120.0
+"""The default time limit of a run without faults."""
 
 REPORTS = pytest.StashKey[list["Report"]]()
+SWEPT = pytest.StashKey["Report"]()
+"""In the stash of a test, when its sweep has ended."""
+ACCEPTED = pytest.StashKey[list["Accepted"]]()
 FROM_WORKERS = pytest.StashKey[TemporaryDirectory[str]]()
 """Has the workers' files."""
 FILE = "klamm_sweep"
@@ -34,12 +39,24 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="Repeat each test that uses a fixture of Klamm, with another fault each time, and "
         "print which faults break the test.",
     )
+    for name, text in (
+        ("all", "Try the full list of faults, at all requests, instead of about ten."),
+        ("exactly-once", "Count duplicates as findings."),
+        ("strict", "Count every failed run as a finding, also if no harm to records was seen."),
+    ):
+        group.addoption(f"--klamm-sweep-{name}", action="store_true", help=text)
     group.addoption(
-        "--klamm-sweep-seconds",
+        "--klamm-sweep-accepted",
+        type=Path,
+        metavar="FILE",
+        help="The findings that do not fail a test. By default klamm-accepted.txt, if it exists.",
+    )
+    group.addoption(
+        "--klamm-sweep-timeout",
         type=float,
-        default=SECONDS,
+        default=TIMEOUT_S,
         metavar="SECONDS",
-        help=f"How long to try faults for each test, by default {SECONDS:g}.",
+        help=f"How long a test may take without faults, by default {TIMEOUT_S:g}.",
     )
     group.addoption(
         "--klamm-sweep-only",
@@ -56,6 +73,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.stash[REPORTS] = []
+    if config.getoption("klamm_sweep") or config.getoption("klamm_sweep_accepted"):
+        _accepted(config)
+    if not config.getoption("klamm_sweep_timeout") > 0:
+        raise pytest.UsageError("--klamm-sweep-timeout: must be more than 0")
     file = config.getoption("klamm_sweep_json")
     if file and (Path(file).is_dir() or not Path(file).parent.is_dir()):
         raise pytest.UsageError(
@@ -83,50 +104,88 @@ def pytest_configure_node(node: Any) -> None:
 
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, None]:
-    """Sweep before the test runs as usual, which reports whether it passes."""
+    """Sweep before the test runs as usual."""
     is_wanted = item.config.getoption("klamm_sweep")
     for marker in reversed([*item.iter_markers("klamm")]):  # The closest one decides.
         is_wanted = marker.kwargs.get("sweep", is_wanted)
     if is_wanted and any(name in getattr(item, "fixturenames", ()) for name in FIXTURES):
-        from klamm.sweep.item import sweep
-        from klamm.sweep.report import Report
-
-        report = Report(item.nodeid)
-        item.config.stash[REPORTS].append(report)
         try:
-            option = item.config.getoption
-            sweep(item, report, option("klamm_sweep_seconds"), option("klamm_sweep_only"))
+            _sweep(item)
         finally:
             if file := getattr(item.config, "workerinput", {}).get(FILE):
                 Path(file).write_text(json.dumps(_summaries(item.config)))
     yield
 
 
-def pytest_sessionfinish(session: pytest.Session) -> None:
-    file = session.config.getoption("klamm_sweep_json")
-    if file and not hasattr(session.config, "workerinput"):
-        reports = [summary.details for summary in _summaries(session.config)]
+def _sweep(item: pytest.Item) -> None:
+    from klamm.sweep.item import sweep
+    from klamm.sweep.judgement import Demands
+    from klamm.sweep.report import Report
+    from klamm.sweep.search import Settings
+
+    config, option = item.config, item.config.getoption
+    demands = Demands(option("klamm_sweep_exactly_once"), option("klamm_sweep_strict"))
+    faults = option("klamm_sweep_all"), option("klamm_sweep_only")
+    config.stash[REPORTS].append(report := Report(item.nodeid, _accepted(config)))
+    _say(config, f"sweeping {item.nodeid}")
+    settings = Settings(option("klamm_sweep_timeout"), *faults, demands)
+    sweep(item, report, settings, lambda line: _say(config, f"  {line}"))
+    item.stash[SWEPT] = report
+
+
+def _accepted(config: pytest.Config) -> list["Accepted"]:
+    from klamm.sweep.accepted import read_accepted
+
+    if ACCEPTED not in config.stash:
+        try:
+            named = config.getoption("klamm_sweep_accepted")
+            config.stash[ACCEPTED] = read_accepted(named, config.rootpath)
+        except ValueError as error:
+            raise pytest.UsageError(str(error)) from None
+    return config.stash[ACCEPTED]
+
+
+def _say(config: pytest.Config, line: str) -> None:
+    """Print a line at once. A worker of pytest-xdist has no terminal."""
+    terminal = config.pluginmanager.get_plugin("terminalreporter")
+    if terminal is not None and not hasattr(config, "workerinput"):
+        is_in_line = config.get_terminal_writer().width_of_current_line > 0
+        terminal.write(f"\n{line}\n" if is_in_line else f"{line}\n", flush=True)
+
+
+@pytest.hookimpl(hookwrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    """Fail a test that passes, if its sweep has findings or was not finished. So pytest's last
+    line, its exit status and its other reports agree."""
+    outcome = yield
+    swept = item.stash.get(SWEPT, None)
+    if swept is not None and (swept.findings or swept.unfinished) and outcome.excinfo is None:
+        report = outcome.get_result()
+        if report.when == "call" and report.passed:
+            report.outcome, report.longrepr = "failed", f"The sweep: {swept.result()}"
+
+
+@pytest.hookimpl(hookwrapper=True, tryfirst=True)
+def pytest_sessionfinish(session: pytest.Session) -> Generator[None, Any, None]:
+    config = session.config
+    file = config.getoption("klamm_sweep_json")
+    if file and not hasattr(config, "workerinput"):
+        reports = [summary.details for summary in _summaries(config)]
         Path(file).write_text(json.dumps(reports, indent=2) + "\n")
-    if session.exitstatus == pytest.ExitCode.OK:
-        if any(summary.has_findings for summary in _summaries(session.config)):
-            session.exitstatus = pytest.ExitCode.TESTS_FAILED
-        elif _has_swept_nothing(session.config):
-            session.exitstatus = pytest.ExitCode.NO_TESTS_COLLECTED
+    yield  # Prints pytest's last line.
+    if session.exitstatus == pytest.ExitCode.OK and _has_swept_nothing(config):
+        session.exitstatus = pytest.ExitCode.NO_TESTS_COLLECTED
+        fixtures = " or ".join(FIXTURES)
+        why = "all tests were left out" if _summaries(config) else f"no test uses {fixtures}"
+        _say(config, f"Nothing was swept: {why}.")
 
 
 def pytest_terminal_summary(
     terminalreporter: "pytest.TerminalReporter", config: pytest.Config
 ) -> None:
-    summaries = _summaries(config)
-    if summaries or _has_swept_nothing(config):
+    if summaries := _summaries(config):
         terminalreporter.section("what breaks if Kafka fails")
-    if summaries:
-        from klamm.sweep.report import text_of
-
-        terminalreporter.write_line(text_of(summaries))
-    if _has_swept_nothing(config):
-        why = "all tests were left out" if summaries else f"no test uses {' or '.join(FIXTURES)}"
-        terminalreporter.write_line(f"Nothing was swept: {why}.")
+        terminalreporter.write_line("\n\n".join(summary.text for summary in summaries))
 
 
 def _has_swept_nothing(config: pytest.Config) -> bool:

@@ -7,41 +7,30 @@ from dataclasses import dataclass, field, fields, replace
 from typing import NamedTuple
 
 from klamm.common.faults.fault import Fault
-from klamm.sweep.judgement import Class, Failure
+from klamm.sweep.accepted import FILE, Accepted
+from klamm.sweep.judgement import Harm, Outcome
+from klamm.sweep.runs import Run
+from klamm.sweep.trials import Trial
 
-LISTED_MAX = 3
-"""How many faults or requests are named in a line."""
-TIMELINE_LINES_MAX = 12
+LINES_MAX, LINE_CHARACTERS_MAX = 8, 200
+"""How much of the end of an output, a log or the timeline is shown."""
 
-NOTES = {
-    Class.GAVE_UP: "The code gives up with the error that it got",
-    Class.SET_UP: "The test's own set-up or expectations fail",
-    Class.IRREGULAR: "It has failed, but not each time or not by the fault,",
+HEADINGS = {
+    Harm.CRASHED: "The application crashes",
+    Harm.LOST: "Records are lost",
+    Harm.STUCK: "The consumer is stuck",
+    Harm.INVENTED: "Records are invented",
+    Harm.DOUBLED: "Records are written twice",
+    Harm.FAILED: "The test failed, and no harm to records was seen,",
+    Harm.NOTICED: "The test passed, with these facts,",
 }
-
-CURES = {
-    Class.NOT_IDEMPOTENT: (
-        "A producer is not idempotent, so it stores records twice when it retries. Set "
-        "enable.idempotence=true (kafka-python and aiokafka: enable_idempotence=True; KafkaJS: "
-        "idempotent: true; Sarama: Producer.Idempotent), and leave retries to the client."
-    ),
-    Class.AT_LEAST_ONCE: (
-        "A consumer gets records again that it had not committed, and processes them twice. "
-        "Commit offsets in the transaction that writes the results; or, if at least once is "
-        "enough, let the test accept duplicates."
-    ),
-}
-"""Findings that all tests of a project share. Each is explained once."""
 
 
 class Summary(NamedTuple):
-    """A finished report, as JSON can carry it from one process to another."""
+    """A report, as JSON can carry it from one process to another."""
 
     text: str
     is_swept: bool
-    has_findings: bool
-    shared: Sequence[tuple[str, str]]
-    """The findings that are left out of `text`, each after its class: see CURES."""
     details: Mapping[str, object]
     """See `Report.to_dict`."""
 
@@ -51,192 +40,173 @@ class Report:
     """The sweep of one test. It is filled while the sweep runs."""
 
     test: str
+    accepted: Sequence[Accepted] = ()
+    """The accepted findings of all tests."""
     command: Sequence[str] = ()
     """The command that runs the test; empty if pytest runs it."""
     options: Sequence[str] = ()
     """The options of `klamm sweep` that the command needs."""
-    is_complete: bool = False
     unsuitable: str = ""
-    """Why no faults were tried."""
-    planned: int = 0
-    """How many faults there are to try. Similar ones are left out after a failure."""
-    tried: int = 0
-    failures: list[Failure] = field(default_factory=list)
-    """Every fault with which the test has failed."""
+    """Why there are no faults to try."""
+    unfinished: str = "it was interrupted"
+    """Why the list of faults was not finished; empty if it was."""
+    without_fault: Run | None = None
+    """A run without faults that has failed, which ends the sweep."""
+    planned: list[Trial] = field(default_factory=list)
+    unchosen: list[Trial] = field(default_factory=list)
+    """The other faults of the full list."""
+    done: int = 0
+    """How many of the planned faults are done."""
+    outcomes: list[Outcome] = field(default_factory=list)
+    unconfirmed: Outcome | None = None
+    """That of a run which was being repeated."""
     passed: list[str] = field(default_factory=list)
-    """The faults that have happened, and with which it has passed."""
-    unnoticed: dict[str, list[str]] = field(default_factory=dict)
-    """Faults with which the test passes, and what they have done to the data."""
-    resent: dict[str, list[str]] = field(default_factory=dict)
-    """Like `unnoticed`, for the duplicates of a producer that is not idempotent."""
-    without_group: Sequence[str] = ()
-    """The names of applications that are not killed, because no group was joined."""
-    differing: list[str] = field(default_factory=list)
-    """Requests that not every run sends."""
-    left: list[str] = field(default_factory=list)
-    """Faults for which there was no time."""
-    without_hit: int = 0
-    """How many faults were tried, but did not happen, because their request did not come."""
-    later_failure: str = ""
-    """The error of a later run without faults. Such a failure ends the sweep."""
+    """The faults that have happened, and about which there is nothing to say."""
+    without_hit: list[Trial] = field(default_factory=list)
+    """The faults that have not happened, because their request did not come."""
 
     @property
-    def findings(self) -> list[Failure]:
-        """The failures that make the exit status 1."""
-        return [failure for failure in self.failures if failure.class_.is_finding]
+    def findings(self) -> list[Outcome]:
+        """The findings that are not accepted."""
+        return [one for one in self.outcomes if one.is_finding and not self._accepting(one)]
+
+    @property
+    def notes(self) -> list[Outcome]:
+        return [one for one in self.outcomes if not one.is_finding]
+
+    @property
+    def known(self) -> list[Accepted]:
+        """The accepted findings that were found again."""
+        return [*dict.fromkeys(line for one in self.outcomes for line in self._accepting(one))]
+
+    @property
+    def gone(self) -> list[Accepted]:
+        """The accepted findings of this test that were not found, although that was tried."""
+        untried = [one.what for one in self.unchosen]
+        tried = [one.what for one in self.planned]
+        return [
+            line
+            for line in ([] if self.unfinished or self.unsuitable else self.accepted)
+            if line.test == self.test and line not in self.known
+            if any(map(line.is_about, tried)) or not any(map(line.is_about, untried))
+        ]
+
+    def _accepting(self, outcome: Outcome) -> list[Accepted]:
+        return [
+            line
+            for line in (self.accepted if outcome.is_finding else ())
+            if line[:2] == (self.test, outcome.harm) and line.is_about(outcome.trial.what)
+        ]
+
+    def result(self) -> str:
+        """The result in one line."""
+        if self.unsuitable:
+            return f"left out, since {self.unsuitable}"
+        counts = [_counted(len(self.findings), "finding")]
+        counts += [f"{len(self.known)} accepted"] if self.known else []
+        counts += [_counted(len(self.notes), "note")] if self.notes else []
+        if self.unfinished:
+            found = f"; {', '.join(counts)} in {self.done} of {len(self.planned)} faults"
+            return f"NOT FINISHED, since {self.unfinished}{found if self.planned else ''}"
+        return f"{', '.join(counts)} in {_counted(self.done, 'fault')}"
 
     def summary(self) -> Summary:
-        shared = [
-            (failure.class_.value, "\n".join(self._briefly(f"{self.test} fails", failure)))
-            for failure in self.failures
-            if failure.class_ in CURES
-        ]
-        for what, facts in [*self.resent.items()][:1]:
-            passes = f"  {self.test} passes if {what}, but:\n    {facts[0]}"
-            shared.append((Class.NOT_IDEMPOTENT.value, passes))
-        text = "\n".join(self._lines())
-        return Summary(text, not self.unsuitable, bool(self.findings), shared, self.to_dict())
+        return Summary(self.text(), not self.unsuitable, self.to_dict())
 
     def text(self) -> str:
-        """The report as text, for the terminal."""
-        return text_of([self.summary()])
+        """The report for the terminal. Findings come last. The result is the last line of a
+        command's report, and the heading of each of pytest's."""
+        lines = [f"Note: {self._in_full(one)}" for one in self.notes]
+        lines += [f"Accepted: {line}" for line in self.known]
+        lines += [f"Accepted, but not found any more: {line}" for line in self.gone]
+        lines += [f"Not tried, since the request did not come: {t.what}" for t in self.without_hit]
+        lines += [f"FINDING: {self._in_full(one)}" for one in self.findings]
+        if self.unconfirmed is not None:
+            lines.append(f"Not confirmed: {self._in_full(self.unconfirmed)}")
+        lines += _outputs(self.without_fault) if self.without_fault else ()
+        result = f"{self.test}: {self.result()}"
+        return "\n".join((*lines, result) if self.command else (result, *lines)).rstrip()
 
-    def _lines(self) -> Iterator[str]:
-        if self.unsuitable:
-            yield f"{self.test}: left out, {self.unsuitable}"
-            return
-        yield f"{self.test}: {self._counts()}{'' if self.is_complete else ' (interrupted)'}"
-        for failure in self.failures:
-            if failure.class_ is Class.FINDING and not failure.is_repeated:
-                yield from self._in_full(failure)
-        for failure in self.failures:
-            if failure.class_ is Class.FINDING and failure.is_repeated:
-                yield from self._briefly("It fails in the same way", failure)
-        for class_, heading in NOTES.items():
-            for failure in self.failures:
-                if failure.class_ is class_:
-                    yield from self._briefly(f"Note: {heading}", failure)
-        for what, facts in self.unnoticed.items():
-            yield f"  Note: It passes if {what}, but:"
-            yield from _indented(facts)
-        if self.later_failure:
-            yield (
-                "  The sweep ended early, because the test now fails without faults, too. Does a "
-                "run leave something behind, such as a client that is not closed?"
-            )
-            yield f"    {self.later_failure}"
-        if left_out := "; ".join(self._left_out()):
-            yield f"  Left out: {left_out}."
+    def _in_full(self, outcome: Outcome) -> str:
+        run, what = outcome.run, outcome.trial.what
+        lines = [
+            *outcome.facts,
+            f"The test failed: {run.error}" if run.error else "The test passed.",
+        ]
+        if run.error or run.crashes or outcome.is_finding:
+            lines += _outputs(run)
+        if outcome.is_finding:
+            lines += _end_of("what happened to the cluster", run.timeline)
+        lines += self._repetition(outcome)
+        if outcome.is_finding:
+            accepted = Accepted(self.test, outcome.harm, what)
+            lines += [f"To accept it, add this line to {FILE}:", f"  {accepted}"]
+        return "\n".join((f"{HEADINGS[outcome.harm]} if {what}.", *_indented(lines), ""))
 
-    def _counts(self) -> str:
-        findings, notes = len(self.findings), len(self.failures) - len(self.findings)
-        if not self.failures:
-            return f"none of {self.tried} faults break it"
-        counted = [_counted(findings, "finding"), *([_counted(notes, "note")] if notes else [])]
-        return f"{' and '.join(counted)} in {_counted(self.tried, 'fault')}"
-
-    def _left_out(self) -> Iterator[str]:
-        if self.left:
-            yield f"{_counted(len(self.left), 'fault')} for lack of time"
-        if self.without_hit:
-            yield f"{_counted(self.without_hit, 'fault')} whose request did not come"
-        if self.without_group:
-            yield f"killing {_listed(self.without_group)}, which has not joined a consumer group"
-        if self.differing:
-            yield f"requests that differ between runs ({_listed(self.differing)})"
-
-    def _in_full(self, finding: Failure) -> Iterator[str]:
-        yield f"  It breaks if {finding.trial.what}:"
-        yield from _indented([str(finding.error), *finding.facts])
-        if self.command:
-            yield "  To run it with this fault alone:"
-        else:
-            yield f"  For a test that fails for this reason alone, add this line {_where(finding)}:"
-        yield f"    {self._repetition(finding)}"
-        events = finding.timeline.splitlines()
-        yield "  What happened:"
-        yield from _indented(["…"] * (len(events) > TIMELINE_LINES_MAX))
-        yield from _indented(events[-TIMELINE_LINES_MAX:])
-
-    def _briefly(self, heading: str, failure: Failure) -> Iterator[str]:
-        is_elsewhere = not self.command and failure.by_fixtures > failure.trial.fault.after
-        comment = "  # in the first fixture that uses kafka" if is_elsewhere else ""
-        yield f"  {heading} if {failure.trial.what}:"
-        facts = failure.facts[:1] if failure.class_ in CURES else ()
-        yield from _indented([str(failure.error), *facts, self._repetition(failure) + comment])
-
-    def _repetition(self, failure: Failure) -> str:
-        """The line with which a failure can be seen again."""
-        fault = failure.trial.fault
+    def _repetition(self, outcome: Outcome) -> list[str]:
+        """How to see an outcome again: a heading, and the line to paste."""
+        fault, before = outcome.trial.fault, outcome.run.by_fixtures
         if self.command:
             wanted = json.dumps(fault.to_dict(), ensure_ascii=False)
-            return shlex.join(
-                ("klamm", "sweep", *self.options, "--fault", wanted, "--", *self.command)
-            )
-        if failure.by_fixtures <= fault.after:
-            fault = replace(fault, after=fault.after - failure.by_fixtures)
-        if (aim := failure.trial.aim) and not failure.by_fixtures:
-            return f"{fault_line(fault)}  # or, exactly: topic=NAME, after={aim.after}"
-        return fault_line(fault)
+            words = ("klamm", "sweep", *self.options, "--fault", wanted, "--", *self.command)
+            return ["To run the test with this fault alone:", f"  {shlex.join(words)}"]
+        where, comment = "when the topic exists" if fault.topic else "at the beginning", ""
+        if before > fault.after:
+            where = f"to the first fixture that uses kafka, {where}"
+        else:
+            fault = replace(fault, after=fault.after - before)
+        if (aim := outcome.trial.aim) and not before:
+            comment = f"  # or, exactly: topic=NAME, after={aim.after}"
+        return [f"For a test with this fault, add {where}:", f"  {fault_line(fault)}{comment}"]
 
     def to_dict(self) -> dict[str, object]:
         """The report as a dictionary, for JSON output."""
         return {
             "test": self.test,
-            "complete": self.is_complete,
             "unsuitable": self.unsuitable,
-            "tried": self.tried,
-            "findings": [_to_dict(failure) for failure in self.findings],
-            "notes": [_to_dict(one) for one in self.failures if not one.class_.is_finding],
+            "unfinished": self.unfinished,
+            "planned": len(self.planned),
+            "done": self.done,
+            "findings": [_to_dict(one) for one in self.findings],
+            "notes": [_to_dict(one) for one in self.notes],
+            "accepted": [str(line) for line in self.known],
+            "accepted_and_gone": [str(line) for line in self.gone],
             "passed": self.passed,
-            "unnoticed": self.unnoticed | self.resent,
-            "applications_without_group": self.without_group,
-            "differing_requests": self.differing,
-            "without_hit": self.without_hit,
-            "no_time_for": self.left,
-            "later_failure_without_faults": self.later_failure,
+            "without_hit": [trial.what for trial in self.without_hit],
         }
 
 
-def text_of(summaries: Sequence[Summary]) -> str:
-    """The reports of all tests, and then the findings that they share."""
-    lines = [summary.text for summary in summaries]
-    for class_, cure in CURES.items():
-        if found := [text for one in summaries for name, text in one.shared if name == class_]:
-            lines += [cure, *found]
-    return "\n".join(lines)
-
-
-def _to_dict(failure: Failure) -> dict[str, object]:
+def _to_dict(outcome: Outcome) -> dict[str, object]:
+    run = outcome.run
     return {
-        "class": failure.class_.value,
-        "what": failure.trial.what,
-        "fault": failure.trial.fault.to_dict(),
-        "error": failure.error.text,
-        "place": failure.error.place,
-        "facts": failure.facts,
-        "timeline": failure.timeline.splitlines(),
+        "harm": outcome.harm.value,
+        "what": outcome.trial.what,
+        "fault": outcome.trial.fault.to_dict(),
+        "facts": outcome.facts,
+        "error": run.error and run.error.text,
+        "output": run.output,
+        "logs": [application.output for application in run.applications],
+        "timeline": run.timeline.splitlines(),
     }
 
 
-def _where(failure: Failure) -> str:
-    where = "when the topic exists" if failure.trial.fault.topic else "at the beginning"
-    if failure.by_fixtures > failure.trial.fault.after:
-        return f"to the first fixture that uses kafka, {where}"
-    return where
+def _outputs(run: Run) -> Iterator[str]:
+    yield from _end_of("the test's output", run.output)
+    for application in run.applications:
+        yield from _end_of(f"the log of {application.name}", application.output)
+
+
+def _end_of(name: str, text: str) -> list[str]:
+    lines = [line[:LINE_CHARACTERS_MAX] for line in text.splitlines() if line.strip()]
+    return [f"The end of {name}:", *_indented(lines[-LINES_MAX:])] if lines else []
 
 
 def _indented(lines: Iterable[str]) -> Iterator[str]:
-    return (f"    {line}" for line in lines)
+    return (f"  {line}" for line in lines)
 
 
 def _counted(count: int, noun: str) -> str:
     return f"{count or 'no'} {noun}{'' if count == 1 else 's'}"
-
-
-def _listed(items: Sequence[str]) -> str:
-    more = [f"and {len(items) - LISTED_MAX} more"] if len(items) > LISTED_MAX else []
-    return "; ".join([*items[:LISTED_MAX], *more])
 
 
 def fault_line(fault: Fault) -> str:

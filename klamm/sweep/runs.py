@@ -1,17 +1,14 @@
 """What is known about one run of a test, and how its data differs from that of other runs. Pure."""
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from klamm.common.faults.fault import OBSERVER, TEST_PRODUCER
-from klamm.common.faults.recorded import ReadStart, RecordedRequest
+from klamm.common.faults.recorded import RecordedRequest
 from klamm.sweep.errors import Error
 from klamm.sweep.verdict import Fact, TopicContents, some, value_text
-
-SET_UP, CALL, TEARDOWN = "setup", "call", "teardown"
-"""pytest's names for the phases of a test."""
 
 
 class ApplicationRun(NamedTuple):
@@ -20,7 +17,10 @@ class ApplicationRun(NamedTuple):
     name: str
     errors: Sequence[Error] = ()
     """One for each time that it has failed by itself."""
-    is_running: bool = True
+    is_gone: bool = False
+    """Whether it has ended by itself, and was not started again."""
+    output: str = ""
+    """The end of its log; of its last failed process, if there is one."""
 
 
 @dataclass(slots=True)
@@ -29,29 +29,21 @@ class Run:
 
     error: Error | None = None
     """None if the test has passed."""
-    phase: str = CALL
-    """When the error has happened."""
     output: str = ""
     """The end of what the test has printed and logged."""
     is_skipped: bool = False
     is_stopped: bool = False
-    """Whether it was stopped after its time limit."""
+    """Whether the sweep has stopped the test."""
     took_s: float = 0.0
-    """How long the test took, without what was done before and after it."""
+    """How long the test took. The time limit of later runs is derived from it."""
     requests: Sequence[RecordedRequest] = ()
     can_kill: bool = False
     """Whether the test could do without one of the brokers."""
     applications: Sequence[ApplicationRun] = ()
     hits: int = 0
     """How often the fault has happened."""
-    requests_before: int = 0
-    """How many of the requests were recorded before the fault."""
     by_fixtures: int = 0
     """How many requests that match the fault were sent before the test function began."""
-    is_sent_by_test: bool = False
-    """Whether the test's own code was waiting in a Kafka client when the fault happened."""
-    reads: Sequence[ReadStart] = ()
-    """Where clients have begun to read."""
     timeline: str = ""
     facts: Sequence[Fact] = ()
     """What went wrong with the data."""
@@ -59,9 +51,9 @@ class Run:
     """The topics that have got all their records in this run."""
 
     @property
-    def crashes(self) -> list[tuple[str, Error]]:
-        """The errors with which applications have failed, each after the application's name."""
-        return [(one.name, error) for one in self.applications for error in one.errors]
+    def crashes(self) -> list[Error]:
+        """The errors with which applications have failed."""
+        return [error for one in self.applications for error in one.errors]
 
 
 def is_of_code(request: RecordedRequest) -> bool:
@@ -72,11 +64,6 @@ def is_of_code(request: RecordedRequest) -> bool:
 def topics_of(request: RecordedRequest) -> list[str]:
     """The names of a request's topics."""
     return [*dict.fromkeys(str(place["topic"]) for place in request.places if "topic" in place)]
-
-
-def has_deleted_topics(run: Run) -> bool:
-    """Whether topics were deleted before their records could be looked at."""
-    return any(request.api == "DeleteTopics" for request in run.requests)
 
 
 def inputs(requests: Sequence[RecordedRequest]) -> set[str]:
@@ -99,91 +86,99 @@ def outputs(requests: Sequence[RecordedRequest]) -> set[str]:
 
 
 class Difference(NamedTuple):
-    """How the data after a fault differs from that of runs without faults."""
+    """How the output of a run differs from that of runs without faults."""
 
     lines: Sequence[str] = ()
-    has_fewer: bool = False
-    """Records are missing in the output."""
-    has_more: bool = False
-    """Records are in the output more often."""
-    has_wrong: bool = False
-    """Other records have taken the place of all missing ones."""
-    is_transactional: bool = False
-    """The output was written in transactions."""
-    uncommitted: int | None = None
-    """The number of input records that no group has committed. None if that shows nothing, because
-    runs without faults leave some, too."""
+    """The differences, in sentences."""
     has_output: bool = False
-    """Whether runs without faults have an output that can be compared."""
-    read_again: Sequence[str] = ()
-    """The partitions whose records the code has read again from the same offset."""
+    """Whether the runs without faults have an output that can be compared."""
+    has_fewer: bool = False
+    """Records are missing, and no others have taken their place, as dead letters do."""
+    has_more: bool = False
+    """There are duplicates, or more records than without the fault."""
+    has_more_in_transactions: bool = False
+    """The same, in a topic that is written in transactions."""
+    has_all_input: bool = True
+    """Whether the test has got far enough to write as much input as usual."""
+    uncommitted: int | None = None
+    """The number of input records that no group has committed. None if there is no input, or if
+    runs without faults leave some, too."""
 
 
-def difference(usual: Sequence[Run], run: Run) -> Difference:
+def difference(usual: Sequence[Run], run: Run, odd: int = 0) -> Difference:
     """Compare a run's data with that of runs without faults. Values are compared if those runs
-    agree on them, otherwise numbers of records if they agree on these."""
-    lasting = set.intersection(*(outputs(one.requests) for one in usual))
-    first, *others = (_written(one, lasting) for one in usual)
-    now, lines = _written(run, lasting), []
-    fewer = more = replaced = False
-    comparable = {
-        key: values
-        for key, values in first.items()
-        if values and all(other.get(key, Counter()).total() == values.total() for other in others)
+    agree on them, otherwise numbers of records if they agree on these. `odd` is the number of
+    records that a fault has added to the input."""
+    lasting = set.intersection(*(set(one.topics) for one in usual))
+    # A consumer that is stuck may not have fetched its input.
+    read = inputs(run.requests) | (inputs(usual[0].requests) & lasting)
+    first, *others = (_written(one, lasting, inputs(one.requests)) for one in usual)
+    if unknown := outputs(run.requests) - run.topics.keys():
+        # The test has deleted these topics, or they could not be read. That is not a loss.
+        first = {key: first[key] for key in first.keys() & lasting - unknown}
+    now, lines, doubled_in, compared = _written(run, lasting, read), [], set(), 0
+    surplus = sum(values.total() for key, values in now.items() if not first.get(key))
+    elsewhere = surplus  # Such as dead letters.
+    for key, expected in sorted(first.items()):
+        if not expected or any(
+            one.get(key, Counter()).total() != expected.total() for one in others
+        ):
+            continue
+        values, name = now.get(key, Counter()), key or "The output"
+        compared += expected.total()
+        more = values.total() - expected.total()
+        if all(other.get(key) == expected for other in others):
+            missing, extra = expected - values, values - expected
+            doubled = [value for value in extra if value in expected]
+            new = [value for value in extra if value not in expected]
+            lines += [f"{name} lacks {_some(missing)}."] if missing else []
+            lines += [f"{name} has duplicates of {_some(doubled)}."] if doubled else []
+            lines += [f"{name} has {_some(new)}, unlike without the fault."] if new else []
+            surplus += len(new) - missing.total()
+            doubled_in |= {key} if doubled else set()
+        elif more:
+            lines += [f"{name} has {values.total()} records, and otherwise {expected.total()}."]
+            surplus += more
+            doubled_in |= {key} if more > 0 else set()
+    in_transactions = {
+        name if name in lasting else "" for name, one in run.topics.items() if one.is_transactional
     }
-    for key, expected in comparable.items():
-        values = now.get(key, Counter())
-        name = key or some(sorted(outputs(run.requests) - lasting) or ["The output"])
-        if all(other[key] == expected for other in others):
-            missing = [value_text(value) for value in expected if value not in values]
-            doubled = [value_text(value) for value in values - expected if value in expected]
-            wrong = [value_text(value) for value in values if value not in expected]
-            lines += [f"{name} lacks {some(missing)}."] if missing else []
-            lines += [f"{name} has duplicates of {some(doubled)}."] if doubled else []
-            lines += [f"{name} has {some(wrong)}, unlike without the fault."] if wrong else []
-            fewer, more = fewer or bool(missing), more or bool(doubled)
-            replaced = replaced or 0 < len(missing) <= len(wrong)
-        elif (count := values.total()) != expected.total():
-            lines.append(f"{name} has {count} records, and without the fault {expected.total()}.")
-            fewer, more = fewer or count < expected.total(), more or count > expected.total()
-    commits = all(_uncommitted(one) == 0 for one in usual)
+    left = uncommitted(run, read)
     return Difference(
         lines,
-        has_fewer=fewer,
-        has_more=more,
-        has_wrong=replaced,
-        is_transactional=any(topic.is_transactional for topic in run.topics.values()),
-        uncommitted=_uncommitted(run) if commits else None,
-        has_output=bool(comparable),
-        read_again=() if any(map(_read_again, usual)) else _read_again(run),
+        has_output=compared > 0,
+        has_fewer=surplus < 0,
+        has_more=bool(doubled_in) or (compared > 0 and surplus > elsewhere),
+        has_more_in_transactions=bool(doubled_in & in_transactions),
+        has_all_input=_count(run, read) - odd >= _count(usual[0], inputs(usual[0].requests)),
+        uncommitted=left if left == 0 or commits_all(usual) else None,
     )
 
 
-def _written(run: Run, lasting: Collection[str]) -> dict[str, Counter[bytes | None]]:
+def commits_all(runs: Sequence[Run]) -> bool:
+    """Whether all input was committed in each of these runs."""
+    return all(uncommitted(one, inputs(one.requests)) == 0 for one in runs)
+
+
+def uncommitted(run: Run, topics: set[str]) -> int | None:
+    """How many records of these topics no group has committed; None if none of them is known."""
+    known = topics & run.topics.keys()
+    return sum(run.topics[topic].uncommitted for topic in known) if known else None
+
+
+def _written(run: Run, lasting: set[str], read: set[str]) -> dict[str, Counter[bytes | None]]:
     """The values in each output. Outputs whose names are new in each run count as one, named ""."""
     found: dict[str, Counter[bytes | None]] = {}
-    for topic in outputs(run.requests) & run.topics.keys():
-        found.setdefault(topic if topic in lasting else "", Counter()).update(
-            run.topics[topic].values
-        )
+    for topic in sorted((outputs(run.requests) - read) & run.topics.keys()):
+        key = topic if topic in lasting else ""
+        found.setdefault(key, Counter()).update(run.topics[topic].values)
     return found
 
 
-def _uncommitted(run: Run) -> int | None:
-    read = inputs(run.requests) & run.topics.keys()
-    return sum(run.topics[topic].uncommitted for topic in read) if read else None
+def _count(run: Run, topics: set[str]) -> int:
+    """The number of records in these topics."""
+    return sum(one.values.total() for name, one in run.topics.items() if name in topics)
 
 
-def _read_again(run: Run) -> list[str]:
-    """Brokers do not report a read that begins at the offset of the Fetch before it. But that shows
-    if a partition has served more responses than it has got batches."""
-
-    def count(api: str) -> Counter[str]:
-        done = (one for one in run.requests if one.api == api and one.is_done)
-        places = (place for one in done if one.client_id != OBSERVER for place in one.places)
-        return Counter(f"{one.get('topic')}-{one.get('partition')}" for one in places)
-
-    served, written = count("Fetch"), count("Produce")
-    starts = Counter((f"{one.topic}-{one.partition}", one.offset) for one in run.reads)
-    twice = {name for (name, _), times in starts.items() if times > 1 and served[name] > 1}
-    return sorted(twice | {name for name in written if served[name] > written[name]})
+def _some(values: Iterable[bytes | None]) -> str:
+    return some([value_text(value) for value in values])

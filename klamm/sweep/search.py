@@ -1,18 +1,17 @@
-"""Runs a test again and again, with one fault each time. Pure: how it is run, and the clock, are
-arguments.
+"""Runs a test again and again, with one fault each time. Pure: how it is run is an argument.
 
-    run with the fault ─▶ fails ─▶ finding? ─▶ again, with more time ─▶ without the fault ─▶ report
+run with the fault ─▶ finding? ─▶ again with the fault ─▶ again without it ─▶ report
 """
 
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from klamm.common.faults.fault import OF_GROUPS
-from klamm.sweep.judgement import Class, Failure, judged
+from klamm.sweep.judgement import Demands, Outcome, judged
 from klamm.sweep.report import Report
-from klamm.sweep.runs import Run, difference
-from klamm.sweep.trials import DENIED, Scope, Trial, has_joined, planned
-from klamm.sweep.verdict import FactKind
+from klamm.sweep.runs import Run, commits_all, difference, inputs, uncommitted
+from klamm.sweep.trials import Scope, Trial, is_chosen, planned
 
 RUN_S, RUN_FACTOR = 5.0, 2.0
 """With a fault, a test is stopped after RUN_S and RUN_FACTOR times its usual time."""
@@ -20,167 +19,165 @@ RUN_S, RUN_FACTOR = 5.0, 2.0
 REBALANCE_S = 7.0
 """A rebalance may take this much more: two heartbeats of most clients."""
 
+COMMIT_S = 7.0
+"""How long consumers get after a test to commit their input. Most clients commit every 5 s."""
+EFFECT_S = 2.0
+"""How long code that does not commit all its input gets, after a test with a fault."""
+
 AGAIN_FACTOR = 2.5
-"""A run that repeats a failure has this many times as long, so that a test that is only slow, or a
+"""A run that confirms a finding has this many times as long, so that a test that is only slow, or a
 busy machine, is not taken for a consumer that is stuck."""
 
-RunTest = Callable[[Trial | None, float], Run]
-"""Runs the test with a fault, or without one, with a timeout in seconds."""
+
+class Settings(NamedTuple):
+    """What the user has asked for."""
+
+    timeout_s: float
+    """The time limit of a run without faults."""
+    is_all: bool = False
+    only: Collection[str] = ()
+    """With `is_all`, it chooses the faults; see `trials.is_chosen`."""
+    demands: Demands = Demands()
 
 
-def search(
-    report: Report,
-    run: RunTest,
-    now: Callable[[], float],
-    seconds: float,
-    only: Collection[str] = (),
-) -> None:
-    """Find the faults that break a test, and fill its report.
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    """How to run the test once."""
+
+    trial: Trial | None
+    limit_s: float
+    """When the test is stopped."""
+    settle_s: float = COMMIT_S
+    """How long to wait after the test until `is_settled`."""
+    usual: Sequence[Run] = ()
+    """The first two runs, which had no faults; empty for these."""
+
+    def is_settled(self, run: Run) -> bool:
+        """Whether waiting would not change the data: the input is committed, the output whole."""
+        if not self.usual:
+            return not uncommitted(run, inputs(run.requests))
+        data = difference(self.usual, run)
+        has_input = bool(inputs(self.usual[0].requests))
+        return not data.has_fewer and (data.uncommitted == 0 or not has_input)
+
+    @property
+    def needs_applications(self) -> bool:
+        """Whether the test is stopped when its applications are gone. Those of some tests are jobs,
+        which end by themselves."""
+        return bool(self.usual) and not any(one.is_gone for one in self.usual[0].applications)
+
+
+RunTest = Callable[[Attempt], Run]
+
+
+def search(report: Report, run: RunTest, settings: Settings, say: Callable[[str], None]) -> None:
+    """Find the faults that break a test.
 
     Args:
-        report: Has what was found so far if `run` is interrupted.
+        report: Is filled. It has what was found so far if `run` is interrupted.
         run: Runs the test.
-        now: The time in seconds.
-        seconds: After this time, no further fault is begun.
-        only: See `Scope`.
+        settings: What the user has asked for.
+        say: Gets a line of progress before each run.
     """
-    deadline_s = now() + seconds
-    usual = [run(None, seconds)]
-    if not usual[0].is_stopped and not usual[0].crashes:
-        usual.append(run(None, seconds))
-    report.unsuitable = _unsuitable(usual, seconds)
-    if report.unsuitable:
-        return
-    names = [application.name for application in usual[0].applications]
-    if not has_joined(usual[0].requests):
-        report.without_group = names
+    usual: list[Run] = []
+    for number in (1, 2):
+        say(f"run {number} of 2 without faults")
+        usual.append(last := run(Attempt(None, settings.timeout_s)))
+        if last.is_skipped:
+            report.unsuitable, report.unfinished = "it is skipped", ""
+            return
+        if failure := _failure(last):
+            report.unfinished = f"it fails without faults: {failure}"
+            report.without_fault = last
+            return
+    has_applications = bool(usual[0].applications)
     # An application knows only one broker's address, and could not start again without that broker.
-    can_kill = not names and all(one.can_kill for one in usual)
-    scope = Scope(can_kill, bool(names), only)
-    trials, report.differing = planned(usual[0].requests, usual[1].requests, scope)
-    if not trials:
-        report.unsuitable = _why_no_trials(report, only)
+    scope = Scope(not has_applications and all(one.can_kill for one in usual), has_applications)
+    for trial in planned(usual[0].requests, usual[1].requests, scope):
+        is_wanted = is_chosen(trial, settings.only, is_all=settings.is_all)
+        (report.planned if is_wanted else report.unchosen).append(trial)
+    if not report.planned:
+        report.unsuitable, report.unfinished = _why_no_trials(report, usual), ""
         return
-    report.planned = len(trials)
-    searching = _Search(report, run, usual)
-    for number, trial in enumerate(trials):
-        if now() >= deadline_s:
-            report.left = [one.what for one in trials[number:] if one.cause not in searching.failed]
-            break
-        if trial.cause not in searching.failed:  # The same mistake, with another request.
+    searching = _Search(report, run, usual, settings.demands, say)
+    for number, trial in enumerate(report.planned, start=1):
+        # After a finding, similar requests would show the same mistake.
+        if not any(one.is_finding and one.trial.cause == trial.cause for one in report.outcomes):
+            say(f"{number} of {len(report.planned)}: {trial.what}")
             searching.try_out(trial)
-            if last := searching.follow_up(trial, trials[number + 1 :]):
-                searching.try_out(last)
-        if report.later_failure:
-            break
-    report.is_complete = True
+        if report.without_fault is not None:
+            return
+        report.done = number
+    missed = [trial.what for trial in report.without_hit if trial.is_first]
+    report.unfinished = f"this did not happen in two runs: {missed[0]}" if missed else ""
 
 
 class _Search:
     """The runs with faults."""
 
-    def __init__(self, report: Report, run: RunTest, usual: Sequence[Run]) -> None:
+    def __init__(
+        self,
+        report: Report,
+        run: RunTest,
+        usual: Sequence[Run],
+        demands: Demands,
+        say: Callable[[str], None],
+    ) -> None:
         self._report, self._run, self._usual = report, run, usual
+        self._demands, self._say = demands, say
         self._limit_s = RUN_S + RUN_FACTOR * max(one.took_s for one in usual)
-        self._is_data_in_order = not any(_harm(one) for one in usual)
-        self._has_just_failed = False
-        self.failed: set[object] = set()
-        """The causes of failures so far; see `Trial`."""
-        self._unnoticed: set[object] = set()
+        self._settle_s = COMMIT_S if commits_all(usual) else EFFECT_S
 
     def try_out(self, trial: Trial) -> None:
         """Run the test with a fault, and add what that shows to the report."""
-        report, follows_failure = self._report, self._has_just_failed
+        report = self._report
+        run, outcome = self._judged(trial, 1.0)
+        if not run.hits and trial.is_first:
+            self._say("  it did not happen; once more")
+            run, outcome = self._judged(trial, AGAIN_FACTOR)
+        if outcome and outcome.is_finding:
+            self._say(f"  {outcome.harm}; once more, to confirm it")
+            report.unconfirmed = outcome  # Ctrl-C may come first.
+            run, outcome = self._judged(trial, AGAIN_FACTOR)
+        if outcome and (outcome.is_finding or (outcome.run.error and not run.hits)):
+            self._say("  once more without the fault")
+            # A failed run may leave something behind that lets all later runs fail.
+            check = self._run(Attempt(None, AGAIN_FACTOR * self._limit_s, 0.0, self._usual))
+            if failure := _failure(check):
+                report.without_fault = check
+                report.unfinished = (
+                    f"it now fails without faults, too: {failure}. Does a run leave something "
+                    "behind, such as a client that is not closed?"
+                )
+                return
+        first, report.unconfirmed = report.unconfirmed, None
+        if not run.hits:
+            report.without_hit.append(trial)
+        elif outcome is not None:
+            report.outcomes.append(outcome)
+        elif first is not None:
+            facts = [*first.facts, "This did not happen again in a second run, with more time."]
+            report.outcomes.append(replace(first, is_finding=False, facts=facts))
+        else:
+            report.passed.append(trial.what)
+
+    def _judged(self, trial: Trial, factor: float) -> tuple[Run, Outcome | None]:
         limit_s = self._limit_s + (REBALANCE_S if trial.fault.then in OF_GROUPS else 0)
-        once = self._run(trial, limit_s)
-        report.tried += 1
-        report.without_hit += not once.hits and once.error is None
-        failure = judged(trial, once, self._usual)
-        self._has_just_failed = failure is not None
-        if failure is None:
-            report.passed += [trial.what] if once.hits else []
-            self._note_harm(trial, once)
-            return
-        is_known = failure.class_ is Class.FINDING and any(
-            (other.class_, other.signature) == (Class.FINDING, failure.signature)
-            for other in report.findings
-        )
-        if is_known and not once.is_stopped:
-            failure = replace(failure, is_repeated=True)
-        elif failure.class_ is Class.FINDING or once.is_stopped:
-            # Until it is confirmed, it is a note: Ctrl-C may come first.
-            report.failures.append(failure.reclassed(Class.IRREGULAR))
-            limit_s *= 1 if failure.is_past_waiting else AGAIN_FACTOR
-            again = judged(trial, self._run(trial, limit_s), self._usual)
-            report.failures.pop()
-            if again is None and once.is_stopped:
-                report.passed.append(trial.what)
-                return  # It only needs more time.
-            follows_failure = again is not None
-            is_regular = again is not None and again.class_ is not Class.IRREGULAR
-            failure = again if again and is_regular else failure.reclassed(Class.IRREGULAR)
-        report.failures.append(failure)
-        if failure.class_ is not Class.IRREGULAR:
-            self.failed.add(trial.cause)
-        if follows_failure:
-            self._check_without_fault(failure)
-
-    def follow_up(self, trial: Trial, later: Sequence[Trial]) -> Trial | None:
-        """If the code has given up after its first Produce was refused: the fault for its last one.
-        The code may have ignored the error, and the client have refused the next record at once."""
-        report, is_refusal = self._report, trial.fault.then == DENIED
-        last = report.failures[-1] if report.failures and not report.later_failure else None
-        if is_refusal and last and (last.trial, last.class_) == (trial, Class.GAVE_UP):
-            return next((one for one in later if one.cause == trial.cause), None)
-        return None
-
-    def _check_without_fault(self, last: Failure) -> None:
-        """A failed run may leave something behind that lets all later runs fail."""
-        check = self._run(None, AGAIN_FACTOR * self._limit_s)
-        self._has_just_failed = False
-        if check.error is not None:
-            self._report.failures[-1] = last.reclassed(Class.IRREGULAR)
-            self._report.later_failure = str(check.error)
-
-    def _note_harm(self, trial: Trial, run: Run) -> None:
-        """What a fault has done to the data of a test that passes. After an error, the code may
-        rightly leave records out, unless it commits their input."""
-        data, lines = difference(self._usual, run), _harm(run)
-        if data.has_fewer and data.uncommitted == 0 and trial.fault.is_of_consumers:
-            lines += data.lines
-        if self._is_data_in_order and lines and trial.cause not in self._unnoticed:
-            self._unnoticed.add(trial.cause)
-            is_resent = any(fact.kind is FactKind.RESENT for fact in run.facts)
-            (self._report.resent if is_resent else self._report.unnoticed)[trial.what] = lines
+        run = self._run(Attempt(trial, factor * limit_s, factor * self._settle_s, self._usual))
+        return run, judged(trial, run, self._usual, self._demands)
 
 
-def _harm(run: Run) -> list[str]:
-    harmless = (FactKind.UNCHECKED, FactKind.MISSING, FactKind.READ_AGAIN)
-    return [fact.text for fact in run.facts if fact.kind not in harmless]
+def _failure(run: Run) -> str:
+    """What has gone wrong in a run without faults; or empty."""
+    crashed = (
+        f"{one.name} has ended with {one.errors[0]}" for one in run.applications if one.errors
+    )
+    return next(crashed, str(run.error or ""))
 
 
-def _unsuitable(runs: Sequence[Run], seconds: float) -> str:
-    """Why a test cannot be searched, from its runs without faults; or empty."""
-    if any(run.is_skipped for run in runs):
-        return "since it is skipped"
-    for name, error in (crash for run in runs for crash in run.crashes):
-        return f"since the application {name} fails without faults: {error}"
-    if any(run.is_stopped for run in runs):
-        return (
-            f"since a run without faults takes longer than {seconds:g} s, the time limit of its "
-            "whole sweep"
-        )
-    if failed := [run for run in runs if run.error is not None]:
-        often = "fails" if len(failed) == len(runs) else "fails in one of two runs"
-        return f"since it {often} without faults: {failed[0].error}"
-    if not any(run.requests for run in runs):
-        return "since it has sent nothing to the cluster"
-    return ""
-
-
-def _why_no_trials(report: Report, only: Collection[str]) -> str:
-    if report.without_group:
-        return f"since the application {report.without_group[0]} has not joined a consumer group"
-    if only:
-        return f"since no fault of {', '.join(only)} is possible with its requests"
-    return "since the code under test has not produced, fetched, committed or changed topics"
+def _why_no_trials(report: Report, usual: Sequence[Run]) -> str:
+    if report.unchosen:
+        return "none of the chosen faults is possible with its requests; the full list has others"
+    if not usual[0].requests:
+        return "it has sent nothing to the cluster"
+    return "the code under test has not produced, fetched, committed or changed topics"

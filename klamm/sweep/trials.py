@@ -1,6 +1,8 @@
 """Derives from the requests of a test which faults to try, in which order. Pure.
 
-Each kind of fault is tried once before any is tried twice.
+By default, the kinds in FIRST_KINDS are tried at the first request about each topic. That list does
+not depend on how a client has batched its requests, and so not on the machine. The full list has
+all KINDS at all requests, and each kind is tried once before any is tried twice.
 
 Requests are told apart by what they are about, and by their order among those like them, never by
 time: so the next run meets the same ones. Names that are new in each run, as `orders-7f3a`, stand
@@ -31,6 +33,7 @@ from klamm.common.faults.fault import (
     RESPONSE_LATE,
     RESPONSE_LOST,
     TOMBSTONE,
+    UNDECODABLE,
     Fault,
 )
 from klamm.common.faults.recorded import RecordedRequest
@@ -47,13 +50,7 @@ _LOADING = "COORDINATOR_LOAD_IN_PROGRESS"
 _TOO_FEW = "NOT_ENOUGH_REPLICAS"
 """Not NOT_LEADER_OR_FOLLOWER: that also refuses the requests that are under way, so it would not
 show what happens if later records overtake a retry."""
-_MEMBERSHIP = (
-    "JoinGroup",
-    "Heartbeat",
-    "ConsumerGroupHeartbeat",
-    "OffsetCommit",
-    "TxnOffsetCommit",
-)
+_MEMBERSHIP = ("JoinGroup", "Heartbeat", "ConsumerGroupHeartbeat")
 
 
 class Kind(NamedTuple):
@@ -65,17 +62,24 @@ class Kind(NamedTuple):
     times: int | None = 1
 
 
-KINDS = (
-    Kind("Produce", RESPONSE_LOST),
+FIRST_KINDS = (
     Kind("Produce", DENIED),
-    Kind("Fetch", REBALANCE),
-    Kind("Produce", APPLICATION_KILLED, BEFORE),
-    Kind(None, PRODUCTION_LOG, times=None),
     Kind("Produce", TOMBSTONE),
-    Kind("Fetch", APPLICATION_STOPPED),
     *(Kind(api, MEMBER_EXPELLED, BEFORE) for api in ("OffsetCommit", "TxnOffsetCommit")),
-    *(Kind(api, APPLICATION_KILLED) for api in ("OffsetCommit", "EndTxn")),
+    Kind("Fetch", REBALANCE),
+    Kind("Fetch", APPLICATION_STOPPED),
+    Kind("Produce", APPLICATION_KILLED, BEFORE),
+    Kind("Produce", UNDECODABLE),
     Kind("Produce", NULL_HEADER),
+    Kind(None, PRODUCTION_LOG, times=None),
+    Kind("Produce", RESPONSE_LOST),
+    Kind("Fetch", APPLICATION_KILLED),
+)
+"""What is tried by default. Those that have found the most bugs in public projects come first."""
+
+KINDS = (
+    *FIRST_KINDS,
+    *(Kind(api, APPLICATION_KILLED) for api in ("OffsetCommit", "EndTxn", "Produce")),
     Kind("Produce", _TOO_FEW),
     *(Kind(api, "REBALANCE_IN_PROGRESS") for api in ("OffsetCommit", "TxnOffsetCommit")),
     *(Kind(api, _LOADING, times=3) for api in ("OffsetCommit", "TxnOffsetCommit", "EndTxn")),
@@ -84,7 +88,6 @@ KINDS = (
     Kind("Produce", APPLICATION_STOPPED, BEFORE),
     Kind("Fetch", MEMBER_EXPELLED),
     *(Kind(api, APPLICATION_KILLED, BEFORE) for api in ("OffsetCommit", "EndTxn")),
-    *(Kind(api, APPLICATION_KILLED) for api in ("Produce", "Fetch")),
     Kind("EndTxn", "PRODUCER_FENCED"),
     Kind("Fetch", RESPONSE_LATE, times=None),
     Kind("Produce", _TOO_FEW, times=3),
@@ -95,8 +98,7 @@ KINDS = (
     ),
     *(Kind(api, BROKER_KILLED) for api in ("Produce", "EndTxn", "TxnOffsetCommit", "OffsetCommit")),
 )
-"""What is tried, the most telling and the cheapest first. Other requests change nothing that a test
-could see: clients repeat them."""
+"""The full list. Other requests change nothing that a test could see: clients repeat them."""
 
 CHOICES = tuple(dict.fromkeys(name for kind in KINDS for name in kind[:2] if name))
 """The APIs and outcomes to which a sweep can be limited."""
@@ -145,44 +147,48 @@ class Trial:
     cause: object
     """Equal for faults that would show the same mistake: those of similar requests with the same
     outcome. A killed broker also loses its response."""
-    is_input: bool = False
-    """Whether the request is a Produce of records that the code under test then fetches."""
-    feeds_code: bool = False
-    """Whether that is the test's set-up for certain, because the code under test is another
-    process, or writes its results elsewhere."""
+    is_first: bool = True
+    """Whether its request is the first of its kind, which every run sends."""
     aim: Aim | None = None
 
 
 class Scope(NamedTuple):
-    """Which faults are possible and wanted."""
+    """Which faults are possible."""
 
     can_kill_brokers: bool = False
     has_applications: bool = False
-    only: Collection[str] = ()
-    """Some of CHOICES; empty for all."""
 
 
 def planned(
     first: Sequence[RecordedRequest], second: Sequence[RecordedRequest], scope: Scope
-) -> tuple[list[Trial], list[str]]:
-    """The faults to try, in order, from the requests of two runs without faults. Also returns
-    descriptions of what differs between the runs."""
+) -> list[Trial]:
+    """The full list of faults, in order, from the requests of two runs without faults."""
     plan = _Plan(first, second, scope)
     ranked = [
-        ((trial.feeds_code, turn, rank), trial)
+        ((0 if trial.is_first else turn, rank), trial)
         for rank, kind in enumerate(KINDS)
         if plan.allows(kind)
-        for turn, trial in enumerate(sorted(plan.trials(kind), key=lambda one: one.feeds_code))
+        for turn, trial in enumerate(plan.trials(kind))
     ]
     distinct: dict[object, Trial] = {}
     for _, trial in sorted(ranked, key=lambda row: row[0]):
         distinct.setdefault((trial.fault, trial.aim), trial)  # A request can name several topics.
-    return [*distinct.values()], [*dict.fromkeys(plan.differences())]
+    return [*distinct.values()]
 
 
-def has_joined(requests: Sequence[RecordedRequest]) -> bool:
-    """Whether the code under test has used a consumer group."""
-    return any(request.api in _MEMBERSHIP and is_of_code(request) for request in requests)
+def is_chosen(trial: Trial, only: Collection[str], *, is_all: bool) -> bool:
+    """Whether a fault of the full list is tried.
+
+    Args:
+        trial: The fault.
+        only: Some of CHOICES, which take the place of FIRST_KINDS; or empty.
+        is_all: Whether the full list was asked for.
+    """
+    fault = trial.fault
+    if only:
+        return (fault.api in only or fault.then in only) and (is_all or trial.is_first)
+    kind = Kind(fault.api, fault.then, fault.when, fault.times)
+    return is_all or (trial.is_first and kind in FIRST_KINDS)
 
 
 class _Plan:
@@ -199,19 +205,17 @@ class _Plan:
 
     def allows(self, kind: Kind) -> bool:
         scope = self._scope
-        if scope.only and kind.api not in scope.only and kind.then not in scope.only:
-            return False
-        if kind.then in OF_APPLICATIONS and not scope.has_applications:
-            return False
-        if kind.then in (*OF_GROUPS, *OF_APPLICATIONS):
-            return has_joined(self._requests)
+        if kind.then in OF_APPLICATIONS:
+            return scope.has_applications
+        if kind.then in OF_GROUPS:
+            return any(one.api in _MEMBERSHIP and is_of_code(one) for one in self._requests)
         return kind.then != BROKER_KILLED or scope.can_kill_brokers
 
     def trials(self, kind: Kind) -> Iterator[Trial]:
         """The faults of a kind: at the first request about each subject, the last, the others."""
         if kind.then == PRODUCTION_LOG:
             if self._inputs:
-                what = "logs begin at a large offset, have gaps, and end with a transaction marker"
+                what = "logs begin at a large offset, have gaps, and end with transaction markers"
                 yield Trial(Fault(then=PRODUCTION_LOG, times=None), what, kind)
             return
         if kind.then == RESPONSE_LATE:
@@ -226,8 +230,7 @@ class _Plan:
                 candidates += [(turn, number, index, subject, similar)] * (similar[0] == kind.api)
         for _, number, index, subject, similar in sorted(candidates, key=lambda row: row[:3]):
             request, topic = self._requests[index], dict(subject[1]).get("topic")
-            is_input = topic in self._inputs
-            if not _applies(kind, request, is_input=is_input):
+            if not self._applies(kind, request, is_input=topic in self._inputs):
                 continue
             selectors = dict(self._lasting.intersection(subject[1]))
             fault, before = _fault(self._requests, index, selectors, kind)
@@ -235,9 +238,18 @@ class _Plan:
             aim = _aim(before, request, str(topic)) if needs_aim else None
             what = _sentence(kind, f"the {_ordinal(number + 1)} {self._request(subject)}")
             cause = similar, RESPONSE_LOST if kind.then == BROKER_KILLED else kind.then, kind.when
-            is_input &= kind.api == "Produce" and kind.then not in ODD_RECORDS
-            feeds = is_input and (self._scope.has_applications or bool(self._outputs))
-            yield Trial(fault, what, cause, is_input, feeds, aim)
+            yield Trial(fault, what, cause, number == 0, aim)
+
+    def _applies(self, kind: Kind, request: RecordedRequest, *, is_input: bool) -> bool:
+        """Whether a kind of fault is tried at a request, about an input or another subject."""
+        if kind.then in ODD_RECORDS:
+            return is_input
+        if not is_of_code(request) or (_needs_success(kind) and not request.is_done):
+            return False
+        if kind.then in (*OF_GROUPS, *OF_APPLICATIONS) and kind.api in ("Fetch", "Produce"):
+            return is_input == (kind.api == "Fetch")
+        # If the code writes its results elsewhere, it is the test that writes the input.
+        return not (kind.api == "Produce" and is_input and self._outputs)
 
     def _late_partitions(self) -> Iterator[Trial]:
         """For each input that has records in several partitions: the first of them is late."""
@@ -256,16 +268,6 @@ class _Plan:
                 name = self._name(("topic", topic))
                 what = f"partition {min(numbers)} of {name} comes {LATE_MS / 1_000:g} s late"
                 yield Trial(fault, what, fault)
-
-    def differences(self) -> Iterator[str]:
-        for similar in self._ours | self._theirs:
-            few, many = sorted(
-                (self._ours.get(similar, []), self._theirs.get(similar, [])), key=len
-            )
-            index, subject = many[0]
-            is_own = many is not self._ours.get(similar) or is_of_code(self._requests[index])
-            if len(few) != len(many) and subject[0] != "Fetch" and is_own:
-                yield f"{self._request(subject)}, {len(few)} or {len(many)} times"
 
     def _request(self, subject: Subject) -> str:
         api, names = subject
@@ -287,17 +289,6 @@ class _Plan:
                 return f"the {role}{name[0].replace('_', ' ')}"
             text = f"{''.join(words)[:NAME_MAX]}*"
         return text if len(text) <= NAME_MAX + 1 else f"{text[:NAME_MAX]}…"
-
-
-def _applies(kind: Kind, request: RecordedRequest, *, is_input: bool) -> bool:
-    """Whether a kind of fault is tried at a request, about an input topic or another subject."""
-    if kind.then in ODD_RECORDS:
-        return is_input
-    if not is_of_code(request) or (_needs_success(kind) and not request.is_done):
-        return False
-    if kind.then in (*OF_GROUPS, *OF_APPLICATIONS) and kind.api in ("Fetch", "Produce"):
-        return is_input == (kind.api == "Fetch")
-    return True
 
 
 def _needs_success(kind: Kind) -> bool:
@@ -396,6 +387,7 @@ _SENTENCES = {
     APPLICATION_KILLED: "the application is killed {when} {request}",
     APPLICATION_STOPPED: "the application gets SIGTERM {when} {request}",
     TOMBSTONE: "a tombstone comes before {request}",
+    UNDECODABLE: "a value that cannot be decoded comes before {request}",
     NULL_HEADER: "the records of {request} have a header without a value",
 }
 

@@ -65,7 +65,7 @@ _ERRORS = (RESPONSE_LOST, BROKER_KILLED)
 
 
 class FactKind(Enum):
-    """The facts that decide whether a failure is a finding."""
+    """The kinds of facts that the sweep's judge tells apart."""
 
     MISSING = auto()
     """A refused record is in no log."""

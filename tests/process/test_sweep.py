@@ -19,6 +19,10 @@ import uuid
 import pytest
 from confluent_kafka import Producer
 
+from klamm.sweep import cluster, search
+
+search.RUN_S = cluster.SWEEP_READ_S = 300.0  # No run here is meant to reach a time limit.
+
 
 def order(kafka, what, topic="orders", **config):
     producer = Producer({"bootstrap.servers": kafka.bootstrap_servers, **config})
@@ -101,12 +105,12 @@ def run(directory: Path, tests: str, *options: str) -> subprocess.CompletedProce
 
 
 def test_it_finds_the_lost_response_and_how_to_repeat_it(tmp_path: Path) -> None:
-    done = run(tmp_path, TWICE.replace("LINE", LINE), "--klamm-sweep-only=response lost")
+    options = ("--klamm-sweep-only=response lost", "--klamm-sweep-exactly-once", "-q")
+    done = run(tmp_path, TWICE.replace("LINE", LINE), *options)
     assert done.returncode == pytest.ExitCode.TESTS_FAILED, done.stdout + done.stderr
-    assert "2 passed" in done.stdout
+    assert "1 failed, 1 passed" in done.stdout.splitlines()[-1]
     told = done.stdout.partition("what breaks if Kafka fails")[2]
-    assert "fails if the response to the 1st Produce for orders-* is lost" in told
-    assert "Set enable.idempotence=true" in told
+    assert "written twice if the response to the 1st Produce for orders-* is lost" in told
     assert 'has records twice, "two pears" at offsets 1 and 2' in told
     assert "test_the_line" not in told
     assert LINE in told
@@ -118,7 +122,8 @@ def test_an_interrupted_sweep_tells_what_it_has_found(
 ) -> None:
     done = run(tmp_path, INTERRUPTED, "--klamm-sweep", *workers)
     assert done.returncode == pytest.ExitCode.INTERRUPTED, done.stdout + done.stderr
-    assert "1 finding in 1 fault (interrupted)" in done.stdout
+    assert "NOT FINISHED, since it was interrupted" in done.stdout
+    assert "Not confirmed: Records are lost if the 1st Produce for orders gets" in done.stdout
     assert [path.name for path in tmp_path.glob("klamm-*")] == [], "the cluster is closed"
 
 
@@ -126,6 +131,9 @@ def test_a_cluster_of_the_session_is_swept(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text("def read(it):\n    return it.poll(60).value().decode()")
     done = run(tmp_path, OF_THE_SESSION, "--klamm-sweep", "--klamm-sweep-only=tombstone")
     assert done.returncode == pytest.ExitCode.TESTS_FAILED, done.stdout + done.stderr
-    assert "1 passed" in done.stdout
-    assert "It breaks if a tombstone comes before the 1st Produce for orders:" in done.stdout
+    assert "The sweep: 1 finding in 1 fault" in done.stdout
+    assert (
+        "The consumer is stuck if a tombstone comes before the 1st Produce for orders."
+        in done.stdout
+    )
     assert "shop.py:2: AttributeError: 'NoneType'" in done.stdout

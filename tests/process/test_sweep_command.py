@@ -12,10 +12,20 @@ from pathlib import Path
 import pytest
 
 from klamm.cli.app import INTERRUPTED
+from klamm.sweep.command import Programs, run_once, running_cluster
+from klamm.sweep.runs import ApplicationRun, Run
+from klamm.sweep.search import Attempt
 from tests.deadline import PROCESSES_S, until
 
 pytestmark = pytest.mark.process
 
+PATIENT = """
+import runpy
+from klamm.sweep import cluster, search
+
+search.RUN_S = cluster.SWEEP_READ_S = 300.0  # No run with a fault is meant to reach a time limit.
+runpy.run_module("klamm.cli", run_name="__main__")
+"""
 SWEEP = (sys.executable, "-m", "klamm.cli", "sweep")
 
 SHOP = """
@@ -72,9 +82,11 @@ assert copies == (0, 1), copies
 HANGS = ("sh", "-c", "sleep 1000 & echo $! > child; wait")
 
 
-def run(directory: Path, *words: str, status: int) -> subprocess.CompletedProcess[str]:
+def run(
+    directory: Path, *words: str, status: int, sweep: Sequence[str] = SWEEP
+) -> subprocess.CompletedProcess[str]:
     done = subprocess.run(
-        [*SWEEP, *words],
+        [*sweep, *words],
         cwd=directory,
         env={**os.environ, "TMPDIR": str(directory)},
         capture_output=True,
@@ -99,12 +111,13 @@ def running(*pids: int) -> str:
 def test_it_finds_the_lost_response_and_repeats_it(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(SHOP)
     command = ("--", sys.executable, "shop.py")
-    two = ("--only", "response lost", "--only", "NOT_ENOUGH_REPLICAS", "--seconds", "600")
-    found = json.loads(run(tmp_path, "-o", "json", *two, *command, status=1).stdout)
-    assert (found["complete"], found["tried"]) == (True, 3)
+    options = ("-o", "json", "--only", "response lost", "--exactly-once", "--timeout", "300")
+    patient = (sys.executable, "-c", PATIENT, "sweep")
+    found = json.loads(run(tmp_path, *options, *command, status=1, sweep=patient).stdout)
+    assert (found["unfinished"], found["done"]) == ("", 1)
     [finding] = found["findings"]
     assert finding["what"] == "the response to the 1st Produce for orders is lost"
-    assert (finding["place"], finding["error"]) == ("shop.py:12", "AssertionError: (0, 2)")
+    assert finding["error"] == "exit status 1: AssertionError: (0, 2)"
     again = run(tmp_path, "--fault", json.dumps(finding["fault"]), *command, status=1)
     assert "AssertionError: (0, 2)" in again.stderr
     assert re.search("fault at broker-.: Produce: response lost", again.stderr)
@@ -128,13 +141,23 @@ def test_an_application_that_fails_is_named(tmp_path: Path) -> None:
         "until test -e ran && rm ran; do sleep 0.01; done; until test -e ran; do sleep 0.01; done"
     )
     done = run(tmp_path, *failing, "--", "sh", "-c", waits, status=2)
-    assert "fails without faults: exit status 3: no database" in done.stdout
+    assert "has ended with exit status 3: no database" in done.stdout
 
 
 def test_a_command_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None:
-    done = run(tmp_path, "--seconds", "1", "--", *HANGS, status=2)
-    assert "left out, since a run without faults takes longer than 1 s" in done.stdout
-    assert not running(int((tmp_path / "child").read_text()))
+    done = run(tmp_path, "--brokers", "1", "--timeout", "1", "--", *HANGS, status=2)
+    assert done.stdout.endswith("fails without faults: the command was stopped after 1 s\n")
+    child = tmp_path / "child"  # On a busy machine, it may have been stopped before it had one.
+    assert not running(*map(int, child.read_text().split() if child.exists() else ()))
+
+
+def test_a_run_ends_when_the_application_is_gone() -> None:
+    kept = ApplicationRun("shop")
+    attempt = Attempt(None, PROCESSES_S, usual=[Run(applications=[kept])])
+    with running_cluster(1, "", 0) as (kafka, variables):
+        result = run_once(Programs(kafka, variables, ["sleep", "1000"], ["true"]), attempt, None)
+    assert str(result.error) == "the command was stopped because the application had ended for good"
+    assert result.applications[0].is_gone
 
 
 def test_an_interruption_while_the_cluster_starts_is_quiet(tmp_path: Path) -> None:
@@ -171,7 +194,7 @@ def test_an_interruption_leaves_no_process(tmp_path: Path, number: signal.Signal
         process.send_signal(number)
         told, complaint = process.communicate(timeout=PROCESSES_S)
     assert process.returncode == INTERRUPTED, told + complaint
-    assert told.endswith("none of 0 faults break it (interrupted)\n")
+    assert told.endswith("NOT FINISHED, since it was interrupted\n")
     nodes = [node["pid"] for node in (*cluster["controllers"], *cluster["brokers"])]
     assert not running(child, *nodes)
 
@@ -184,6 +207,7 @@ def test_an_interruption_leaves_no_process(tmp_path: Path, number: signal.Signal
         (["--fault", '{"then": "lost"}', "--", "true"], "there is no lost"),
         (["--application", "no-such-shop -v", "--", "true"], "there is no command no-such-shop"),
         (["--only", "Metadata", "--", "true"], "there is no Metadata; there are Produce"),
+        (["--accepted", "none.txt", "--", "true"], "none.txt: No such file"),
         ([], "Missing argument"),
     ],
 )

@@ -1,18 +1,17 @@
 """What is said about the data after a test, from a real cluster."""
 
-import time
-
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from klamm.sweep.cluster import VERDICT_S, examine_data
+from klamm.sweep.cluster import examine_data
 from klamm.testing import Cluster
 from tests.deadline import DEADLINE_S
 
 pytestmark = pytest.mark.process
 
 
-def test_the_data_tells_what_went_wrong(kafka: Cluster) -> None:
+def test_the_data_tells_what_went_wrong(kafka: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("klamm.sweep.cluster.READ_S", DEADLINE_S)
     kafka.create_topic("orders")
     kafka.produce("orders", "a", "b")
     consumer = Consumer(
@@ -49,7 +48,3 @@ def test_the_data_tells_what_went_wrong(kafka: Cluster) -> None:
     assert unread == (
         "Nobody has read offsets 0 to 1 of orders-0, but the group bills has committed offset 3."
     )
-    with kafka.paused(kafka.active_controller()):
-        began_s = time.monotonic()
-        examine_data(kafka)
-        assert time.monotonic() - began_s < 2 * VERDICT_S

@@ -33,7 +33,7 @@ async def work(bootstrap_servers: str, parcels: str, *, skip_printed: bool) -> l
             for parcel in (await consumer.getmany(timeout_ms=1000)).get(partition, []):
                 if parcel.value is None or (skip_printed and parcel.offset < next_offset):
                     continue
-                labels.append(parcel.value.decode())
+                labels.append(parcel.value.decode(errors="replace"))
                 next_offset = parcel.offset + 1
             with suppress(KafkaError):  # The next commit has it.
                 await consumer.commit()

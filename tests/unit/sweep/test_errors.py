@@ -1,19 +1,14 @@
-"""The error of a failed run, with its file and line."""
+"""The error of a failed run, and whether it is the injected one."""
 
-import runpy
 import unittest
 from collections.abc import Callable
-from concurrent.futures import Future
-from inspect import currentframe
 from pathlib import Path
-from traceback import walk_stack
-from types import FrameType
 from unittest.mock import Mock
 
 import pytest
 from confluent_kafka.admin import AdminClient
 
-from klamm.sweep.errors import in_output, is_test_calling_client, names, of_exception
+from klamm.sweep.errors import Error, of_application, of_command, of_exception
 
 ROOT = Path(__file__).parent
 
@@ -25,33 +20,14 @@ ROOT = Path(__file__).parent
 def test_a_check_is_placed_in_the_test_and_not_in_its_helper(check: Callable[[], None]) -> None:
     with pytest.raises(AssertionError) as raised:
         check()
-    error = of_exception(raised.value, ROOT)
-    assert (error.is_check, error.is_in_test) == (True, True)
-    assert error.place == f"test_errors.py:{check.__code__.co_firstlineno}"
+    place = f"test_errors.py:{check.__code__.co_firstlineno}: AssertionError"
+    assert of_exception(raised.value, ROOT).text.startswith(place)
 
 
 def test_an_error_of_a_kafka_client_is_placed_at_its_caller() -> None:
     with pytest.raises(ValueError, match="non-empty list") as raised:
         AdminClient({"log_level": 0}).create_topics([])
-    assert of_exception(raised.value, ROOT).place.startswith("test_errors.py:")
-
-
-def test_an_assert_without_a_message_is_quoted(tmp_path: Path) -> None:
-    (mixin := tmp_path / "mixin.py").write_text("assert [] == ['a']")
-    with pytest.raises(AssertionError) as raised:
-        runpy.run_path(str(mixin))
-    error = of_exception(raised.value, tmp_path)
-    assert str(error) == "mixin.py:1: AssertionError: assert [] == ['a']"
-
-
-@pytest.mark.parametrize(("api", "expected"), [("CreateTopics", True), ("Produce", False)])
-def test_a_test_that_waits_for_a_future(api: str, expected: bool) -> None:
-    future: Future[None] = Future()
-    frames: list[FrameType] = []
-    future.add_done_callback(lambda _: frames.extend(one for one, _ in walk_stack(currentframe())))
-    future.set_result(None)
-    in_future = [one for one in frames if one.f_code.co_name != "<lambda>"]
-    assert is_test_calling_client(in_future, api) == expected
+    assert of_exception(raised.value, ROOT).text.startswith("test_errors.py:")
 
 
 def test_an_error_is_recognized_in_its_causes() -> None:
@@ -76,8 +52,16 @@ def test_an_error_is_recognized_in_its_causes() -> None:
     ],
 )
 def test_how_clients_name_errors(text: str, then: str) -> None:
-    assert names(text, then)
-    assert not names("AssertionError: assert ['plum cake'] == ['apple pie']", then)
+    assert of_exception(RuntimeError(text), ROOT).comes_from(then)
+    for check in (AssertionError(text), TimeoutError(text), pytest.fail.Exception(text)):
+        assert not of_exception(check, ROOT).comes_from(then), "the test's author has worded it"
+    assert not of_command(f"AssertionError: {text}", "exit status 1").comes_from(then)
+
+
+@pytest.mark.parametrize("text", ["invoice generation ran twice", "the balance of alice"])
+@pytest.mark.parametrize("then", ["rebalance", "response lost"])
+def test_parts_of_names_are_no_names(text: str, then: str) -> None:
+    assert not Error(text, text).comes_from(then)
 
 
 PYTHON = """\
@@ -129,18 +113,31 @@ GO = "--- FAIL: TestOrder (0.10s)\n    shop_test.go:17: got 0 records\nFAIL\n"
 @pytest.mark.parametrize(
     ("output", "beginning", "is_injected"),
     [
-        (PYTHON, "check.py:9: TimeoutError", False),
-        (PYTEST, "tests/test_shop.py:12: assert [] == ['a']", False),
-        (NODE, "orders.test.js:21: AssertionError [ERR_ASSERTION]", False),
-        (JEST, "src/shop.spec.js:8: expect(received).toHaveLength(expected); Expected l", False),
-        (TESTIFY, "shop_test.go:17: Error: Received unexpected error: The client is not", True),
-        (JAVA, "Shop.java:44: Caused by: org.apache.kafka", True),
-        (GO, "shop_test.go:17: ", False),
-        ("first\nno order\n", "exit status 1: no order", False),
-        ("", "exit status 1", False),
+        (PYTHON, "exit status 1: TimeoutError", False),
+        (PYTEST, "exit status 1: E       assert [] == ['a']", False),
+        (NODE, "exit status 1: AssertionError [ERR_ASSERTION]", False),
+        (JEST, "exit status 1: expect(received).toHaveLength(expected)", False),
+        (TESTIFY, "exit status 1: Error Trace:", False),
+        (JAVA, "exit status 1: Caused by: org.apache.kafka", True),
+        (GO, "exit status 1: shop_test.go:17: got 0 records", False),
+        ("not authorized\n", "exit status 1", False),
     ],
 )
-def test_the_error_in_a_programs_output(output: str, beginning: str, is_injected: bool) -> None:
-    error = in_output(output, "exit status 1", Path("/project"))
+def test_the_error_of_a_command(output: str, beginning: str, is_injected: bool) -> None:
+    error = of_command(output, "exit status 1")
     assert str(error).startswith(beginning)
+    assert error.comes_from("TOPIC_AUTHORIZATION_FAILED") == is_injected
+
+
+@pytest.mark.parametrize(
+    ("output", "is_injected"),
+    [
+        (JAVA, True),
+        ("cannot write: Topic Authorization Failed\nshutting down\n", True),
+        ("KafkaError: Topic authorization failed\nretrying\nKeyError: 'item'\n", False),
+        ("", False),
+    ],
+)
+def test_an_application_has_ended_with_its_last_error(output: str, is_injected: bool) -> None:
+    error = of_application(output, "exit status 1")
     assert error.comes_from("TOPIC_AUTHORIZATION_FAILED") == is_injected

@@ -1,4 +1,4 @@
-"""Which failed runs are findings, and which are notes."""
+"""What a fault has done to records and processes, and whether that is a finding."""
 
 from collections import Counter
 from dataclasses import replace
@@ -7,10 +7,12 @@ from typing import Any
 import pytest
 
 from klamm.common.faults.fault import OBSERVER, TEST_PRODUCER, Fault
-from klamm.common.faults.recorded import ReadStart, RecordedRequest
+from klamm.common.faults.recorded import RecordedRequest
+from klamm.sweep.accepted import HARMS
 from klamm.sweep.errors import Error
-from klamm.sweep.judgement import Class, judged
+from klamm.sweep.judgement import Demands, Harm, Outcome, judged
 from klamm.sweep.runs import ApplicationRun, Run
+from klamm.sweep.search import Attempt
 from klamm.sweep.trials import Trial
 from klamm.sweep.verdict import Fact, FactKind, TopicContents
 
@@ -19,194 +21,195 @@ def sent(api: str, topic: str, client_id: str = "shop", *, is_done: bool = True)
     return RecordedRequest(api, client_id, ({"topic": topic, "partition": 0},), is_done)
 
 
-REQUESTS = [sent("Produce", "in", TEST_PRODUCER), sent("Fetch", "in"), sent("Produce", "out")]
+def topic(letters: str, uncommitted: int = 0, *, is_transactional: bool = False) -> TopicContents:
+    """Each letter is a record."""
+    return TopicContents(Counter(one.encode() for one in letters), uncommitted, is_transactional)
+
+
+READS = [sent("Produce", "in", TEST_PRODUCER), sent("Fetch", "in")]
+WRITES = [sent("Produce", "out")]
 REFUSED = [sent("Produce", "out", is_done=False)]
-DELETED = [sent("Produce", "out"), sent("DeleteTopics", "out")]
-LOOKED = [*REFUSED, sent("Fetch", "out", OBSERVER, is_done=False)]
+LOOKED = [sent("Fetch", "out", OBSERVER, is_done=False)]
 
 
-def run(error: Error | None, out: str = "ab", uncommitted: int = 0, **more: Any) -> Run:
-    """A run of a service that copies `a` and `b`. Each letter of `out` is a record."""
-    topics = {
-        "in": TopicContents(Counter([b"a", b"b"]), uncommitted, is_transactional=False),
-        "out": TopicContents(
-            Counter(letter.encode() for letter in out), 0, more.pop("is_transactional", False)
-        ),
-    }
-    return replace(Run(error, hits=1, took_s=1.0, requests=REQUESTS, topics=topics), **more)
+def copier(
+    error: Error | None, out: str = "ab", left: int = 0, fed: str = "ab", **more: Any
+) -> Run:
+    """A run of a service that copies its input. `left` records of it are not committed."""
+    topics = {"in": topic(fed, left), "out": topic(out), **more.pop("topics", {})}
+    return replace(Run(error, hits=1, requests=READS + WRITES, topics=topics), **more)
 
 
-def trial(then: str, api: str | None = "Produce", **more: Any) -> Trial:
-    return Trial(Fault(api=api, then=then, times=1 if api else None), "it fails", None, **more)
+def sink(error: Error | None, left: int = 0, **more: Any) -> Run:
+    """A run of a service whose results are not in Kafka."""
+    return replace(Run(error, hits=1, requests=READS, topics={"in": topic("ab", left)}), **more)
 
 
-USUAL = 2 * [run(None)]
+def source(error: Error | None, out: str = "ab", **more: Any) -> Run:
+    """A run of a service that reads nothing."""
+    return replace(Run(error, hits=1, requests=WRITES, topics={"out": topic(out)}), **more)
+
+
+def app(*errors: Error, is_gone: bool = False) -> list[ApplicationRun]:
+    return [ApplicationRun("shop", errors, is_gone)]
+
+
+def trial(then: str, api: str | None = "Produce") -> Trial:
+    return Trial(Fault(api=api, then=then, times=1 if api else None), "it fails", None)
+
+
 DENIED, KILLED = trial("TOPIC_AUTHORIZATION_FAILED"), trial("application killed")
 TOMBSTONE, LOG = trial("tombstone"), trial("production log", None)
-COMMIT, REBALANCE = trial("REBALANCE_IN_PROGRESS", "OffsetCommit"), trial("rebalance", "Fetch")
-CHECK = Error(text="AssertionError", is_check=True, is_in_test=True)
-TIMEOUT = Error(text="TimeoutError", is_timeout=True, is_in_test=True)
-OTHER = Error(text="AttributeError: 'NoneType' object has no attribute 'decode'")
-LOUD = Error(text="RuntimeError: not sent", causes="TopicAuthorizationFailedError: out")
+UNDECODABLE, COMMIT = trial("undecodable value"), trial("REBALANCE_IN_PROGRESS", "OffsetCommit")
+CHECK, OTHER = Error("AssertionError"), Error("AttributeError", "AttributeError: no decode")
+INJECTED = Error("RuntimeError: not sent", "TopicAuthorizationFailedError: out")
 MISSING = [Fact(FactKind.MISSING, 'out does not have "a"')]
+RESENT = [Fact(FactKind.RESENT, 'out has "a" twice')]
+IN_TRANSACTIONS = {"out": topic("aab", is_transactional=True)}
+DEAD_LETTER: dict[str, Any] = {
+    "requests": [*READS, *WRITES, sent("Produce", "dead")],
+    "topics": {"dead": topic("a")},
+}
+FINDINGS = (Harm.CRASHED, Harm.LOST, Harm.STUCK, Harm.INVENTED)
 
-CASES = {
-    "lost, and the test fails with any error": (
+OF_COPIERS = {
+    "lost and committed": (KILLED, copier(CHECK, "b"), Harm.LOST),
+    "lost, although the test passes": (KILLED, copier(None, "b"), Harm.LOST),
+    "lost, although the error was raised": (DENIED, copier(INJECTED, "b"), Harm.LOST),
+    "a dead letter instead": (DENIED, copier(CHECK, "b", **DEAD_LETTER), Harm.FAILED),
+    "another result instead": (DENIED, copier(CHECK, "xb", facts=MISSING), Harm.FAILED),
+    "the test has ended before its last input": (KILLED, copier(CHECK, "a", fed="a"), Harm.FAILED),
+    "the same, with a tombstone": (TOMBSTONE, copier(CHECK, "a", fed="-a"), Harm.FAILED),
+    "the test has deleted its topics": (KILLED, replace(copier(CHECK), topics={}), Harm.FAILED),
+    "raised, and not committed": (DENIED, copier(INJECTED, "", 2), Harm.FAILED),
+    "started again after the injected error": (
         DENIED,
-        run(OTHER, "b", 2, facts=MISSING, requests=LOOKED),
-        Class.FINDING,
+        copier(None, applications=app(INJECTED)),
+        Harm.NOTICED,
     ),
-    "lost and committed, although the error was raised": (
+    "started again, and then stuck": (
         DENIED,
-        run(LOUD, "b", facts=MISSING),
-        Class.FINDING,
+        copier(CHECK, "", 2, applications=app(INJECTED)),
+        Harm.STUCK,
     ),
-    "raised, and not committed": (DENIED, run(LOUD, "", 2, facts=MISSING), Class.GAVE_UP),
-    "returned to a test that did not look at the data": (
+    "crashed with another error": (TOMBSTONE, copier(None, applications=app(OTHER)), Harm.CRASHED),
+    "ended with status 0": (DENIED, copier(None, applications=app(is_gone=True)), Harm.STUCK),
+    "dies of a tombstone": (TOMBSTONE, copier(OTHER, "", 3, "-ab"), Harm.STUCK),
+    "has a result for a tombstone": (TOMBSTONE, copier(CHECK, "xab", fed="-ab"), Harm.FAILED),
+    "stuck before its first Fetch": (LOG, copier(CHECK, "", 2, requests=READS[:1]), Harm.STUCK),
+    "the test waits for offset 3": (LOG, copier(CHECK), Harm.FAILED),
+    "takes a marker for a record": (LOG, copier(None, "abx"), Harm.INVENTED),
+    "has offsets in its results": (LOG, copier(CHECK, "xy"), Harm.FAILED),
+    "duplicates": (KILLED, copier(CHECK, "aab"), Harm.DOUBLED),
+    "counts a record twice": (KILLED, copier(CHECK, "abx"), Harm.DOUBLED),
+    "the test expects the refused commit": (COMMIT, copier(CHECK, "ab", 2), Harm.FAILED),
+    "drops a batch with an undecodable value": (
+        UNDECODABLE,
+        copier(CHECK, "", fed="?ab"),
+        Harm.FAILED,
+    ),
+    "crashes once at it": (UNDECODABLE, copier(None, applications=app(OTHER)), Harm.NOTICED),
+    "dies of it": (
+        UNDECODABLE,
+        copier(CHECK, "", 3, applications=app(OTHER, is_gone=True)),
+        Harm.STUCK,
+    ),
+}
+OF_SINKS = {
+    "has committed all": (KILLED, sink(CHECK), Harm.FAILED),
+    "has not": (TOMBSTONE, sink(CHECK, 3), Harm.STUCK),
+    "its commit was refused": (COMMIT, sink(CHECK, 2), Harm.FAILED),
+}
+OF_SOURCES = {
+    "ignores the error": (
         DENIED,
-        run(CHECK, "b", facts=MISSING, requests=REFUSED),
-        Class.GAVE_UP,
+        source(CHECK, "b", facts=MISSING, requests=REFUSED + LOOKED),
+        Harm.LOST,
     ),
-    "a thread has stopped, and has said why": (
+    "raises it": (DENIED, source(INJECTED, "b", requests=REFUSED + LOOKED), Harm.FAILED),
+    "returns it": (DENIED, source(CHECK, "b", facts=MISSING, requests=REFUSED), Harm.FAILED),
+    "returns it to a test that allows that": (
         DENIED,
-        run(TIMEOUT, "", 2, output="Topic authorization failed"),
-        Class.GAVE_UP,
+        source(None, "b", facts=MISSING, requests=REFUSED + LOOKED),
+        None,
     ),
-    "an application has stopped for good, and has said why": (
-        DENIED,
-        run(TIMEOUT, "", 2, applications=[ApplicationRun("shop", [LOUD], is_running=False)]),
-        Class.GAVE_UP,
-    ),
-    "an application runs, but is stuck": (
-        DENIED,
-        run(TIMEOUT, "", 2, applications=[ApplicationRun("shop", [LOUD])]),
-        Class.FINDING,
-    ),
-    "an application has recovered from the injected error": (
-        DENIED,
-        run(None, applications=[ApplicationRun("shop", [LOUD])]),
-        Class.GAVE_UP,
-    ),
-    "an application has crashed with another error": (
-        TOMBSTONE,
-        run(None, applications=[ApplicationRun("shop", [OTHER])]),
-        Class.FINDING,
-    ),
-    "a fixture has failed": (DENIED, run(OTHER, phase="setup"), Class.SET_UP),
-    "the test's input was refused": (
-        trial("TOPIC_AUTHORIZATION_FAILED", feeds_code=True),
-        run(CHECK, "b"),
-        Class.SET_UP,
-    ),
-    "the test's own producer was refused": (
-        trial("TOPIC_AUTHORIZATION_FAILED", is_input=True),
-        run(CHECK, is_sent_by_test=True),
-        Class.SET_UP,
-    ),
-    "the test itself has created a topic": (
-        trial("response lost", "CreateTopics"),
-        run(Error(text="KafkaException: Broker transport failure"), is_sent_by_test=True),
-        Class.SET_UP,
-    ),
-    "sent again, to a topic that the test deletes": (
-        trial("response lost"),
-        run(CHECK, requests=DELETED, topics={}),
-        Class.NOT_IDEMPOTENT,
-    ),
-    "sent again by an idempotent producer": (
-        trial("response lost"),
-        run(CHECK, requests=[sent("InitProducerId", ""), *DELETED], topics={}),
-        Class.FINDING,
-    ),
-    "the test expects the commit that was refused": (COMMIT, run(CHECK, "ab", 2), Class.SET_UP),
-    "the commit never comes": (COMMIT, run(TIMEOUT, "ab", 2), Class.FINDING),
-    "the commit was refused, and output lacks": (COMMIT, run(CHECK, "a", 2), Class.FINDING),
-    "reads again what it never commits": (REBALANCE, run(CHECK), Class.SET_UP),
-    "has committed, and the test misses something": (
-        REBALANCE,
-        run(CHECK, requests=[*REQUESTS, sent("OffsetCommit", "in")]),
-        Class.FINDING,
-    ),
-    "a check about a topic that a file of tests has created": (
-        trial("response lost", "CreateTopics"),
-        run(CHECK, is_sent_by_test=True),
-        Class.FINDING,
-    ),
-    "the fault has not happened": (DENIED, run(CHECK, hits=0), Class.IRREGULAR),
-    "lost in a crash": (KILLED, run(TIMEOUT, "b"), Class.FINDING),
-    "doubled in a crash": (KILLED, run(CHECK, "aab"), Class.AT_LEAST_ONCE),
-    "doubled in spite of transactions": (
-        KILLED,
-        run(CHECK, "aab", is_transactional=True),
-        Class.FINDING,
-    ),
-    "doubled in a rebalance": (trial("rebalance"), run(CHECK, "aab"), Class.AT_LEAST_ONCE),
-    "doubled in a shutdown": (trial("application stopped"), run(CHECK, "aab"), Class.FINDING),
-    "dies of a tombstone": (TOMBSTONE, run(OTHER, "", 3), Class.FINDING),
-    "is stuck at a tombstone": (TOMBSTONE, run(TIMEOUT, "", 3), Class.FINDING),
-    "the test dies of a tombstone": (TOMBSTONE, run(replace(OTHER, is_in_test=True)), Class.SET_UP),
-    "the test does not expect a tombstone's result": (TOMBSTONE, run(CHECK, "xab"), Class.SET_UP),
-    "the test waits for fewer results": (TOMBSTONE, run(TIMEOUT, "xab"), Class.SET_UP),
-    "the test expects the headers that it sent": (
-        trial("null header"),
-        run(CHECK, "xy"),
-        Class.SET_UP,
-    ),
-    "the test has waited 3 s for a consumer that is stuck": (
-        trial("null header"),
-        run(CHECK, "xy", 2, took_s=3.5),
-        Class.FINDING,
-    ),
-    "waits for a marker": (LOG, run(TIMEOUT), Class.FINDING),
-    "stops at a gap": (LOG, run(CHECK, "a", 1), Class.FINDING),
-    "the test expects offset 0": (
-        LOG,
-        run(replace(CHECK, text="assert 5000000000 == 0"), "", 2),
-        Class.SET_UP,
-    ),
+    "sends again": (trial("response lost"), source(CHECK, "aab", facts=RESENT), Harm.DOUBLED),
 }
 
 
-@pytest.mark.parametrize(("tried", "failed", "expected"), CASES.values(), ids=CASES)
-def test_the_class_of_a_failure(tried: Trial, failed: Run, expected: Class) -> None:
-    failure = judged(tried, failed, USUAL)
-    assert failure is not None
-    assert failure.class_ == expected
+def outcome_of(tried: Trial, run: Run, usual: Run, **demands: bool) -> Outcome:
+    outcome = judged(tried, run, [usual, usual], Demands(**demands))
+    assert outcome is not None
+    return outcome
+
+
+@pytest.mark.parametrize(
+    ("usual", "tried", "run", "expected"),
+    [
+        pytest.param(service(None), *case, id=f"{service.__name__}: {name}")
+        for service, cases in ((copier, OF_COPIERS), (sink, OF_SINKS), (source, OF_SOURCES))
+        for name, case in cases.items()
+    ],
+)
+def test_the_harm(usual: Run, tried: Trial, run: Run, expected: Harm | None) -> None:
+    outcome = judged(tried, run, [usual, usual], Demands())
+    assert (outcome and outcome.harm) == expected
+    assert bool(outcome and outcome.is_finding) == (expected in FINDINGS)
+
+
+def test_duplicates_count_in_transactions_and_on_request() -> None:
+    usual, doubled = copier(None), copier(None, "aab")
+    assert not outcome_of(KILLED, doubled, usual).is_finding
+    assert outcome_of(KILLED, doubled, usual, exactly_once=True).is_finding
+    assert outcome_of(KILLED, copier(None, topics=IN_TRANSACTIONS), usual).is_finding
+
+
+def test_every_failed_run_counts_on_request() -> None:
+    usual = sink(None)
+    assert outcome_of(KILLED, sink(CHECK), usual, strict=True).is_finding
+    assert not outcome_of(KILLED, sink(CHECK, hits=0), usual, strict=True).is_finding
+    assert not outcome_of(UNDECODABLE, sink(CHECK), usual, strict=True).is_finding
+    restarted = sink(None, applications=app(INJECTED))
+    assert not outcome_of(DENIED, restarted, usual, strict=True).is_finding
+
+
+def test_what_is_so_without_faults_is_not_blamed_on_them() -> None:
+    job = copier(None, applications=app(is_gone=True), facts=RESENT)
+    assert judged(KILLED, job, [job, job], Demands()) is None
+    assert not Attempt(KILLED, 1.0, usual=[job, job]).needs_applications
+
+
+def test_a_consumer_that_does_not_commit_loses_records_in_a_restart() -> None:
+    run = copier(CHECK, "b", 2, requests=READS + WRITES + LOOKED)
+    assert outcome_of(KILLED, run, copier(None, left=2)).harm is Harm.LOST
 
 
 @pytest.mark.parametrize(
     ("usual", "out", "lines"),
     [
         ("ab", "bb", ['out lacks "a".', 'out has duplicates of "b".']),
-        ("xy", "z", ["out has 1 records, and without the fault 2."]),
+        ("xy", "z", ["out has 1 records, and otherwise 2."]),
         ("x", "z", []),
     ],
 )
 def test_the_output_is_compared_as_far_as_runs_without_faults_agree(
     usual: str, out: str, lines: list[str]
 ) -> None:
-    failure = judged(KILLED, run(CHECK, out), [run(None, "ab", 1), run(None, usual)])
-    assert failure is not None
-    assert failure.facts == lines
+    runs = [copier(None, "ab", 1), copier(None, usual)]
+    outcome = judged(KILLED, copier(CHECK, out, 1), runs, Demands())
+    assert outcome is not None
+    assert outcome.facts == lines
 
 
 @pytest.mark.parametrize(
-    ("error", "batches", "second_start", "expected"),
-    [
-        (CHECK, 2, 0, Class.AT_LEAST_ONCE),
-        (CHECK, 1, 1, Class.AT_LEAST_ONCE),
-        (CHECK, 2, 1, Class.FINDING),
-        (TIMEOUT, 2, 0, Class.FINDING),
-    ],
+    ("out", "left", "expected"), [("ab", 0, True), ("ab", 2, False), ("a", 0, False)]
 )
-def test_a_consumer_without_output_is_expelled(
-    error: Error, batches: int, second_start: int, expected: Class
+def test_a_run_has_settled_when_its_input_is_committed_and_its_output_whole(
+    out: str, left: int, expected: bool
 ) -> None:
-    once = [*batches * REQUESTS[:1], sent("Fetch", "in"), sent("OffsetCommit", "in")]
-    start = ReadStart("shop", "in", 0, 0)
-    usual = run(None, "", requests=once, reads=[start])
-    reads = [start, replace(start, offset=second_start)]
-    failed = run(error, "", requests=[*once, sent("Fetch", "in")], reads=reads)
-    failure = judged(trial("member expelled", "Fetch"), failed, [usual, usual])
-    assert failure is not None
-    assert failure.class_ == expected
+    attempt = Attempt(KILLED, 1.0, usual=2 * [copier(None)])
+    assert attempt.is_settled(copier(None, out, left)) == expected
+
+
+def test_each_finding_can_be_accepted() -> None:
+    assert set(HARMS) == set(Harm) - {Harm.NOTICED}

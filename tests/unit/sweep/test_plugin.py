@@ -18,6 +18,7 @@ def kafka():
 """
 
 Pytest = Callable[..., str]
+FAILED = pytest.ExitCode.TESTS_FAILED
 
 
 @pytest.fixture
@@ -26,6 +27,7 @@ def run(
 ) -> Pytest:
     """Runs tests, which must pass, with options. Returns the output."""
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.setattr("klamm.sweep.item.POLL_S", 0.02)
     monkeypatch.setattr("klamm.sweep.item.gc.collect", lambda: 0)  # It is slow after many tests.
 
     def run(tests: str, *options: str, expected: int = pytest.ExitCode.NO_TESTS_COLLECTED) -> str:
@@ -54,15 +56,20 @@ def test_a_test_that_catches_all_errors_is_stopped(run: Pytest) -> None:
     tests = """
 CAUGHT, RUNS = [], []
 
+@pytest.fixture(autouse=True)
+def counted():
+    RUNS.append(1)
+
 def test_it(kafka):
-    RUNS.append(kafka)
     try:
-        time.sleep(10 if len(RUNS) == 1 else 0)  # A test that hangs; the sweep ends it at once.
+        time.sleep(600 if len(RUNS) == 1 else 0)  # A test that hangs; the sweep ends it at once.
     except Exception as error:
         CAUGHT.append(error)
     assert not CAUGHT
 """
-    assert "left out" in run(tests, "--klamm-sweep", "--klamm-sweep-seconds=0.05")
+    told = run(tests, "--klamm-sweep", "--klamm-sweep-timeout=0.01", expected=FAILED)
+    assert "The sweep: NOT FINISHED, since it fails without faults" in told
+    assert "1 failed" in told.splitlines()[-1]
 
 
 def test_markers_for_the_sweep_and_for_the_cluster_do_not_hide_one_another(
@@ -75,8 +82,8 @@ def test_markers_for_the_sweep_and_for_the_cluster_do_not_hide_one_another(
             pass
 
     monkeypatch.setattr("klamm.pytest_fixtures._start_cluster", lambda _, **asked: Asked(asked))
-    watch = Mock(injected=None)
-    monkeypatch.setattr("klamm.sweep.item.Watch", lambda *_: watch)
+    watch = Mock(why_to_stop=str)
+    monkeypatch.setattr("klamm.sweep.item.Watch", lambda *_, **__: watch)
     tests = """
 del kafka
 
@@ -99,7 +106,18 @@ class TestSwept:
 
 def test_a_sweep_of_nothing_says_so(run: Pytest) -> None:
     told = run("def test_it(): pass", "--klamm-sweep")
-    assert "Nothing was swept: no test uses kafka_session or kafka_module or kafka." in told
+    assert told.endswith("swept: no test uses kafka_session or kafka_module or kafka.\n")
+
+
+def test_there_is_progress_in_a_quiet_run(run: Pytest) -> None:
+    assert "\n  run 2 of 2 without faults\n" in run(
+        "def test_it(kafka): pass", "--klamm-sweep", "-q"
+    )
+
+
+def test_a_bad_file_of_accepted_findings_is_a_usage_error(run: Pytest, tmp_path: Path) -> None:
+    (tmp_path / "klamm-accepted.txt").write_text("all of them")
+    run("", "--klamm-sweep", expected=pytest.ExitCode.USAGE_ERROR)
 
 
 def test_an_unknown_fault_is_named(run: Pytest) -> None:
@@ -119,12 +137,13 @@ def basket():
 
 @pytest.fixture
 def shop():
+    RUNS.append(1)
     yield
-    time.sleep(10 if len(RUNS) == 1 else 0)  # It hangs; the sweep ends it at once.
+    time.sleep(600 if len(RUNS) == 1 else 0)  # It hangs; the sweep ends it at once.
 
 def test_it(kafka, basket, shop):
-    RUNS.append(kafka)
     basket.append("pear")
     assert basket == ["pear"]
 """
-    assert "left out" in run(tests, "--klamm-sweep", "--klamm-sweep-seconds=0.2")
+    told = run(tests, "--klamm-sweep", "--klamm-sweep-timeout=0.01", expected=FAILED)
+    assert "The sweep: NOT FINISHED" in told, "the last run has passed by itself"

@@ -5,7 +5,7 @@ import pytest
 from klamm.common.faults.fault import TEST_PRODUCER
 from klamm.common.faults.recorded import RecordedRequest
 from klamm.sweep.report import fault_line
-from klamm.sweep.trials import LATE_MS, Aim, Aiming, Scope, Trial, planned
+from klamm.sweep.trials import LATE_MS, Aim, Aiming, Scope, Trial, is_chosen, planned
 
 
 def sent(
@@ -30,7 +30,7 @@ BILLING = [*INPUT, BILL, COMMIT, BILL, COMMIT]
 
 
 def trials_of(requests: list[RecordedRequest], scope: Scope | None = None) -> list[Trial]:
-    return planned(requests, requests, scope or Scope())[0]
+    return planned(requests, requests, scope or Scope())
 
 
 def lines(requests: list[RecordedRequest], scope: Scope | None = None) -> list[str]:
@@ -42,33 +42,49 @@ def test_each_kind_of_fault_is_tried_once_before_any_is_tried_twice() -> None:
     kinds = [(one.fault.api, one.fault.then, one.fault.when, one.fault.times) for one in trials]
     first_round = len(set(kinds))
     assert len(set(kinds[:first_round])) == first_round < len(kinds)
-    assert [trial.what for trial in trials[:9]] == [
-        "the response to the 1st Produce for bills is lost",
+
+
+@pytest.mark.parametrize("batches", [1, 2, 5])
+def test_the_default_list_does_not_depend_on_the_number_of_requests(batches: int) -> None:
+    trials = trials_of([*INPUT, *batches * [BILL, COMMIT]], Scope(True, has_applications=True))
+    assert [trial.what for trial in trials if is_chosen(trial, (), is_all=False)] == [
         "the 1st Produce for bills gets TOPIC_AUTHORIZATION_FAILED",
-        "the group rebalances after the 1st Fetch for orders",
-        "the application is killed before the 1st Produce for bills",
-        "logs begin at a large offset, have gaps, and end with a transaction marker",
         "a tombstone comes before the 1st Produce for orders",
-        "the application gets SIGTERM after the 1st Fetch for orders",
         "the consumer is expelled before the 1st OffsetCommit for billing and orders",
-        "the application is killed after the 1st OffsetCommit for billing and orders",
+        "the group rebalances after the 1st Fetch for orders",
+        "the application gets SIGTERM after the 1st Fetch for orders",
+        "the application is killed before the 1st Produce for bills",
+        "a value that cannot be decoded comes before the 1st Produce for orders",
+        "the records of the 1st Produce for orders have a header without a value",
+        "logs begin at a large offset, have gaps, and end with transaction markers",
+        "the response to the 1st Produce for bills is lost",
+        "the application is killed after the 1st Fetch for orders",
     ]
+
+
+@pytest.mark.parametrize(("is_all", "count"), [(False, 2), (True, 4)])
+def test_faults_are_chosen_by_name(is_all: bool, count: int) -> None:
+    trials = trials_of([ORDER, ORDER])
+    assert sum(is_chosen(one, ["NOT_ENOUGH_REPLICAS"], is_all=is_all) for one in trials) == count
+
+
+def test_an_application_without_a_group_is_killed() -> None:
+    assert "application killed" in "".join(lines([ORDER], Scope(has_applications=True)))
 
 
 @pytest.mark.parametrize(
     ("requests", "scope", "absent"),
     [
         (BILLING, Scope(), ["application", "broker killed"]),
-        ([ORDER], Scope(has_applications=True), ["application", "rebalance", "tombstone", "log"]),
+        ([ORDER], Scope(has_applications=True), ["rebalance", "tombstone", "log"]),
         (
-            [request for request in INPUT if request.api != "JoinGroup"],
+            [request for request in BILLING if request.api != "JoinGroup"],
             Scope(has_applications=True),
-            ["application", "rebalance", "expelled"],
+            ["rebalance", "expelled"],
         ),
-        (BILLING, Scope(only=["Fetch", "tombstone"]), ["Commit", "lost", "null header"]),
     ],
 )
-def test_only_faults_that_can_happen_and_are_wanted(
+def test_only_faults_that_can_happen(
     requests: list[RecordedRequest], scope: Scope, absent: list[str]
 ) -> None:
     found = lines(requests, scope)
@@ -76,15 +92,13 @@ def test_only_faults_that_can_happen_and_are_wanted(
     assert [word for word in absent if word in "".join(found)] == []
 
 
-def test_the_records_with_which_a_test_feeds_the_code_come_last() -> None:
-    requests = [sent("Produce", "feeder", topic="orders", partition=0), *BILLING[1:]]
-    feeding = [trial.feeds_code for trial in trials_of(requests)]
-    assert feeding == sorted(feeding)
-    assert {one.fault.client_id for one in trials_of(requests) if one.feeds_code} <= {
-        None,
-        "feeder",
-    }
-    assert any(feeding)
+def test_the_records_with_which_a_test_feeds_the_code_are_not_refused() -> None:
+    feeding = sent("Produce", "feeder", topic="orders", partition=0)
+    refused = 'kafka.fault("Produce", topic="orders", then="TOPIC_AUTHORIZATION_FAILED")'
+    assert refused.replace("orders", "bills") in lines([feeding, *BILLING[1:]])
+    assert refused not in lines([feeding, *BILLING[1:]])
+    # Here it is the application that writes, and the test that reads.
+    assert "AUTHORIZATION" in "".join(lines([feeding, *INPUT[1:]], Scope(has_applications=True)))
 
 
 def test_one_of_several_partitions_comes_late() -> None:
@@ -128,8 +142,7 @@ def test_names_that_are_new_in_each_run_are_matched_by_their_order() -> None:
             for name in ("orders", "bills", "orders")
         ]
 
-    trials, differing = planned(run("7f3a"), run("b2"), Scope())
-    assert differing == []
+    trials = planned(run("7f3a"), run("b2"), Scope())
     assert [
         (trial.what, trial.fault.after, trial.fault.topic)
         for trial in trials
@@ -141,21 +154,17 @@ def test_names_that_are_new_in_each_run_are_matched_by_their_order() -> None:
     ]
 
 
-def test_what_differs_from_run_to_run_is_told_and_not_tried() -> None:
-    trials, differing = planned([ORDER, ORDER, COMMIT], [ORDER], Scope())
+def test_what_differs_from_run_to_run_is_not_tried() -> None:
+    trials = planned([ORDER, ORDER, COMMIT], [ORDER], Scope())
     assert {trial.fault.after for trial in trials} == {0}
     assert {trial.fault.api for trial in trials} == {"Produce"}
-    assert differing == [
-        "Produce for orders, 1 or 2 times",
-        "OffsetCommit for billing and orders, 0 or 1 times",
-    ]
 
 
 def test_headings_are_short() -> None:
     def run(suffix: str) -> list[RecordedRequest]:
         return [sent("OffsetCommit", group=200 * "g", topic=f"{200 * 't'}-{suffix}")]
 
-    trials, _ = planned(run("7f3a"), run("b2"), Scope())
+    trials = planned(run("7f3a"), run("b2"), Scope())
     assert max(len(trial.what) for trial in trials) < 140
 
 
@@ -168,7 +177,7 @@ def generated(suffix: str) -> list[RecordedRequest]:
 
 
 def test_names_without_a_lasting_part_are_described() -> None:
-    trials, _ = planned(generated("a"), generated("b"), Scope())
+    trials = planned(generated("a"), generated("b"), Scope())
     assert {
         "the response to the 1st Produce for the output topic is lost",
         "the response to the 1st OffsetCommit for the group and the input topic is lost",
@@ -177,7 +186,7 @@ def test_names_without_a_lasting_part_are_described() -> None:
 
 @pytest.mark.parametrize("batches", [1, 2, 3])
 def test_a_topic_with_a_new_name_is_hit_however_other_topics_are_batched(batches: int) -> None:
-    trial = planned(generated("a"), generated("b"), Scope())[0][0]
+    trial = planned(generated("a"), generated("b"), Scope())[0]
     assert (trial.fault.after, trial.aim) == (2, Aim(topic=1, after=0))
     aiming = Aiming(Aim(topic=1, after=0))
     topics = [*batches * ["c1"], "c2", "c1", "c2"]
@@ -189,4 +198,4 @@ def test_a_request_for_two_new_topics_is_tried_once() -> None:
         places = ({"topic": f"orders-{suffix}"}, {"topic": f"bills-{suffix}"})
         return [RecordedRequest("CreateTopics", "shop", places, is_done=True)]
 
-    assert len(planned(run("a"), run("b"), Scope())[0]) == 1
+    assert len(planned(run("a"), run("b"), Scope())) == 1

@@ -1,0 +1,63 @@
+"""Reads the file of accepted findings. It has a line for each, as the report prints it:
+
+# Nobody writes tombstones to this topic.
+test_shop.py::test_orders | crashed | a tombstone comes before the 1st Produce for orders
+"""
+
+import re
+from pathlib import Path
+from typing import NamedTuple
+
+FILE = "klamm-accepted.txt"
+"""The default name, in pytest's root directory or in the working directory of `klamm sweep`."""
+
+BYTES_MAX = 1024 * 1024
+HARMS = ("crashed", "lost", "stuck", "invented", "duplicates", "failed")
+
+
+class Accepted(NamedTuple):
+    """A finding that does not fail a sweep."""
+
+    test: str
+    harm: str
+    what: str
+    """The fault; see `Trial.what`."""
+
+    def __str__(self) -> str:
+        return " | ".join(self)
+
+    def is_about(self, what: str) -> bool:
+        """Whether this is about a fault. The number of the request does not matter: which one shows
+        a bug first depends on how the client has batched its records."""
+        first, second = (re.sub(r"\bthe \d+(st|nd|rd|th) ", "", one) for one in (self.what, what))
+        return first == second
+
+
+def read_accepted(named: Path | None, directory: Path) -> list[Accepted]:
+    """The findings in the file that the user has named, or else in the directory's FILE, if any.
+
+    Raises:
+        ValueError: The file cannot be read. The message names it, and the line.
+    """
+    path, found = named or directory / FILE, []
+    try:
+        with path.open("rb") as file:
+            data = file.read(BYTES_MAX + 1)
+    except OSError as error:
+        if named is None and isinstance(error, FileNotFoundError):
+            return []
+        raise ValueError(f"{path}: {error.strerror}") from None
+    if len(data) > BYTES_MAX:
+        raise ValueError(f"{path}: can have at most {BYTES_MAX:,} bytes")
+    for number, raw in enumerate(data.splitlines(), start=1):
+        try:
+            line = raw.decode("utf-8-sig").strip()
+        except UnicodeDecodeError:
+            raise ValueError(f"{path}, line {number}: is not UTF-8") from None
+        if line and not line.startswith("#"):
+            parts = re.fullmatch(rf"(.+) \| ({'|'.join(HARMS)}) \| (.+)", line)
+            if parts is None:
+                form = f"TEST | HARM | FAULT, with one of {', '.join(HARMS)} as HARM"
+                raise ValueError(f"{path}, line {number}: must be {form}")
+            found.append(Accepted(*parts.groups()))
+    return found
