@@ -226,7 +226,12 @@ class RecordFaults(Faults):
 class Successors(RecordFaults):
     """Topics are created again, and brokers killed soon after that."""
 
-    KINDS = ("create_again", "create_again", "end", "end", "restart", "restart", "move")
+    KINDS = ("create_again", "create_unseen", "end", "restart", "restart", "move", "move")
+
+    def _create_unseen(self) -> None:
+        """A broker is killed before it learns that the topic was created again."""
+        self._create_again()
+        self._end()
 
 
 class Disks(Faults):

@@ -251,7 +251,10 @@ class Leases(Outages):
         broker = self._any_broker()
         self._reset(broker, at_broker=False, at_controller=True)
         self.world.network.cuts.update((controller, broker.id) for controller in CONTROLLERS)
-        await asyncio.sleep(2)
+        await asyncio.sleep(3)
+        partition = broker.replicas and broker.replicas.partition(TOPIC, BROKERS.index(broker.id))
+        assert partition
+        assert partition.may_be_replaced, "it does not send its clients elsewhere"
 
     async def _depose(self) -> None:
         """The other controllers see the connections of the active one's machine reset, and elect

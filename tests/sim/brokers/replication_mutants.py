@@ -136,7 +136,7 @@ def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
     return lambda: [(owner, name, value)]
 
 
-RECORDS, DISKS, POWER, LEADERS, LONELY = "records", "disks", "power", "leaders", "lonely"
+RECORDS, DISKS, POWER, LEADERS = "records", "disks", "power", "leaders"
 DECAY = "decay"
 
 MUTANTS = (
@@ -264,6 +264,6 @@ MUTANTS = (
             (Partition, "_may_be_replaced", lambda self, state: False),
             (ReplicaManager, "in_session", lambda self: True),
         ],
-        LONELY,
+        "leases",
     ),
 )
