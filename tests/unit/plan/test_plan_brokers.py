@@ -177,6 +177,14 @@ def test_an_unregistered_broker_can_register_again_and_lead_partitions_that_only
     assert standing(view) == ((1,), 1)
 
 
+def test_a_broker_that_was_unregistered_is_not_eligible_when_it_registers_again() -> None:
+    """Its last epoch was forgotten, so it might have come with an old copy of its disk."""
+    view = with_topic(cluster(), ((1, 2), (1,), 1))
+    view = replayed(view, brokers.unregister(view, NodeId(1)).records)
+    view = replayed(view, register(view, asked(broker=1, directory=91), alive=False).records)
+    assert partition(view, 0).elr == ()
+
+
 def test_an_unfenced_broker_leads_partitions_without_leader() -> None:
     view = with_topic(cluster(), ((1, 2), (1,), 1), ((2, 1), (2, 1), 2))
     view = replayed(view, brokers.fence(view, nodes(1)).records)
