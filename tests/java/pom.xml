@@ -1,4 +1,4 @@
-<!-- Jars of Apache Kafka for the tests with its own clients: `make kafka-jars`. -->
+<!-- Jars of Apache Kafka for the tests with its own clients and controller: `make kafka-jars`. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>klamm</groupId>
@@ -14,6 +14,11 @@
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>kafka-tools</artifactId>
+      <version>4.4.0</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.kafka</groupId>
+      <artifactId>kafka_2.13</artifactId>
       <version>4.4.0</version>
     </dependency>
     <dependency>

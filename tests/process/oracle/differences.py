@@ -1,0 +1,85 @@
+"""Recognises the differences that docs/reference/kafka-apis.md lists, each by its name there."""
+
+from collections.abc import Callable
+from itertools import takewhile
+
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_NODE
+from tests.process.oracle.histories import Difference, Partition
+
+
+def _pairs(found: Difference) -> list[tuple[Partition, Partition]]:
+    """Klamm's and Kafka's states of the partitions that differ; empty if anything else differs."""
+    ours, theirs = found.klamm, found.kafka
+    if ours.code != theirs.code or len(ours.partitions) != len(theirs.partitions):
+        return []
+    return [
+        pair for pair in zip(ours.partitions, theirs.partitions, strict=True) if pair[0] != pair[1]
+    ]
+
+
+def _each(found: Difference, kind: str, holds: Callable[[Partition, Partition], bool]) -> bool:
+    pairs = _pairs(found)
+    return found.event.kind == kind and bool(pairs) and all(holds(*pair) for pair in pairs)
+
+
+def _removed_replica(found: Difference) -> bool:
+    def holds(ours: Partition, theirs: Partition) -> bool:
+        added = set(ours.replicas) - set(found.before[found.event.partition].replicas)
+        return theirs.leader in added or ours == theirs._replace(eligible=theirs.eligible - added)
+
+    return _each(found, "reassign", holds)
+
+
+def _only_klamm_elects(found: Difference) -> bool:
+    pairs = _pairs(found)
+    return bool(pairs) and all(theirs.leader == NO_NODE != ours.leader for ours, theirs in pairs)
+
+
+def _numbers(found: Difference, kind: str) -> list[int]:
+    """The numbers of all events of this kind since the topic was created."""
+    since = takewhile(lambda event: event.kind != "delete and create", reversed(found.events))
+    return [event.number for event in since if event.kind == kind][::-1]
+
+
+def _min_insync(found: Difference) -> bool:
+    kind = "set min.insync.replicas"
+    if found.event.kind == "unfence":  # Kafka has forgotten the last known leader.
+        return bool(_numbers(found, kind)) and _only_klamm_elects(found)
+    return _each(found, kind, lambda ours, theirs: ours._replace(eligible=set()) == theirs)
+
+
+def _unclean(found: Difference) -> bool:
+    set_to = _numbers(found, "set unclean.leader.election.enable")
+    return bool(set_to) and set_to[-1] > 1 and _only_klamm_elects(found)
+
+
+def _new_target(found: Difference) -> bool:
+    if found.klamm.code != found.kafka.code:
+        return found.event.kind == "cancel" and found.event.partition in found.retargeted
+    pairs = enumerate(zip(found.klamm.partitions, found.kafka.partitions, strict=True))
+    return all(number in found.retargeted for number, (ours, theirs) in pairs if ours != theirs)
+
+
+def _cancel_offline(found: Difference) -> bool:
+    return found.event.kind == "cancel" and not found.before[found.event.partition].isr
+
+
+def _added_partition(found: Difference) -> bool:
+    is_refused = ErrorCode.INVALID_REPLICA_ASSIGNMENT in (found.klamm.code, found.kafka.code)
+    return found.event.kind == "add a partition" and is_refused and found.before[0].moves
+
+
+KNOWN: dict[str, Callable[[Difference], bool]] = {
+    "a removed replica": _removed_replica,
+    "a new `min.insync.replicas`": _min_insync,
+    "unclean elections are enabled": _unclean,
+    "a reassignment is cancelled while the partition is offline": _cancel_offline,
+    "a partition is added during a reassignment": _added_partition,
+    "a reassignment gets a new target": _new_target,
+}
+
+
+def name_of(found: Difference) -> str | None:
+    """The name of a known difference; None if it is not known."""
+    return next((name for name, is_this in KNOWN.items() if is_this(found)), None)
