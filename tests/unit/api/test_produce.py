@@ -34,7 +34,7 @@ from klamm.common.protocol.messages.produce import (
     ProduceResponse,
     TopicProduceData,
 )
-from tests.deadline import wait_until
+from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.api.worlds import (
     EPOCHS,
     ME,
@@ -59,7 +59,7 @@ def replicas(tmp_path: Path) -> Replicas:
 
 
 def request(
-    *records: memoryview | bytes, acks: int = -1, topic: str = TOPIC, timeout_ms: int = 1_000
+    *records: memoryview | bytes, acks: int = -1, topic: str = TOPIC, timeout_ms: int = DEADLINE_MS
 ) -> ProduceRequest:
     data = [PartitionProduceData(index=at, records=data) for at, data in enumerate(records)]
     return ProduceRequest(

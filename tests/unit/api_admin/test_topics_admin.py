@@ -2,6 +2,7 @@
 result."""
 
 import asyncio
+from dataclasses import replace
 from uuid import UUID
 
 import pytest
@@ -28,6 +29,7 @@ from klamm.common.protocol.messages.create_topics import (
 )
 from klamm.common.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 from klamm.common.rpc.status import BadRequestError
+from tests.deadline import DEADLINE_MS
 from tests.unit.api_admin.asking import ask, versions
 from tests.unit.api_admin.one_broker import OneBroker
 
@@ -47,7 +49,9 @@ def topic(name: str, partitions: int = 2, replicas: int = 1, **keys: str | None)
 
 
 def creation(*topics: CreatableTopic, validate_only: bool = False) -> CreateTopicsRequest:
-    return CreateTopicsRequest(topics=list(topics), timeout_ms=500, validate_only=validate_only)
+    return CreateTopicsRequest(
+        topics=list(topics), timeout_ms=DEADLINE_MS, validate_only=validate_only
+    )
 
 
 @pytest.mark.parametrize("version", versions(CREATE))
@@ -72,7 +76,7 @@ async def test_the_request_to_the_controllers_names_the_client(one: OneBroker) -
     (request,) = one.controllers.asked
     assert request.principal == "User:ANONYMOUS"
     assert request.request_id == "test at 127.0.0.1"
-    assert 0 < request.timeout_ms <= 500
+    assert 0 < request.timeout_ms <= DEADLINE_MS
 
 
 async def test_invalid_topics_do_not_affect_valid_ones(one: OneBroker) -> None:
@@ -133,9 +137,11 @@ async def test_errors_say_whether_the_topic_may_exist(
     one: OneBroker, failure: KlammError, code: ErrorCode, says: str
 ) -> None:
     one.controllers.failure = failure
-    (created,) = (await ask(one, CREATE, creation(topic("orders")))).topics
+    # After an indefinite error, the broker tries again until the request's timeout.
+    create, delete = creation(topic("orders")), by_name("orders")
+    (created,) = (await ask(one, CREATE, replace(create, timeout_ms=200))).topics
     assert (created.error_code, says in created.error_message) == (code, True)
-    (deleted,) = (await ask(one, DELETE, by_name("orders"))).responses
+    (deleted,) = (await ask(one, DELETE, replace(delete, timeout_ms=200))).responses
     assert (deleted.error_code, says in deleted.error_message) == (code, True)
 
 
@@ -150,7 +156,7 @@ async def test_a_change_is_repeated_at_the_next_active_controller(one: OneBroker
     assert old.error_code == ErrorCode.TOPIC_ALREADY_EXISTS
     one.controllers.lost = 1
     more = CreatePartitionsRequest(
-        topics=[CreatePartitionsTopic(name="orders", count=3)], timeout_ms=500
+        topics=[CreatePartitionsTopic(name="orders", count=3)], timeout_ms=DEADLINE_MS
     )
     (grown,) = (await ask(one, ApiKey.CREATE_PARTITIONS, more)).results
     assert grown.error_code == ErrorCode.NONE
@@ -180,7 +186,7 @@ def by_name(*names: str) -> DeleteTopicsRequest:
     return DeleteTopicsRequest(
         topics=[DeleteTopicState(name=name) for name in names],
         topic_names=list(names),
-        timeout_ms=500,
+        timeout_ms=DEADLINE_MS,
     )
 
 

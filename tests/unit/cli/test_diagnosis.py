@@ -20,6 +20,7 @@ from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.metadata import MetadataResponse
 from klamm.v1 import records_pb2 as records
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse
+from tests.deadline import DEADLINE_S
 from tests.unit.cli.fake_controllers import FakeControllers
 from tests.unit.listener.live import listening
 
@@ -212,7 +213,10 @@ def test_no_controller_is_added_to_a_quorum_without_a_leader(
 
 
 @pytest.mark.slow
-async def test_an_address_without_a_server_is_reported_at_once() -> None:
+async def test_an_address_without_a_server_is_reported_at_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("klamm.admin.reachable.TIMEOUT_S", DEADLINE_S)
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))  # The port is reserved, but without a server.
         port = taken.getsockname()[1]

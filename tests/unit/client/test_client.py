@@ -25,7 +25,7 @@ from klamm.common.rpc.status import BadRequestError, HintedNotControllerError
 from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.controller_pb2 import AllocateProducerIdsRequest, SessionRequest
 from klamm.v1.metadata_pb2 import DescribeClusterRequest
-from tests.deadline import DEADLINE_MS, wait_until
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.client.fakes import FakeController, Leadership, three_controllers
 
 World = tuple[Leadership, dict[int, FakeController], ControllerClient]
@@ -37,6 +37,14 @@ async def world() -> AsyncIterator[World]:
         client = ControllerClient([controller.address for controller in controllers.values()])
         yield quorum, controllers, client
         await client.close()
+
+
+async def learn_all(client: ControllerClient) -> None:
+    """Refresh until the client knows the ids of three controllers. A refresh may time out."""
+    known = client.controllers
+    async with asyncio.timeout(DEADLINE_S):
+        while {known.id_of(address) for address in known.addresses} != {1, 2, 3}:
+            await known.refresh()
 
 
 async def test_a_change_is_sent_only_to_the_leader(world: World) -> None:
@@ -66,7 +74,7 @@ async def test_controllers_added_later_are_used_when_the_leader_dies(world: Worl
     await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
     assert client.controllers.addresses == (controllers[1].address,)
     quorum.controllers.update({NodeId(node): address for node, address in later.items()})
-    await client.controllers.refresh()
+    await learn_all(client)
     await controllers[1].server.stop(grace_ms=0)
     await client.controllers.refresh()  # This fails, but does no harm.
     quorum.elect(3)
@@ -86,7 +94,11 @@ async def test_the_number_of_known_addresses_is_limited(world: World) -> None:
     assert addresses[-1] == f"127.0.0.1:{3 * NODES_MAX - 1}"
 
 
-async def test_the_leader_named_in_a_refusal_is_used(world: World) -> None:
+async def test_the_leader_named_in_a_refusal_is_used(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # After a slow call, the client would ask the others, too.
+    monkeypatch.setattr("klamm.common.controller_client.controllers.SLOW_CALL_MS", DEADLINE_MS)
     quorum, controllers, client = world
     quorum.elect(1)
     await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
@@ -112,7 +124,7 @@ async def test_a_late_refusal_does_not_lead_back_to_a_deposed_leader(world: Worl
 
 async def test_a_late_result_of_a_search_does_not_replace_a_later_leader(world: World) -> None:
     quorum, _, client = world
-    await client.controllers.refresh()
+    await learn_all(client)
     search = asyncio.create_task(client.controllers.find(DEADLINE_MS))
     await asyncio.sleep(0)
     client.controllers.learn_leader(NodeId(3), Epoch(2))

@@ -18,7 +18,7 @@ from klamm.container.membership import Request, Response, State
 from klamm.container.plan import Connect, ZooKeeper
 from klamm.container.zookeeper_client import ask, find_cluster, send, watch_cluster
 from klamm.container.zookeeper_server import ZooKeeperServer
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_MS, DEADLINE_S
 
 HOST = "127.0.0.1"
 NEW = Request(starts=True, needs_id=True)
@@ -148,8 +148,12 @@ async def test_three_begin_one_cluster_and_only_together(servers: Callable[[int]
     async with AsyncExitStack() as stack:
         for index in (0, 1):
             await stack.enter_async_context(three.running(index))
-        with pytest.raises(StartError, match=f"No cluster has begun.*start {HOST} too"):
-            await find_cluster(connect_to(three.ports[1]), "/data", 500)
+        for timeout_ms in (500, 5_000, DEADLINE_MS):  # Until it has had a response.
+            with pytest.raises(StartError) as refused:
+                await find_cluster(connect_to(three.ports[1]), "/data", timeout_ms)
+            if "Nothing answers" not in str(refused.value):
+                break
+        refused.match(f"No cluster has begun.*start {HOST} too")
         await stack.enter_async_context(three.running(2))
         found = await asyncio.gather(*(three.find(index=index % 3) for index in range(6)))
     assert len({cluster_of(response) for response in found}) == 1

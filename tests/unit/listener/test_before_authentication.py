@@ -104,12 +104,12 @@ async def test_connections_without_authentication_are_closed_after_some_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Authenticated connections stay open."""
-    monkeypatch.setattr(listeners, "AUTHENTICATE_S_MAX", 0.2)
     monkeypatch.setattr(listeners, "SWEEP_INTERVAL_MS_MAX", 10)
     async with OneBroker(tmp_path, **KEYS).serving() as broker:
         port = broker.listeners.ports["SASL_PLAINTEXT"]
         alice, nobody = [await RawClient.connect(port) for _ in range(2)]
         assert await log_in(alice, b"secret") == 0
+        monkeypatch.setattr(listeners, "AUTHENTICATE_S_MAX", 0.2)
         assert await nobody.is_closed()
         assert (await alice.ask(ApiKey.METADATA, 9, MetadataRequest(topics=[]))).brokers
         await alice.close()

@@ -28,7 +28,7 @@ from klamm.common.protocol.messages.share_acknowledge import (
 from klamm.common.protocol.messages.share_fetch import FetchPartition, FetchTopic, ShareFetchRequest
 from klamm.common.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
 from klamm.v1 import admin_pb2 as pb
-from tests.deadline import DEADLINE_S, wait_until
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.api_admin.one_broker import OneBroker, RawClient
 
 ACCEPT, RELEASE, REJECT = 1, 2, 3
@@ -59,7 +59,7 @@ class Member:
             "group_id": "g",
             "member_id": self.member_id,
             "share_session_epoch": epoch,
-            "max_wait_ms": 500,
+            "max_wait_ms": DEADLINE_MS,
             "min_bytes": 1,
             "max_records": 500,
             "batch_size": 500,
