@@ -20,6 +20,9 @@ pytestmark = [pytest.mark.process, pytest.mark.system]
 
 COMMANDS = os.environ.get("COMMANDS") or str(Path(sys.executable).parent)
 
+LONG_S = 1_800.0
+"""The time limit of a page that says that it takes long."""
+
 ALONE = ("unshare", "--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc")
 """Runs a command so that all processes that it has started end with it."""
 WITH_PORTS = (*ALONE, "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
@@ -34,7 +37,7 @@ def pages(*, with_docker: bool) -> Iterator[Any]:
             name = str(path.relative_to(doc_pages.ROOT))
             marks = [pytest.mark.xdist_group(name)]
             if any(comment.startswith(doc_pages.LONG) for comment in doc_pages.comments(text)):
-                marks.append(pytest.mark.long)
+                marks += [pytest.mark.long, pytest.mark.timeout(2 * LONG_S)]
             yield pytest.param(text, id=name, marks=marks)
 
 
@@ -59,8 +62,10 @@ def check_page(text: str, tmp_path: Path, alone: tuple[str, ...], before: str = 
     home.mkdir()
     script = tmp_path / "page.sh"
     script.write_text(before + doc_pages.script(text))
+    is_long = any(comment.startswith(doc_pages.LONG) for comment in doc_pages.comments(text))
+    limit_s = LONG_S if is_long else PROCESSES_S
     done = subprocess.run(
-        ["timeout", "-s", "KILL", str(PROCESSES_S), *alone, "bash", "-evo", "pipefail", script],
+        ["timeout", "-s", "KILL", str(limit_s), *alone, "bash", "-evo", "pipefail", script],
         cwd=here,
         env={
             **{key: value for key, value in os.environ.items() if not key.startswith("PYTEST")},

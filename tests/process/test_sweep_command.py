@@ -182,7 +182,7 @@ def test_an_interruption_while_the_cluster_starts_is_quiet(tmp_path: Path) -> No
 def test_an_interruption_leaves_no_process(tmp_path: Path, number: signal.Signals) -> None:
     os.mkfifo(tmp_path / "child")
     with subprocess.Popen(
-        [*SWEEP, "--", *HANGS],
+        [*SWEEP, "--brokers", "1", "--", *HANGS],
         cwd=tmp_path,
         env={**os.environ, "TMPDIR": str(tmp_path)},
         stdout=subprocess.PIPE,

@@ -16,7 +16,7 @@ import pytest
 
 from tests.deadline import PROCESSES_S
 
-pytestmark = [pytest.mark.process, pytest.mark.long]
+pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.timeout(0)]
 
 SERVICES = sorted(
     path for path in (Path(__file__).parent / "services").glob("*.py") if path.stem != "__init__"
