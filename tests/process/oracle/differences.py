@@ -51,7 +51,17 @@ def _min_insync(found: Difference) -> bool:
 
 def _unclean(found: Difference) -> bool:
     set_to = _numbers(found, "set unclean.leader.election.enable")
-    return bool(set_to) and set_to[-1] > 1 and _only_klamm_elects(found)
+    has_failed = (
+        found.event.kind == "reassign" and found.kafka.code == ErrorCode.UNKNOWN_SERVER_ERROR
+    )
+    return bool(set_to) and set_to[-1] > 1 and (has_failed or _only_klamm_elects(found))
+
+
+def _completed(found: Difference) -> bool:
+    kind = found.event.kind
+    return kind.startswith("set ") and _each(
+        found, kind, lambda ours, theirs: theirs.moves and not ours.moves
+    )
 
 
 def _new_target(found: Difference) -> bool:
@@ -61,8 +71,11 @@ def _new_target(found: Difference) -> bool:
     return all(number in found.retargeted for number, (ours, theirs) in pairs if ours != theirs)
 
 
-def _cancel_offline(found: Difference) -> bool:
-    return found.event.kind == "cancel" and not found.before[found.event.partition].isr
+def _cancel(found: Difference) -> bool:
+    if found.event.kind != "cancel":
+        return False
+    number = found.event.partition
+    return found.before[number].isr.isdisjoint(found.kafka.partitions[number].isr)
 
 
 def _added_partition(found: Difference) -> bool:
@@ -74,8 +87,9 @@ KNOWN: dict[str, Callable[[Difference], bool]] = {
     "a removed replica": _removed_replica,
     "a new `min.insync.replicas`": _min_insync,
     "unclean elections are enabled": _unclean,
-    "a reassignment is cancelled while the partition is offline": _cancel_offline,
+    "a reassignment is cancelled while no old replica is in sync": _cancel,
     "a partition is added during a reassignment": _added_partition,
+    "a reassignment could end, and a config changes": _completed,
     "a reassignment gets a new target": _new_target,
 }
 

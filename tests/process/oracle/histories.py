@@ -111,6 +111,12 @@ class Side:
                 for broker_id in tuple(self._unfenced):
                     await self._node.heartbeat(self._brokers[broker_id])
 
+    def close(self) -> None:
+        """End the brokers' sessions: a connection to Klamm can have only so many streams."""
+        for broker in self._brokers.values():
+            if broker.stream is not None:
+                broker.stream.cancel()
+
     async def partitions(self) -> list[Partition]:
         self._described = await self._node.describe(self._topic, self._marker)
         asked = {
@@ -129,6 +135,10 @@ class Side:
             )
             for each in sorted(self._described.partitions, key=lambda each: each.partition_index)
         ]
+
+    @property
+    def has_eligible(self) -> bool:
+        return any(each.eligible_leader_replicas for each in self._described.partitions)
 
     async def outcome(self, event: Event) -> Outcome:
         code = await self._to_broker(event) or await self._to_topic(event)
@@ -266,6 +276,8 @@ async def run(klamm: Node, kafka: Node, seed: int, done: Counter[str]) -> Differ
         difference = await _compare(sides, rng, seed, ids, done)
         for session in sessions:
             session.cancel()
+    for side in sides:
+        side.close()
     return difference
 
 
@@ -286,6 +298,8 @@ async def _compare(
         )
         if not _is_possible(event, now, stopped):
             continue
+        if kind == "delete and create" and any(side.has_eligible for side in sides):
+            continue  # Kafka 4.4 may keep the topic in an index, and fail at a later registration.
         if kind in ("stop", "unregister"):
             stopped.add(event.broker)
         elif kind.startswith("restart"):
