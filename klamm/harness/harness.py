@@ -6,7 +6,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Coroutine, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from klamm.cluster import credentials
@@ -146,12 +146,17 @@ def loop_in_thread() -> Iterator[asyncio.AbstractEventLoop]:
     try:
         yield loop
     finally:
+        # Ctrl-C can leave a lock of a future held, which blocks the loop for good. The nodes then
+        # end with this process.
         try:
-            asyncio.run_coroutine_threadsafe(_wait_for_cancelled_tasks(), loop).result()
+            waiting = asyncio.run_coroutine_threadsafe(_wait_for_cancelled_tasks(), loop)
+            with suppress(TimeoutError):
+                waiting.result(TIMEOUT_S)
         finally:
             loop.call_soon_threadsafe(loop.stop)
-            thread.join()
-            loop.close()
+            thread.join(TIMEOUT_S)
+            if not thread.is_alive():
+                loop.close()
 
 
 async def _wait_for_cancelled_tasks() -> None:
