@@ -66,7 +66,8 @@ def _completed(found: Difference) -> bool:
 
 def _new_target(found: Difference) -> bool:
     if found.klamm.code != found.kafka.code:
-        return found.event.kind == "cancel" and found.event.partition in found.retargeted
+        may_end_it = found.event.kind in ("cancel", "expand", "shrink")
+        return may_end_it and found.event.partition in found.retargeted
     pairs = enumerate(zip(found.klamm.partitions, found.kafka.partitions, strict=True))
     return all(number in found.retargeted for number, (ours, theirs) in pairs if ours != theirs)
 
