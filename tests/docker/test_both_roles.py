@@ -4,7 +4,6 @@ With `-s`, each test prints for how long `acks=all` was stopped: the times in th
 Skipped if there is no Docker engine.
 """
 
-import subprocess
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -74,5 +73,5 @@ def test_the_container_of_the_active_controller_is_replaced(
 
 
 def has_pings(name: str) -> bool:
-    logs = subprocess.run(["docker", "logs", name], capture_output=True, text=True, check=True)
-    return logs.stderr.count("pings began") - logs.stderr.count("pings ended") >= 5
+    log = docker("logs", name)
+    return log.count("pings began") - log.count("pings ended") >= 5
