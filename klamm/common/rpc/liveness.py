@@ -31,8 +31,8 @@ RETRY_MS = 1_000
 """The pause after an attempt to connect has failed or taken too long."""
 
 HEARTBEAT_INTERVAL_MS = 200
-"""The interval of a broker's heartbeats while the active controller pings it, or it wants a
-lease."""
+"""The interval of a broker's heartbeats, unless it has Kafka's timing and wants no lease. Also
+without pings, since the controller may see them end later than the broker does."""
 
 LEASE_MS = 400
 """The duration of a broker's lease, in which it acknowledges `acks=1` without its followers."""

@@ -14,7 +14,8 @@ if TYPE_CHECKING:
     from tests.sim.brokers.world import BrokersWorld
 
 INTERVAL_S = 2.0
-"""`broker.heartbeat.interval.ms`."""
+"""The interval of heartbeats without pings or a lease, as with Kafka's timing. Real brokers with
+fast failover send more, so this is the harder case for the detector."""
 SILENCE_S = 4.0
 """A broker gives up its stream of heartbeats after this time without a response."""
 RECONNECT_S = 0.03, 0.08

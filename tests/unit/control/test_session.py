@@ -17,7 +17,7 @@ from klamm.common.ids import DirectoryId, NodeId, Offset
 from klamm.common.metadata.codec import features_from_proto
 from klamm.common.metadata.features import supported
 from tests.clock import FakeClock
-from tests.deadline import DEADLINE_MS, DEADLINE_S
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.client.fakes import FakeController, Leadership, three_controllers
 
 ME = NodeId(7)
@@ -219,6 +219,16 @@ async def test_a_broker_asks_for_a_lease_when_it_needs_one_and_reports_getting_i
         assert (world.session.use_lease(), world.on_lease.call_count) == (False, 0)
         world.session.on_applied(Offset(1_000))
         assert (world.session.use_lease(), world.on_lease.call_count) == (True, 1)
+
+
+async def test_heartbeats_are_frequent_without_pings_too() -> None:
+    """The controller may see the pings end later, and then fences a broker that is silent."""
+    async with started(replace(TIMES, heartbeat_interval_ms=10 * DEADLINE_MS)) as world:
+        await world.serve()
+        heartbeats = world.controllers[1].heartbeats
+        count = len(heartbeats) + 3
+        await wait_until(lambda: len(heartbeats) >= count)
+        assert not any(heartbeat.is_pinged for heartbeat in heartbeats)
 
 
 async def test_stopping_waits_for_the_controllers_permission() -> None:
