@@ -29,9 +29,9 @@ from rich.progress import Progress
 from benchmarks.etcd import EtcdCluster, available
 from benchmarks.figures import Figure, figure, show
 from benchmarks.writes import PARTITIONS, TOPIC, WRITE_DEADLINE_S, prepare, write
-from klamm.cluster.cluster import LocalCluster
-from klamm.cluster.layout import controller_name
 from klamm.common.controller_client.client import ControllerClient
+from klamm.local_cluster.processes.cluster import LocalCluster
+from klamm.local_cluster.processes.layout import controller_name
 from klamm.v1 import metadata_pb2
 
 SETTLE_DEADLINE_S = 30.0

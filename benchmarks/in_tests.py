@@ -23,7 +23,7 @@ from uuid import uuid4
 from confluent_kafka import Consumer, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from klamm.cluster import cluster_file
+from klamm.local_cluster.processes import cluster_file
 from klamm.testing import Cluster
 
 ROUNDS = 2

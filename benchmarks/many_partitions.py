@@ -22,8 +22,8 @@ from pathlib import Path
 
 from confluent_kafka import KafkaError, Message, Producer
 
-from klamm.cluster.cluster import LocalCluster
 from klamm.common.controller_client.client import ControllerClient
+from klamm.local_cluster.processes.cluster import LocalCluster
 from klamm.v1 import admin_pb2, metadata_pb2
 
 TOPICS_AT_ONCE = 200

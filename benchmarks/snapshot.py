@@ -24,8 +24,6 @@ from benchmarks.figures import Figure, figure, show
 from controller.quorum.control_records import build_snapshot_footer, build_snapshot_header
 from controller.raft.voters import Voter, VoterSet
 from controller.recovery.inspection import read_meta
-from klamm.cluster.cluster import LocalCluster
-from klamm.cluster.layout import controller_name
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import KlammError
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
@@ -42,6 +40,8 @@ from klamm.common.metadata.image import (
 from klamm.common.metadata.records import Endpoint
 from klamm.common.metadata.snapshot_batches import image_batches
 from klamm.common.persistent_map import Map
+from klamm.local_cluster.processes.cluster import LocalCluster
+from klamm.local_cluster.processes.layout import controller_name
 from klamm.v1 import admin_pb2, metadata_pb2, records_pb2
 
 START_S = 120.0

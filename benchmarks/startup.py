@@ -23,7 +23,7 @@ from rich.progress import Progress
 
 from benchmarks.etcd import EtcdCluster, available, resident_bytes
 from benchmarks.figures import Figure, figure, show
-from klamm.cluster.cluster import LocalCluster
+from klamm.local_cluster.processes.cluster import LocalCluster
 
 TOPIC = "first"
 WRITE_DEADLINE_S = 30.0

@@ -20,7 +20,7 @@ from uuid import uuid4
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from klamm.admin.kafka_client import CoordinatorType, KafkaClient
+from klamm.admin_client.kafka_client import CoordinatorType, KafkaClient
 from klamm.common.config.security import PLAIN_TEXT
 
 ROUNDS = 3

@@ -28,8 +28,8 @@ from rich.progress import Progress
 
 from benchmarks.figures import Figure, figure, show
 from benchmarks.writes import WRITE_DEADLINE_S, prepare, write
-from klamm.cluster.cluster import LocalCluster
 from klamm.common.controller_client.client import ControllerClient
+from klamm.local_cluster.processes.cluster import LocalCluster
 from klamm.v1 import admin_pb2
 
 GOAL = "≤ 50 ms"

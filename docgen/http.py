@@ -4,11 +4,11 @@ from typing import Any, cast
 
 from fastapi import FastAPI
 
-from klamm.admin.controllers import Controllers
-from klamm.harness.harness import Harness
+from klamm.admin_client.controllers import Controllers
 from klamm.http import rest
 from klamm.http.cluster_api import cluster_routes
 from klamm.http.history_api import history_routes
+from klamm.local_cluster.harness import Harness
 
 _HEAD = """\
 # The HTTP API

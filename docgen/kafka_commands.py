@@ -6,7 +6,7 @@ from contextlib import suppress
 from importlib.metadata import EntryPoint, entry_points
 from unittest.mock import patch
 
-from klamm.tools.options import KAFKA_VERSION
+from klamm.kafka_cli.options import KAFKA_VERSION
 
 _HEAD = f"""\
 # Kafka's commands
@@ -41,7 +41,7 @@ clients, with the defaults of these clients, and warn of those that librdkafka l
 
 [`klamm`](command-line.md) has the commands that Kafka lacks.
 
-This page is generated from `klamm/tools` by `make docs`.
+This page is generated from `klamm/kafka_cli` by `make docs`.
 """
 
 _SHARED = {
@@ -59,7 +59,7 @@ def reference_markdown() -> str:
     tools = [
         entry
         for entry in entry_points(group="console_scripts")
-        if entry.value.startswith("klamm.tools.")
+        if entry.value.startswith("klamm.kafka_cli.")
     ]
     return "\n".join([_HEAD, *map(_section, sorted(tools, key=lambda entry: entry.name))])
 

@@ -25,7 +25,7 @@ Every method has a timeout, and can raise the following errors. Klamm's own erro
 - `UnreachableError`: No controller or no broker responds.
 - `TimeoutError`: A node does not do in time what it was asked to do.
 
-This page is generated from `klamm/testing` and `klamm/harness` by `make docs`.
+This page is generated from `klamm/testing` and `klamm/local_cluster` by `make docs`.
 """
 
 _CLASSES = {"": Cluster, "fault": RequestFault, "application": Application}

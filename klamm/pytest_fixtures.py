@@ -169,7 +169,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         return
     report = outcome.get_result()
     if report.when == "call" and report.failed and CLUSTER in item.stash:
-        from klamm.sweep.cluster import examine_data
+        from klamm.sweep.watch import examine_data
 
         cluster, began_s = item.stash[CLUSTER], item.stash[BEGAN_S]
         if lines := examine_data(cluster):
@@ -199,7 +199,7 @@ def _note(item: pytest.Item, cluster: "Cluster") -> None:
 
 
 def _close_applications(cluster: "Cluster", kept: Collection[object]) -> None:
-    from klamm.harness.applications import close_all_but
+    from klamm.local_cluster.applications import close_all_but
 
     if cluster.harness.applications:
         cluster.harness.run(close_all_but(cluster.harness, kept))
@@ -269,7 +269,7 @@ def _port(config: pytest.Config) -> int:
 
 def _start_cluster(pytest_config: pytest.Config, **asked: Any) -> "Cluster":
     from klamm.common.errors import StartError
-    from klamm.sweep.cluster import notice_reads
+    from klamm.sweep.watch import notice_reads
     from klamm.testing import Cluster
 
     if unknown := set(asked) - {*SIZES, "config", "topics", "secure"}:

@@ -5,7 +5,7 @@ Pure.
 
     view             the committed metadata, and the pending metadata on which decisions are based
     brokers          registers, fences, unfences and unregisters brokers; controlled shutdown
-    election         elects partition leaders; changes ISRs when brokers fail or return
+    partition_leaders  elects partition leaders; changes ISRs when brokers fail or return
     leaders          elections on request; balances leaders over brokers
     isr              AlterPartition
     losses           replicas that have lost committed records

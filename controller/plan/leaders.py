@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import NamedTuple
 
-from controller.plan import election
+from controller.plan import partition_leaders
 from controller.plan.decision import Decision
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
@@ -46,8 +46,8 @@ def elect(
         asked: (topic, partition); None: all partitions, with results only for those that needed an
             election.
     """
-    active = election.active_brokers(view)
-    changes = election.Changes(view)
+    active = partition_leaders.active_brokers(view)
+    changes = partition_leaders.Changes(view)
     results: list[ElectionResult] = []
     for name, number in _all(view) if asked is None else dict.fromkeys(asked):
         topic = view.image.topics.named(name)
@@ -69,7 +69,7 @@ def elect(
         rules = changes.rules(topic.topic_id)
         if kind is ElectionType.UNCLEAN:
             rules = rules._replace(unclean=True)
-        update = election.Update(partition.isr)
+        update = partition_leaders.Update(partition.isr)
         change = changes.add(topic.topic_id, partition, update, may_lead.__contains__, rules)
         assert change is not None, "the leader changes"
         assert change.leader is not None, "the leader changes"
@@ -85,7 +85,7 @@ def balance(view: View, percentage: int) -> Decision[int]:
         percentage: `leader.imbalance.per.broker.percentage`. Nothing is done for a broker as long
             as others lead no more than this share of the partitions for which it is preferred.
     """
-    active = election.active_brokers(view)
+    active = partition_leaders.active_brokers(view)
     own: Counter[NodeId] = Counter()
     elsewhere: dict[NodeId, list[tuple[str, int]]] = {}
     for topic in view.image.topics:

@@ -9,7 +9,7 @@ A reassignment is completed by whatever change makes the ISR large enough: see `
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from controller.plan import election
+from controller.plan import partition_leaders
 from controller.plan.assignment import Assignment, excluding
 from controller.plan.decision import Decision
 from controller.plan.topics import check_replicas
@@ -42,8 +42,8 @@ def alter(
     Args:
         may_change_factor: A partition may get more or fewer replicas than it has (KIP-860).
     """
-    active = election.active_brokers(view)
-    changes = election.Changes(view)
+    active = partition_leaders.active_brokers(view)
+    changes = partition_leaders.Changes(view)
     results: list[ReassignmentResult] = []
     seen: set[tuple[str, int]] = set()
     for name, number, replicas in asked:
@@ -71,7 +71,7 @@ def alter(
         except ApiError as error:
             results.append(ReassignmentResult(name, number, error.code, error.message))
             continue
-        update = election.Update(isr, assignment=assignment)
+        update = partition_leaders.Update(isr, assignment=assignment)
         changes.add(topic.topic_id, partition, update, active.__contains__)
         results.append(ReassignmentResult(name, number))
     return Decision(changes.records(), tuple(results))

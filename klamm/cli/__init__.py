@@ -7,7 +7,7 @@
         ├─ metadata   dump, backup, restore        │
         ├─ history    events, why                  ╯
         ├─ records    produce, consume             ╮
-        ├─ reassign   plans with `moves`           ┴─▶ klamm.admin ─▶ Kafka's protocol
+        ├─ reassign   plans with `moves`           ┴─▶ klamm.admin_client ─▶ Kafka's protocol
         ├─ console    serves klamm.http
         ├─ sweep      runs klamm.sweep with a command
         ├─ config     reference
@@ -17,9 +17,10 @@
     network      interfaces for network access, which tests replace
     diagnosis    explains why the controllers do not respond
     log_files    reads the metadata log from a node's files
+    backup       `klamm metadata backup`
     output       prints tables, JSON and messages
 
-Tasks that Kafka's own commands do just as easily have no `klamm` command: see klamm.tools.
+Tasks that Kafka's own commands do just as easily have no `klamm` command: see klamm.kafka_cli.
 
 Results go to standard output, as a table or JSON. Messages go to standard error. Exit status: 0
 success, 1 failure, 2 wrong usage, 3 the cluster cannot be reached. Commands import their modules
@@ -36,7 +37,7 @@ def main() -> None:
     collect_rarely()
     try:
         if sys.argv[1:2] in (["up"], ["tour"]):
-            from klamm.cluster.fork_server import fork_server
+            from klamm.local_cluster.processes.fork_server import fork_server
 
             fork_server.prepare()  # It takes as long as the other imports, at the same time.
         from klamm.cli import app

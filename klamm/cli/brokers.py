@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from klamm.admin.controllers import Controllers, all_pages
+from klamm.admin_client.controllers import Controllers, all_pages
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption

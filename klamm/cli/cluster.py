@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from klamm.admin.controllers import Controllers
+from klamm.admin_client.controllers import Controllers
 from klamm.cli import output, target
 from klamm.cli.brokers import broker_json
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import DirOption, Output, OutputOption, key_values
-from klamm.cluster import cluster_file, state
-from klamm.cluster.layout import BROKERS_MAX, CONTROLLERS_MAX
 from klamm.common.errors import KlammError, UnreachableError
+from klamm.local_cluster.processes import cluster_file, state
+from klamm.local_cluster.processes.layout import BROKERS_MAX, CONTROLLERS_MAX
 
 if TYPE_CHECKING:
-    from klamm.harness.lifecycle import ServeHttp
+    from klamm.local_cluster.lifecycle import ServeHttp
 
 NODE_COMMANDS = {
     "kill": "Kill a node, as `kill -9` does.",
@@ -149,7 +149,7 @@ def up(
     klamm up --controllers 5 --brokers 4 --base-port 0
     klamm up --detach --dir /tmp/one && klamm status && klamm down
     """
-    from klamm.harness import lifecycle
+    from klamm.local_cluster import lifecycle
 
     where = (directory or state.default_directory(secure=secure)).absolute()
     request = lifecycle.Request(
@@ -189,7 +189,7 @@ def down(directory: DirOption = None) -> None:
     klamm down
     klamm down --dir /tmp/one
     """
-    from klamm.harness import lifecycle
+    from klamm.local_cluster import lifecycle
 
     where = target.find_to_change(directory)
     if lifecycle.stop(where):
@@ -200,7 +200,7 @@ def down(directory: DirOption = None) -> None:
 
 def _node_command(command: str) -> Callable[[str, Path | None], None]:
     def run(node: NodeArgument, directory: DirOption = None) -> None:
-        from klamm.harness import lifecycle
+        from klamm.local_cluster import lifecycle
 
         where = target.find_to_change(directory)
         row = cluster_file.read(where).node(node)

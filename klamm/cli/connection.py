@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import typer
 
-from klamm.admin.controllers import Controllers
+from klamm.admin_client.controllers import Controllers
 from klamm.cli import target
 from klamm.cli.network import Network, network_of
 from klamm.cli.options import (
@@ -22,7 +22,7 @@ from klamm.cli.options import (
 from klamm.common.config.security import LinkSecurity
 
 if TYPE_CHECKING:
-    from klamm.admin.kafka_client import KafkaClient
+    from klamm.admin_client.kafka_client import KafkaClient
 
 Answer = TypeVar("Answer")
 
@@ -72,7 +72,7 @@ class Connection:
         """Send requests of Kafka's protocol. Raises the errors of `kafka` and `KafkaClient.run`."""
         settings = self.kafka()
 
-        from klamm.admin.kafka_client import KafkaClient
+        from klamm.admin_client.kafka_client import KafkaClient
 
         return KafkaClient.run(*settings, work)
 

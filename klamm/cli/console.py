@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from klamm.admin.controllers import Controllers
+from klamm.admin_client.controllers import Controllers
 from klamm.cli import target
 from klamm.cli.network import network_of
 from klamm.cli.options import (
@@ -14,7 +14,7 @@ from klamm.cli.options import (
     DirOption,
     TimeoutOption,
 )
-from klamm.cluster import cluster_file
+from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:  # These imports take a second.
     from pathlib import Path
@@ -72,8 +72,8 @@ def _routes(directory: "Path | None") -> "APIRouter":
     """Routes for the nodes of a local cluster, which another process runs."""
     from fastapi import APIRouter
 
-    from klamm.harness import lifecycle
     from klamm.http.cluster_api import node_routes
+    from klamm.local_cluster import lifecycle
 
     if directory is None:
         return APIRouter()

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from klamm.cli.network import Network
-from klamm.cluster import cluster_file
 from klamm.common.errors import CommandError, KlammError, UnreachableError
+from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
     from klamm.v1 import metadata_pb2 as pb

@@ -8,14 +8,14 @@ from typing import Annotated
 import typer
 
 from klamm import documentation
-from klamm.admin import history
-from klamm.admin.controllers import Controllers
-from klamm.admin.history import Decision, Fact, History
-from klamm.admin.reasons import FAILOVER
+from klamm.admin_client import history
+from klamm.admin_client.controllers import Controllers
+from klamm.admin_client.history import Decision, Fact, History
+from klamm.admin_client.reasons import FAILOVER
 from klamm.cli import output, target
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
-from klamm.cluster import cluster_file
+from klamm.local_cluster.processes import cluster_file
 
 DURATION = re.compile(r"([0-9]{1,5})([smhd])", re.ASCII)
 UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}

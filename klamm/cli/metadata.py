@@ -6,12 +6,12 @@ from typing import Annotated, Any
 
 import typer
 
-from klamm.admin.controllers import Controllers, all_pages
-from klamm.cli import output, target
+from klamm.admin_client.controllers import Controllers, all_pages
+from klamm.cli import backup, output, target
 from klamm.cli.brokers import broker_json
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
-from klamm.cli.quorum import backup, recover
+from klamm.cli.quorum import recover
 from klamm.common.ids import Offset
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="The cluster's metadata.")

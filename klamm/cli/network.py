@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from klamm.admin.controllers import Controllers
+from klamm.admin_client.controllers import Controllers
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
     from klamm.common.config.security import LinkSecurity
@@ -67,19 +67,19 @@ def _connect(security: "LinkSecurity", addresses: Sequence[str]) -> Controllers:
 
 
 async def _check_listening(addresses: Sequence[str]) -> None:
-    from klamm.admin.reachable import check_listening
+    from klamm.admin_client.reachable import check_listening
 
     await check_listening(addresses)
 
 
 async def _check_controllers(addresses: Sequence[str]) -> None:
-    from klamm.admin.reachable import check_controllers
+    from klamm.admin_client.reachable import check_controllers
 
     await check_controllers(addresses)
 
 
 async def _check_access(security: "LinkSecurity", addresses: Sequence[str]) -> None:
-    from klamm.admin.reachable import check_access
+    from klamm.admin_client.reachable import check_access
 
     await check_access(security, addresses)
 
@@ -87,6 +87,6 @@ async def _check_access(security: "LinkSecurity", addresses: Sequence[str]) -> N
 def _find_controllers(
     security: "LinkSecurity", bootstrap_servers: str, timeout_s: float
 ) -> Sequence[str]:
-    from klamm.admin.reachable import controllers_of
+    from klamm.admin_client.reachable import controllers_of
 
     return controllers_of(bootstrap_servers, timeout_s, security)

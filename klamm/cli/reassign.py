@@ -15,7 +15,7 @@ from klamm.common.errors import ApiError, CommandError
 from klamm.common.ids import TopicPartition
 
 if TYPE_CHECKING:
-    from klamm.admin.kafka_client import KafkaClient
+    from klamm.admin_client.kafka_client import KafkaClient
 
 POLL_S = 0.1, 1.0
 """The pauses between checks of the progress: the first one, and the longest one."""
@@ -153,7 +153,7 @@ def _named(text: str) -> tuple[str, int | None]:
 
 async def _describe(client: "KafkaClient") -> tuple[list[Row], list[Broker]]:
     """All partitions, and the brokers that are available."""
-    from klamm.admin import reassignments
+    from klamm.admin_client import reassignments
 
     # Before the partitions: if a reassignment ends between both requests, they have its result.
     ongoing = await reassignments.ongoing(client)
@@ -240,7 +240,7 @@ def _begin(connection: Connection, moves: Sequence[Move]) -> None:
     Raises:
         CommandError: One was refused; others may have started.
     """
-    from klamm.admin import reassignments
+    from klamm.admin_client import reassignments
 
     wanted = {
         TopicPartition(partition.topic, partition.number): replicas or None

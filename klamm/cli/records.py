@@ -60,14 +60,14 @@ def produce(
     _check_word("--compression", compression, ("none", "gzip", "snappy", "lz4", "zstd"))
     servers, _, security = connection.kafka()
 
-    from klamm.admin import kafka
-    from klamm.admin.librdkafka import producer_settings_of
+    from klamm.admin_client import producer_consumer
+    from klamm.admin_client.librdkafka import producer_settings_of
 
     timeout_ms = str(connection.timeout_ms)
     properties = {"acks": acks, "compression.type": compression, "delivery.timeout.ms": timeout_ms}
-    config = kafka.client_config(servers, security, **producer_settings_of(properties))
+    config = producer_consumer.client_config(servers, security, **producer_settings_of(properties))
     lines = _records(sys.stdin.buffer, key_separator)
-    produced = kafka.produce(config, topic, lines, partition, connection.timeout_s + 1)
+    produced = producer_consumer.produce(config, topic, lines, partition, connection.timeout_s + 1)
     if format_ is Output.JSON:
         counts = {"acknowledged": produced.acknowledged, "failed": produced.failed}
         output.write_json({"topic": topic, **counts})
@@ -118,10 +118,10 @@ def consume(
         raise typer.BadParameter("--partition and --group exclude each other")
     servers, _, security = connection.kafka()
 
-    from klamm.admin import kafka
+    from klamm.admin_client import producer_consumer
 
-    messages = kafka.consume(
-        kafka.client_config(servers, security),
+    messages = producer_consumer.consume(
+        producer_consumer.client_config(servers, security),
         topic,
         partition,
         from_beginning=from_beginning,

@@ -18,13 +18,13 @@ from typing import TypeVar
 
 import typer
 
-from klamm.admin.controllers import Controllers
+from klamm.admin_client.controllers import Controllers
 from klamm.cli import diagnosis
 from klamm.cli.network import Network
-from klamm.cluster import cluster_file, credentials, state
 from klamm.common.config.listeners import format_address, parse_bootstrap_servers
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import CommandError, HandshakeError, UnreachableError
+from klamm.local_cluster.processes import cluster_file, credentials, state
 
 Answer = TypeVar("Answer")
 

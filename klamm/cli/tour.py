@@ -37,7 +37,7 @@ def tour(
     klamm tour --no-tour
     """
     from klamm.cli.tour_script import Tour
-    from klamm.harness import lifecycle
+    from klamm.local_cluster import lifecycle
 
     where = directory or Path(tempfile.mkdtemp(prefix="klamm-tour-"))
     request = lifecycle.Request(directory=where.absolute(), base_port=base_port)

@@ -15,18 +15,18 @@ from confluent_kafka.admin import (
 )
 from rich.console import Console
 
-from klamm.admin import kafka
+from klamm.admin_client import producer_consumer
 from klamm.cli import output
 from klamm.cli.tour_traffic import GROUP, MEMBERS, Traffic
-from klamm.cluster import state
-from klamm.cluster.cluster import LocalCluster
-from klamm.cluster.layout import controller_name
 from klamm.common.clock import SystemClock
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import CommandError
-from klamm.harness import lifecycle, nodes, status
-from klamm.harness.harness import Harness
-from klamm.harness.supervisor import Supervisor
+from klamm.local_cluster import lifecycle, nodes, status
+from klamm.local_cluster.harness import Harness
+from klamm.local_cluster.processes import state
+from klamm.local_cluster.processes.cluster import LocalCluster
+from klamm.local_cluster.processes.layout import controller_name
+from klamm.local_cluster.supervisor import Supervisor
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import records_pb2 as records
@@ -116,14 +116,14 @@ class Tour:
             await controllers.close()
 
     async def _create_topic(self, bootstrap_servers: str) -> None:
-        client = AdminClient(kafka.client_config(bootstrap_servers))
+        client = AdminClient(producer_consumer.client_config(bootstrap_servers))
         topic = NewTopic(TOPIC, PARTITIONS, REPLICATION_FACTOR, config={"min.insync.replicas": "2"})
         began_ms = self._clock.monotonic_ms()
         try:
             made = client.create_topics([topic], operation_timeout=10)[TOPIC]
             await asyncio.wrap_future(made)
         except KafkaException as error:
-            raise kafka.failure(error.args[0]) from error
+            raise producer_consumer.failure(error.args[0]) from error
         self._say(
             f"Topic {TOPIC}: {PARTITIONS} partitions, {REPLICATION_FACTOR} replicas, "
             f"min.insync.replicas=2; created in {self._clock.monotonic_ms() - began_ms} ms."

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
 
-from klamm.admin.kafka import Producer, client_config
+from klamm.admin_client.producer_consumer import Producer, client_config
 from klamm.common.clock import Clock
 
 GROUP = "klamm-tour"

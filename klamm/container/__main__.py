@@ -65,7 +65,7 @@ def _run(name: str, argv: Sequence[str]) -> int:
             )
         case _:
             chosen = plan.plan(parse_arguments(argv), environment, machine)
-    if isinstance(chosen, plan.LocalCluster):
+    if isinstance(chosen, plan.RunKlammUp):
         os.execvp(chosen.command[0], chosen.command)  # noqa: S606
     settings = resolve(from_environment(environment), Problems())
     log_format, level = settings.text("klamm.log.format"), settings.text("klamm.log.level")

@@ -56,7 +56,7 @@ async def _zookeeper_ready(connect: str, timeout_s: float) -> None:
 
 
 async def _kafka_ready(servers: str, file: Path | None, expected: int, timeout_s: float) -> None:
-    from klamm.admin.kafka_client import KafkaClient
+    from klamm.admin_client.kafka_client import KafkaClient
 
     async def wait(client: KafkaClient) -> None:
         while (found := len(await client.brokers())) < expected:

@@ -124,7 +124,13 @@ def _format(node: Node) -> None:
     """Run `kafka-storage format` with STORAGE_FORMAT_ARGS. Raises: StartError."""
     keys = {given.key: given.text for given in node.settings}
     lines = (f"{key}={text}\n" for key, text in keys.items() if _FORMAT_KEYS.fullmatch(key))
-    tool = (sys.executable, "-P", "-c", "from klamm.tools.storage import main; main()", "format")
+    tool = (
+        sys.executable,
+        "-P",
+        "-c",
+        "from klamm.kafka_cli.storage import main; main()",
+        "format",
+    )
     own = ("--config=/dev/stdin", f"--cluster-id={keys['cluster.id']}", "--ignore-formatted")
     try:
         subprocess.run(  # noqa: S603 - the container's owner has written the arguments

@@ -1,6 +1,6 @@
 """Decides what a container runs. Pure: all it knows of the container comes from a `Machine`.
 
-    KLAMM_BROKERS                     LocalCluster: several nodes in this container
+    KLAMM_BROKERS                     RunKlammUp: several nodes in this container
     process.roles                     Node with these roles
     zookeeper.connect                 Node: a broker, which asks there for its cluster
     variables or data of ZooKeeper    ZooKeeper: a controller in its place
@@ -72,7 +72,7 @@ _COMMANDS = ("HOSTNAME_COMMAND", "PORT_COMMAND", "BROKER_ID_COMMAND", "RACK_COMM
 
 
 @dataclass(frozen=True, slots=True)
-class LocalCluster:
+class RunKlammUp:
     command: tuple[str, ...]
 
 
@@ -114,7 +114,7 @@ class Undecided:
     zookeeper: ZooKeeper
 
 
-Plan = LocalCluster | Node | ZooKeeper | Undecided
+Plan = RunKlammUp | Node | ZooKeeper | Undecided
 
 
 def plan(arguments: Arguments, environment: Mapping[str, str], machine: Machine) -> Plan:
@@ -189,7 +189,7 @@ def node_environment(environment: Mapping[str, str], settings: tuple[Given, ...]
     return others | {variable_of_key(given.key): given.text for given in settings}
 
 
-def _local_cluster(environment: Mapping[str, str]) -> LocalCluster:
+def _local_cluster(environment: Mapping[str, str]) -> RunKlammUp:
     options = {
         "dir": f"{environment.get('KAFKA_LOG_DIRS') or OWN_VOLUME}/cluster",
         "base-port": str(listeners.CLIENT_PORT),
@@ -202,7 +202,7 @@ def _local_cluster(environment: Mapping[str, str]) -> LocalCluster:
             raise StartError(f"{name} has {options[option]!r}: write a number, such as 3.")
     if environment.get("KLAMM_HTTP_TOKEN"):
         options["http-listen"] = "0.0.0.0:9099"
-    return LocalCluster(("klamm", "up", *(f"--{name}={text}" for name, text in options.items())))
+    return RunKlammUp(("klamm", "up", *(f"--{name}={text}" for name, text in options.items())))
 
 
 def _read(

@@ -4,7 +4,7 @@
     curl -X POST localhost:9099/api/faults -H 'content-type: application/json' \
          -d '{"api": "Produce", "topic": "orders", "then": "response lost"}'
 
-The routes call operations of `klamm.harness`, which run in the cluster's event loop.
+The routes call operations of `klamm.local_cluster`, which run in the cluster's event loop.
 """
 
 import asyncio
@@ -19,13 +19,13 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from klamm.common.errors import CommandError, KlammError
 from klamm.common.faults.fault import Fault, check_known
-from klamm.harness import faults, groups, nodes, status
-from klamm.harness.faults import AsyncRequestFault, Reconnect
-from klamm.harness.harness import TIMEOUT_S, Harness
-from klamm.harness.reset import reset
-from klamm.harness.timeline import timeline
 from klamm.http.consumer_api import consumer_routes
 from klamm.http.paths import GroupId
+from klamm.local_cluster import faults, groups, nodes, status
+from klamm.local_cluster.faults import AsyncRequestFault, Reconnect
+from klamm.local_cluster.harness import TIMEOUT_S, Harness
+from klamm.local_cluster.reset import reset
+from klamm.local_cluster.timeline import timeline
 
 WAIT_S_MAX = 300.0
 

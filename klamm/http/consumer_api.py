@@ -13,11 +13,11 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, HTTPException, Path
 from pydantic import BaseModel, ConfigDict
 
-from klamm.cluster.application import ApplicationProcess
 from klamm.common.errors import CommandError, StartError
-from klamm.harness import groups
-from klamm.harness.harness import Harness
 from klamm.http.paths import GroupId
+from klamm.local_cluster import groups
+from klamm.local_cluster.harness import Harness
+from klamm.local_cluster.processes.application import ApplicationProcess
 
 
 class ApplicationState(BaseModel):

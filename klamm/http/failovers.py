@@ -14,8 +14,8 @@ from enum import StrEnum
 from itertools import groupby
 from typing import NamedTuple
 
-from klamm.admin.changes import LEADER, STATE, Key, NodeEvent
-from klamm.admin.history import QUORUM, Decision
+from klamm.admin_client.changes import LEADER, STATE, Key, NodeEvent
+from klamm.admin_client.history import QUORUM, Decision
 
 GAP_MS = 3_000
 """A mark that comes later than this after the previous mark begins a new failover."""

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
-from klamm.admin.changes import INTERNAL
+from klamm.admin_client.changes import INTERNAL
 from klamm.v1 import metadata_pb2 as pb
 
 PARTITIONS_MAX = 2_000

@@ -1,4 +1,5 @@
-"""What has happened, and why the metadata is as it is, over HTTP: see `klamm.admin.history`."""
+"""What has happened, and why the metadata is as it is, over HTTP: see
+`klamm.admin_client.history`."""
 
 from collections import deque
 from functools import partial
@@ -6,11 +7,11 @@ from pathlib import Path
 
 from fastapi import APIRouter, HTTPException
 
-from klamm.admin import history
-from klamm.admin.controllers import Controllers
-from klamm.cluster import cluster_file
+from klamm.admin_client import history
+from klamm.admin_client.controllers import Controllers
 from klamm.common.errors import ApiError
 from klamm.http.cluster_api import Model
+from klamm.local_cluster.processes import cluster_file
 
 TIMEOUT_MS = 10_000
 """How long to wait for a controller."""

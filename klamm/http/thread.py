@@ -9,8 +9,8 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from klamm.harness.harness import Harness
 from klamm.http.listening import HttpListener
+from klamm.local_cluster.harness import Harness
 
 STOP_S = 2.0
 """The time for open requests at the end. Some may wait for the cluster."""

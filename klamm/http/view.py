@@ -9,18 +9,18 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from klamm.admin import history
-from klamm.admin.controllers import Controllers
-from klamm.cluster import cluster_file
+from klamm.admin_client import history
+from klamm.admin_client.controllers import Controllers
 from klamm.common.config.security import LinkSecurity
 from klamm.common.errors import ApiError, KlammError
 from klamm.common.faults.fault import OBSERVER
 from klamm.http import failovers, grid
 from klamm.http.rest.cluster import Brokers
+from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
-    from klamm.admin.groups import Group
-    from klamm.admin.kafka_client import KafkaClient
+    from klamm.admin_client.groups import Group
+    from klamm.admin_client.kafka_client import KafkaClient
     from klamm.v1 import metadata_pb2 as pb
 
 TIMEOUT_MS = 2_000
@@ -178,7 +178,7 @@ class View:
             await asyncio.sleep(UPDATE_INTERVAL_S)
 
     async def _update_groups(self) -> None:
-        from klamm.admin.kafka_client import KafkaClient
+        from klamm.admin_client.kafka_client import KafkaClient
 
         while True:
             with suppress(KlammError):
@@ -193,7 +193,7 @@ class View:
 
 
 async def _lags(client: "KafkaClient") -> list[Json]:
-    from klamm.admin import groups, share_groups
+    from klamm.admin_client import groups, share_groups
 
     found = []
     for listed in (await groups.list_groups(client))[:GROUPS_MAX]:
@@ -212,7 +212,7 @@ async def _lags(client: "KafkaClient") -> list[Json]:
 
 def _group(group: "Group", kind: str, lag: int) -> Json:
     """`kind`: the name of the collection over REST."""
-    from klamm.admin import groups
+    from klamm.admin_client import groups
 
     return {
         "group": group.name,

@@ -11,7 +11,7 @@ accepted   the file of accepted findings
 report     what was found, as text
 verdict    what went wrong with the data of a failed test, in words
 evidence   reads a cluster's logs for the verdict
-cluster    records a cluster's requests, injects the fault, and examines the data
+watch      records a cluster's requests, injects the fault, and examines the data
 item       runs a test of pytest with a fault
 plugin     options and hooks of pytest; fixture_names: how they find a test's cluster
 command    runs a command with a fault: `klamm sweep`

@@ -12,16 +12,16 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import IO, NamedTuple
 
 from klamm.common.faults.fault import Fault
-from klamm.harness import applications
 from klamm.http.listening import listen
 from klamm.http.thread import serving
-from klamm.sweep import cluster, errors
-from klamm.sweep.cluster import OUTPUT_CHARACTERS_MAX, Watch
+from klamm.local_cluster import applications
+from klamm.sweep import errors
 from klamm.sweep.judgement import described
 from klamm.sweep.report import Report
 from klamm.sweep.runs import Difference, Run
 from klamm.sweep.search import Attempt, Settings, search
 from klamm.sweep.trials import Trial
+from klamm.sweep.watch import OUTPUT_CHARACTERS_MAX, Watch, notice_reads
 from klamm.testing import Cluster
 
 HTTP_VARIABLE = "KLAMM"
@@ -52,7 +52,7 @@ def running_cluster(
     """Run a cluster and its HTTP API during the block, which gets the cluster and the variables of
     `Programs`. The arguments are those of `Cluster`."""
     with ExitStack() as http, Cluster(brokers=brokers, topics=topics, base_port=base_port) as kafka:
-        cluster.notice_reads(kafka)
+        notice_reads(kafka)
         address = http.enter_context(serving(listen(), kafka.harness)).rstrip("/")
         yield kafka, {**applications.servers_variables(kafka.harness), HTTP_VARIABLE: address}
 

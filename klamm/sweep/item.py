@@ -18,11 +18,11 @@ import pytest
 from _pytest.runner import runtestprotocol
 
 from klamm.sweep import errors
-from klamm.sweep.cluster import OUTPUT_CHARACTERS_MAX, Leftovers, Watch
 from klamm.sweep.fixture_names import CLUSTER, WIDE
 from klamm.sweep.report import Report
 from klamm.sweep.runs import Run
 from klamm.sweep.search import Attempt, Settings, search
+from klamm.sweep.watch import OUTPUT_CHARACTERS_MAX, Leftovers, Watch
 
 POLL_S = 0.5
 """How often a signal interrupts a test, to look whether it is to be stopped."""

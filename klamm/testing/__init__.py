@@ -11,14 +11,14 @@
 With pytest, the fixture `kafka` is such a cluster, and `async_kafka` the same for coroutines: see
 `klamm.pytest_fixtures`.
 
-    cluster      `Cluster`, whose methods run the operations of `klamm.harness` and block
+    cluster      `Cluster`, whose methods run the operations of `klamm.local_cluster` and block
     faults       the result of `Cluster.fault`
     application  the result of `Cluster.application`
-    awaited      `AsyncCluster`, the same methods for coroutines
+    async_cluster  `AsyncCluster`, the same methods for coroutines
 """
 
-from klamm.harness.groups import Group, SharedRecord
-from klamm.testing.awaited import AsyncCluster
+from klamm.local_cluster.groups import Group, SharedRecord
+from klamm.testing.async_cluster import AsyncCluster
 from klamm.testing.cluster import Cluster
 
 __all__ = ["AsyncCluster", "Cluster", "Group", "SharedRecord"]

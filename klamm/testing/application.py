@@ -2,8 +2,8 @@
 
 from typing import Self
 
-from klamm.harness.applications import AsyncApplication
-from klamm.harness.harness import Harness
+from klamm.local_cluster.applications import AsyncApplication
+from klamm.local_cluster.harness import Harness
 
 
 class Application:

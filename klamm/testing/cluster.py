@@ -1,9 +1,9 @@
 """A local cluster for synchronous code.
 
-    the test's thread ──▶ Cluster ──▶ an event loop in another thread ──▶ klamm.harness
+    the test's thread ──▶ Cluster ──▶ an event loop in another thread ──▶ klamm.local_cluster
                              └──▶ confluent-kafka: produces records
 
-Most methods are operations of `klamm.harness`, and are described there.
+Most methods are operations of `klamm.local_cluster`, and are described there.
 """
 
 import asyncio
@@ -20,12 +20,10 @@ from functools import partial, update_wrapper
 from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, Self
 
-from klamm.admin.kafka import Producer
-from klamm.cluster import credentials
-from klamm.cluster.cluster import LocalCluster
+from klamm.admin_client.producer_consumer import Producer
 from klamm.common.errors import KlammError
 from klamm.common.faults.fault import TEST_PRODUCER
-from klamm.harness import (
+from klamm.local_cluster import (
     applications,
     faults,
     groups,
@@ -36,7 +34,9 @@ from klamm.harness import (
     timeline,
     topics,
 )
-from klamm.harness.harness import TIMEOUT_S, Harness, Result, loop_in_thread
+from klamm.local_cluster.harness import TIMEOUT_S, Harness, Result, loop_in_thread
+from klamm.local_cluster.processes import credentials
+from klamm.local_cluster.processes.cluster import LocalCluster
 from klamm.testing.application import Application
 from klamm.testing.faults import RequestFault
 

@@ -2,8 +2,8 @@
 
 from typing import Self
 
-from klamm.harness.faults import AsyncRequestFault
-from klamm.harness.harness import OPERATION_TIMEOUT_S, TIMEOUT_S, Harness
+from klamm.local_cluster.faults import AsyncRequestFault
+from klamm.local_cluster.harness import OPERATION_TIMEOUT_S, TIMEOUT_S, Harness
 
 
 class RequestFault:

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import pkcs12
 
-from klamm.cluster.certificate_authority import Authority
+from klamm.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import DEADLINE_S, until
 from tests.docker.test_compose import docker, has_engine, health
 

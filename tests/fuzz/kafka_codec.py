@@ -19,7 +19,7 @@ from klamm.common.protocol.errors import MalformedFrameError
 from klamm.common.protocol.header import read_request_header
 from tests.fuzz.mutation import mutate
 from tests.fuzz.target import Target
-from tests.unit.kafka.random_messages import EVERY_MESSAGE, random_message
+from tests.unit.klamm.common.protocol.random_messages import EVERY_MESSAGE, random_message
 
 
 def encode(api_key: int, version: int, direction: str, message: object) -> bytes:

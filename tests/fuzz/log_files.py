@@ -23,7 +23,7 @@ from klamm.common.log.timestamp_lookup import UnreadableRecordsError
 from tests.fuzz.growth import random_batch, with_checksums
 from tests.fuzz.target import Choice, Target
 from tests.sim.disk import SimFiles
-from tests.unit.log.logs import (
+from tests.unit.klamm.common.log.logs import (
     DIRECTORY,
     NOW_MS,
     SMALL,

@@ -39,7 +39,7 @@ from klamm.common.ids import DirectoryId, NodeId, Offset
 from klamm.v1 import quorum_pb2 as pb
 from tests.fuzz.growth import random_batches, random_message, with_checksums
 from tests.fuzz.target import Choice, Target
-from tests.unit.raft.voter import (
+from tests.unit.controller.raft.voter import (
     CANDIDATE,
     EPOCH,
     FOLLOWER,

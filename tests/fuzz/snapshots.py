@@ -24,7 +24,7 @@ from tests.fuzz.growth import header_of, random_batch, random_message, with_chec
 from tests.fuzz.metadata_records import IMAGE, random_value
 from tests.fuzz.target import Choice, Target
 from tests.sim.disk import SimFiles
-from tests.unit.raft.world import voter_set
+from tests.unit.controller.raft.world import voter_set
 
 DIRECTORY = Path("/data")
 BACKUP = DIRECTORY / "monday.klamm"

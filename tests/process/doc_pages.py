@@ -26,7 +26,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "docs" / "reference" / "command-line.md"
-"""Its blocks are examples without an order: tests/unit/cli/test_examples.py parses them."""
+"""Its blocks are examples without an order: tests/unit/klamm/cli/test_examples.py parses them."""
 PAGES = sorted(
     {ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *(ROOT / "examples").rglob("*.md")}
     - {EXAMPLES}

@@ -11,7 +11,7 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import rsa
 from jwt.algorithms import RSAAlgorithm
 
-from klamm.cluster.certificate_authority import Authority
+from klamm.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import PROCESSES_S
 from tests.process.running import free_address
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from klamm.cluster.application import RESTARTS_MAX, ApplicationProcess
 from klamm.common.errors import StartError
+from klamm.local_cluster.processes.application import RESTARTS_MAX, ApplicationProcess
 from klamm.testing import Cluster
 from tests.deadline import DEADLINE_S
 

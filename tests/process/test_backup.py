@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 from controller.recovery.epoch_bump import OFFSET_JUMP, PARTITION_EPOCHS_JUMP, bump_epochs
-from klamm.cluster.node_process import node_environment
 from klamm.common.log.files import SystemFiles
 from klamm.common.metadata.backup import read
+from klamm.local_cluster.processes.node_process import node_environment
 from tests.deadline import PROCESSES_S, until
 from tests.process.running import free_address
 from tests.process.test_members import Quorum, registered

@@ -25,7 +25,7 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.select import Select
 
-from klamm.cluster import cluster_file
+from klamm.local_cluster.processes import cluster_file
 from tests import deadline
 from tests.deadline import PROCESSES_S
 from tests.process.commands import klamm

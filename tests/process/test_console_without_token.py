@@ -10,8 +10,8 @@ from pathlib import Path
 import httpx
 import pytest
 
-from klamm.cluster import cluster_file
 from klamm.http.listening import TOKEN_VARIABLE
+from klamm.local_cluster.processes import cluster_file
 from klamm.testing import Cluster
 from tests.deadline import PROCESSES_S
 

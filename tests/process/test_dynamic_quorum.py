@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from klamm.cluster.node_process import node_environment
 from klamm.common.ids import format_uuid, random_uuid
+from klamm.local_cluster.processes.node_process import node_environment
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import kafka_command
 from tests.process.running import ask_page, free_address

@@ -12,8 +12,6 @@ import pytest
 from kafka.admin import KafkaAdminClient
 from kafka.errors import KafkaError
 
-from klamm.cluster.cluster import LocalCluster
-from klamm.cluster.layout import NodeKind
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import ApiError, StartError
 from klamm.common.metadata.features import (
@@ -21,6 +19,8 @@ from klamm.common.metadata.features import (
     METADATA_VERSION_LEVEL,
     METADATA_VERSION_MIN,
 )
+from klamm.local_cluster.processes.cluster import LocalCluster
+from klamm.local_cluster.processes.layout import NodeKind
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from tests.deadline import PROCESSES_S

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from klamm.cluster.cluster import LocalCluster
-from klamm.cluster.health import not_ready
+from klamm.local_cluster.processes.cluster import LocalCluster
+from klamm.local_cluster.processes.health import not_ready
 from tests.deadline import DEADLINE_S, PROCESSES_S
 from tests.process.running import parent_of
 

@@ -19,12 +19,12 @@ from typing import Any, Self
 import grpc.aio
 import pytest
 
-from klamm.cluster import credentials
 from klamm.common.controller_client.node_channel import Node
 from klamm.common.errors import DefiniteError
 from klamm.common.rpc.status import from_call
 from klamm.common.rpc.transport import Transport
-from klamm.harness import lifecycle
+from klamm.local_cluster import lifecycle
+from klamm.local_cluster.processes import credentials
 from klamm.v1 import metadata_pb2 as metadata
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from klamm.cluster.layout import controller_name
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import IndefiniteError, KlammError
+from klamm.local_cluster.processes.layout import controller_name
 from klamm.v1 import admin_pb2, metadata_pb2
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running

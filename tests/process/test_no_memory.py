@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from klamm.common.errors import ErrorCode, KlammError
-from klamm.harness.status import active_controller
+from klamm.local_cluster.status import active_controller
 from klamm.v1 import admin_pb2
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running, running

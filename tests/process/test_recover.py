@@ -14,7 +14,7 @@ from klamm.v1 import records_pb2
 from tests.deadline import until
 from tests.process.running import free_address
 from tests.process.test_members import CALL_MS, Quorum, _registration, registered
-from tests.unit.recovery.test_restore import ID, SOURCE, prepare
+from tests.unit.controller.recovery.test_restore import ID, SOURCE, prepare
 
 pytestmark = pytest.mark.process
 

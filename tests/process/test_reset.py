@@ -15,10 +15,8 @@ from confluent_kafka import (
 )
 from confluent_kafka.admin import AdminClient
 
-from klamm.admin import groups, transactions
-from klamm.admin.kafka_client import KafkaClient
-from klamm.cluster import cluster_file
-from klamm.cluster.credentials import client_security_in
+from klamm.admin_client import groups, transactions
+from klamm.admin_client.kafka_client import KafkaClient
 from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.log.files import SystemFiles
 from klamm.common.metadata import backup
@@ -30,6 +28,8 @@ from klamm.common.protocol.messages.incremental_alter_configs import (
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
+from klamm.local_cluster.processes import cluster_file
+from klamm.local_cluster.processes.credentials import client_security_in
 from klamm.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command, klamm

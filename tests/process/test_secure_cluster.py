@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from klamm.cli import app
-from klamm.cluster.certificate_authority import Authority, Certificate
 from klamm.common.config.client import client_security
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import ApiError, ErrorCode, HandshakeError
 from klamm.common.rpc.transport import Transport
+from klamm.local_cluster.processes.certificate_authority import Authority, Certificate
 from klamm.testing import Cluster
 from klamm.v1 import admin_pb2 as admin
 from tests.deadline import PROCESSES_S

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from klamm.cluster import cluster_file
-from klamm.tools import storage
+from klamm.kafka_cli import storage
+from klamm.local_cluster.processes import cluster_file
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
 from tests.process.running import free_address, parent_of

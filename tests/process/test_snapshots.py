@@ -8,8 +8,8 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource
 
-from klamm.admin import history
-from klamm.admin.history import History
+from klamm.admin_client import history
+from klamm.admin_client.history import History
 from tests.deadline import PROCESSES_S
 from tests.process.config_writer import KEY, begins_at, create_topics, open_writer, values
 from tests.process.running import Running, running

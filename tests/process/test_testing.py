@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import OFFSET_END, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from klamm.admin.controllers import PAGE_SIZE
+from klamm.admin_client.controllers import PAGE_SIZE
 from klamm.common.errors import ApiError, CommandError, StartError
 from klamm.testing import AsyncCluster, Cluster
 from tests.deadline import PROCESSES_S

@@ -3,7 +3,7 @@
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from klamm.sweep.cluster import examine_data
+from klamm.sweep.watch import examine_data
 from klamm.testing import Cluster
 from tests.deadline import DEADLINE_S
 
@@ -11,7 +11,7 @@ pytestmark = pytest.mark.process
 
 
 def test_the_data_tells_what_went_wrong(kafka: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("klamm.sweep.cluster.READ_S", DEADLINE_S)
+    monkeypatch.setattr("klamm.sweep.watch.READ_S", DEADLINE_S)
     kafka.create_topic("orders")
     kafka.produce("orders", "a", "b")
     consumer = Consumer(

@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from klamm.cluster.cluster import LocalCluster
-from klamm.cluster.layout import NodeKind, NodeLayout
-from klamm.cluster.node_process import python_module
 from klamm.common.errors import StartError
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.record_batch import build_batch, iter_batches
 from klamm.common.metadata.codec import encode
 from klamm.common.metadata.records import Cause, FeatureLevelRecord
+from klamm.local_cluster.processes.cluster import LocalCluster
+from klamm.local_cluster.processes.layout import NodeKind, NodeLayout
+from klamm.local_cluster.processes.node_process import python_module
 from tests.deadline import PROCESSES_S
 from tests.process import other_version
 from tests.process.namespaces.network import Unavailable, network

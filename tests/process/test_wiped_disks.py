@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.cluster.cluster import LocalCluster
+from klamm.local_cluster.processes.cluster import LocalCluster
 from tests.deadline import PROCESSES_S
 from tests.process.commands import klamm
 from tests.process.running import Running, running

@@ -8,7 +8,7 @@ from importlib import import_module
 
 import pytest
 
-from klamm.sweep.cluster import examine_data
+from klamm.sweep.watch import examine_data
 from klamm.testing import AsyncCluster, Cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.long]

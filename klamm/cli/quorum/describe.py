@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from klamm.admin.controllers import Controllers
+from klamm.admin_client.controllers import Controllers
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
-from klamm.cluster import cluster_file
 from klamm.common.config.listeners import format_address
 from klamm.common.errors import UnreachableError
+from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
     from klamm.v1 import admin_pb2 as admin

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from klamm.admin.controllers import Controllers
+from klamm.admin_client.controllers import Controllers
 from klamm.cli import target
 from klamm.cli.network import Network
-from klamm.cluster import cluster_file
-from klamm.cluster.layout import CONTROLLER_IDS_ABOVE, controller_name
 from klamm.common.errors import ApiError
+from klamm.local_cluster.processes import cluster_file
+from klamm.local_cluster.processes.layout import CONTROLLER_IDS_ABOVE, controller_name
 
 if TYPE_CHECKING:
     from klamm.v1 import admin_pb2 as admin
@@ -41,7 +41,7 @@ def add(network: Network, directory: Path, timeout_s: float, write: Write) -> No
         StartError: It does not start; nothing was changed.
         KlammError: It runs, but is not a voter yet.
     """
-    from klamm.harness import lifecycle
+    from klamm.local_cluster import lifecycle
     from klamm.v1 import admin_pb2 as admin
     from klamm.v1 import records_pb2 as records
 
@@ -64,7 +64,7 @@ def add(network: Network, directory: Path, timeout_s: float, write: Write) -> No
 
 def is_local_process(directory: Path, node_id: int) -> bool:
     """Whether the controller is a process of a local cluster that is running."""
-    from klamm.harness import lifecycle
+    from klamm.local_cluster import lifecycle
 
     ids = [controller.node_id for controller in cluster_file.read(directory).controllers]
     return node_id in ids and lifecycle.is_supervised(directory)
@@ -79,7 +79,7 @@ def remove(
         KlammError: It is still a voter, or will lose its vote soon.
         CommandError: It is not a voter any more, but could not be stopped.
     """
-    from klamm.harness import lifecycle
+    from klamm.local_cluster import lifecycle
     from klamm.v1 import admin_pb2 as admin
     from klamm.v1 import records_pb2 as records
 

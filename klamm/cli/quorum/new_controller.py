@@ -35,8 +35,8 @@ def create(
         CommandError: The directory is in use for something else, or cannot be written.
         StartError: The configuration is invalid.
     """
-    from klamm.cluster.cluster import LAYOUT_NAME
-    from klamm.cluster.cluster_file import replace_file
+    from klamm.local_cluster.processes.cluster import LAYOUT_NAME
+    from klamm.local_cluster.processes.cluster_file import replace_file
 
     path = where / PROPERTIES
     if (where / LAYOUT_NAME).exists():

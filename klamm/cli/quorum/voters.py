@@ -12,8 +12,8 @@ from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption, TimeoutOption
 from klamm.cli.quorum import local_controllers
 from klamm.cli.quorum.local_controllers import ask
-from klamm.cluster import cluster_file
 from klamm.common.config.listeners import parse_addresses
+from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
     from klamm.v1 import admin_pb2 as admin

@@ -9,5 +9,5 @@ recorded    brokers' reports to tests: requests, reads, affected writes, records
 messages    the messages between the FaultService and brokers, and their encoding
 added_time  the time that a test has added to the age of stored data
 
-The FaultService is in `klamm/cluster/fault_service.py`.
+The FaultService is in `klamm/local_cluster/processes/fault_service.py`.
 """

@@ -25,7 +25,7 @@ the header and the checksum. They decode records only if they need their content
 Integers are big-endian and signed, except `crc`.
 
 Source: https://kafka.apache.org/documentation/#recordbatch, and KIP-98 for the producer fields.
-Compared with kafka-python in tests/unit/log/.
+Compared with kafka-python in tests/unit/klamm/common/log/.
 """
 
 import struct

@@ -6,7 +6,7 @@
     cluster        the cluster of a request, the form of all responses, and errors
     topics         topics and partitions             ╮
     configs        configs of topics and brokers     │
-    groups         consumer groups                   ├─▶ klamm.admin
+    groups         consumer groups                   ├─▶ klamm.admin_client
     share_groups   share groups                      │
     records        reads and produces records        │
     version_2      produces records as version 2     ╯

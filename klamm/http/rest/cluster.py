@@ -12,7 +12,7 @@ from fastapi.responses import JSONResponse
 from fastapi.routing import APIRoute
 from pydantic import BaseModel, ConfigDict
 
-from klamm.admin.kafka_client import KafkaClient
+from klamm.admin_client.kafka_client import KafkaClient
 from klamm.common.config.security import LinkSecurity
 from klamm.common.errors import ApiError, ErrorCode, IndefiniteError, KlammError, UnreachableError
 from klamm.common.faults.fault import OBSERVER

@@ -5,8 +5,15 @@ from typing import Literal, NamedTuple
 
 from fastapi import APIRouter, Depends, HTTPException
 
-from klamm.admin import configs
-from klamm.admin.configs import Change, Config, ConfigSource, Operation, Resource, ResourceType
+from klamm.admin_client import configs
+from klamm.admin_client.configs import (
+    Change,
+    Config,
+    ConfigSource,
+    Operation,
+    Resource,
+    ResourceType,
+)
 from klamm.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute
 
 

@@ -6,8 +6,8 @@ from typing import Annotated
 from fastapi import APIRouter
 from pydantic import Field
 
-from klamm.admin import groups
-from klamm.admin.groups import Position
+from klamm.admin_client import groups
+from klamm.admin_client.groups import Position
 from klamm.http.paths import GroupId
 from klamm.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute, one_of
 

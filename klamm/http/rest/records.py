@@ -15,11 +15,11 @@ from confluent_kafka import KafkaError, KafkaException, Message
 from fastapi import APIRouter, HTTPException, Query, Request, Response
 from pydantic import Field, ValidationError, field_validator
 
-from klamm.admin import records, topics
-from klamm.admin.kafka import POLL_S, Producer, client_config, failure
-from klamm.admin.librdkafka import producer_settings_of
-from klamm.admin.offsets import Timestamp
-from klamm.admin.records import Positions, StoredRecord
+from klamm.admin_client import records, topics
+from klamm.admin_client.librdkafka import producer_settings_of
+from klamm.admin_client.offsets import Timestamp
+from klamm.admin_client.producer_consumer import POLL_S, Producer, client_config, failure
+from klamm.admin_client.records import Positions, StoredRecord
 from klamm.http.rest.cluster import (
     OF_CLUSTER,
     TIMEOUT_S,

@@ -5,9 +5,9 @@ from typing import Annotated
 from fastapi import APIRouter
 from pydantic import Field
 
-from klamm.admin import groups, offsets, share_groups
-from klamm.admin.groups import Group
-from klamm.admin.offsets import Timestamp
+from klamm.admin_client import groups, offsets, share_groups
+from klamm.admin_client.groups import Group
+from klamm.admin_client.offsets import Timestamp
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.http.paths import GroupId
 from klamm.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute, one_of

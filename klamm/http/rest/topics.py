@@ -2,8 +2,8 @@
 
 from fastapi import APIRouter
 
-from klamm.admin import topics
-from klamm.admin.topics import BROKERS_DEFAULT, Partition, Topic
+from klamm.admin_client import topics
+from klamm.admin_client.topics import BROKERS_DEFAULT, Partition, Topic
 from klamm.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute, one_of
 
 

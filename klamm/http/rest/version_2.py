@@ -13,7 +13,7 @@ from fastapi import APIRouter, HTTPException, Request
 from fastapi.responses import JSONResponse
 from pydantic import Field, ValidationError
 
-from klamm.admin import topics
+from klamm.admin_client import topics
 from klamm.common.errors import ApiError, ErrorCode, IndefiniteError, UnreachableError
 from klamm.http.rest import records
 from klamm.http.rest.cluster import Body, Cluster, Json, RestRoute, This, problems, status_of

@@ -9,9 +9,9 @@ from typing import TypeVar
 
 import grpc.aio
 
-from klamm.cluster.layout import ClusterLayout, NodeKind, NodeLayout
-from klamm.cluster.node_process import NodeProcess
 from klamm.common.ids import random_cluster_id
+from klamm.local_cluster.processes.layout import ClusterLayout, NodeKind, NodeLayout
+from klamm.local_cluster.processes.node_process import NodeProcess
 from klamm.v1 import metadata_pb2 as metadata
 from tests.process import other_version
 from tests.process.namespaces.network import Network

@@ -23,15 +23,15 @@ from uuid import UUID, uuid4
 import grpc
 from kio.serial import entity_reader, entity_writer
 
-from klamm.cluster import ports
 from klamm.common.errors import ErrorCode
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
+from klamm.local_cluster.processes import ports
 from klamm.v1 import controller_pb2 as pb
 from klamm.v1 import controller_pb2_grpc, records_pb2
 from tests.deadline import DEADLINE_MS, PROCESSES_S
 from tests.process.test_java import JARS
-from tests.unit.api_admin.asking import message
+from tests.unit.broker.api.asking import message
 
 HOST = "127.0.0.1"
 CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"

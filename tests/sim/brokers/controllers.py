@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from uuid import UUID
 
 from broker.replica.isr import IsrAnswer, IsrChange
-from controller.plan import brokers, election, isr, losses, reassignment
+from controller.plan import brokers, isr, losses, partition_leaders, reassignment
 from controller.plan.brokers import Registration
 from controller.plan.losses import LostReplica
 from controller.plan.reassignment import Reassignment
@@ -128,8 +128,8 @@ class Controllers:
         row = found.partitions[partition]
         active = self.image.brokers[to].active
         if to in row.isr and active and to != row.leader:
-            changes = election.Changes(self._view)
-            changes.add(found.topic_id, row, election.Update(row.isr), to.__eq__)
+            changes = partition_leaders.Changes(self._view)
+            changes.add(found.topic_id, row, partition_leaders.Update(row.isr), to.__eq__)
             self._write(*changes.records())
 
     def move(self, topic: str, partition: int, to: tuple[NodeId, ...] | None) -> None:

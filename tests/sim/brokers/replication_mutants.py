@@ -12,7 +12,7 @@ from broker.replica.leader import AdvanceHighWatermark, LeaderState, Step
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.replica.partition_log import PartitionLog
-from controller.plan import election, losses
+from controller.plan import losses, partition_leaders
 from controller.plan.decision import Decision
 from controller.plan.view import View
 from klamm.common.errors import ErrorCode
@@ -23,8 +23,8 @@ from tests.sim.planting import Mutant, Patch
 
 _advanced = leader._advanced
 _propose = leader._propose
-_rules_of = election.rules_of
-_change_to = election.change_to
+_rules_of = partition_leaders.rules_of
+_change_to = partition_leaders.change_to
 _report = losses.report
 _become_follower = Partition.become_follower
 _read = Partition.read
@@ -73,7 +73,7 @@ def _drop_in_any_epoch(self: Partition, image: PartitionImage) -> bool:
 
 
 def _in_the_same_epoch(
-    partition: PartitionImage, update: election.Update, *rest: Any
+    partition: PartitionImage, update: partition_leaders.Update, *rest: Any
 ) -> PartitionChange | None:
     return _change_to(partition, update._replace(lost=()), *rest)
 
@@ -124,11 +124,11 @@ def _only_what_is_sure(view: View, broker: NodeId, epoch: Offset, rows: Any) -> 
     return _report(view, broker, epoch, tuple(row for row in rows if not row.perhaps))
 
 
-def _eligible_for_ever(*of: Any) -> election.Rules:
+def _eligible_for_ever(*of: Any) -> partition_leaders.Rules:
     return _rules_of(*of)._replace(min_insync=4)
 
 
-def _anybody(partition: PartitionImage, may_lead: election.MayLead) -> NodeId:
+def _anybody(partition: PartitionImage, may_lead: partition_leaders.MayLead) -> NodeId:
     return next((replica for replica in partition.replicas if may_lead(replica)), NO_NODE)
 
 
@@ -157,26 +157,26 @@ MUTANTS = (
         "a damaged follower drops records in a leader epoch in which it has acknowledged them",
         lambda: [
             (Partition, "become_follower", _drop_in_any_epoch),
-            (election, "change_to", _in_the_same_epoch),
+            (partition_leaders, "change_to", _in_the_same_epoch),
         ],
         DECAY,
     ),
     Mutant(
         "no new epoch after a loss",
         "the leader adds a damaged follower to the ISR again, which never drops its records",
-        _patch(election, "change_to", _in_the_same_epoch),
+        _patch(partition_leaders, "change_to", _in_the_same_epoch),
         DECAY,
     ),
     Mutant(
         "replicas stay eligible",
         "replicas stay eligible when the ISR is large enough to commit without them",
-        _patch(election, "rules_of", _eligible_for_ever),
+        _patch(partition_leaders, "rules_of", _eligible_for_ever),
         DISKS,
     ),
     Mutant(
         "replicas out of sync are elected",
         "the first active replica is elected, in sync or not",
-        _patch(election, "_elect_complete", _anybody),
+        _patch(partition_leaders, "_elect_complete", _anybody),
         RECORDS,
     ),
     Mutant(

@@ -9,7 +9,7 @@ from broker.replica import compaction, storage
 from broker.replica.flushing import Flushing
 from broker.replica.partition_log import PartitionLog
 from broker.replica.storage import PartitionStorage
-from controller.plan import election
+from controller.plan import partition_leaders
 from controller.plan.view import View
 from klamm.common import directory
 from klamm.common.errors import NoSpaceError
@@ -30,7 +30,7 @@ from tests.sim.planting import Mutant, Patch
 _append = PartitionLog.append
 _topic_id = PartitionStorage._topic_id
 _supersede = LatestOffsets.supersede
-_without = election.without
+_without = partition_leaders.without
 
 
 class _AnyId(UUID):
@@ -144,7 +144,7 @@ MUTANTS = (
     Mutant(
         "old copy of a disk is eligible",
         "a broker with an old copy of its disk stays eligible",
-        _patch(election, "without", _still_eligible),
+        _patch(partition_leaders, "without", _still_eligible),
         OLD_DISKS,
     ),
     Mutant(

@@ -1,0 +1,17 @@
+"""Administers a running cluster over Kafka's protocol, for commands and tests. Nodes do not import
+this package.
+
+    topics, groups, share_groups, offsets, records, transactions, configs, acls, users, quotas,
+    elections, reassignments, cluster, quorum    functions for one subject each
+          │
+    kafka_client    requests to any broker, to a leader, to a coordinator
+          │
+    error_descriptions    Kafka's descriptions of error codes, from error_codes.tsv
+
+    producer_consumer    Klamm's producer and consumer, with confluent-kafka
+    librdkafka    converts the configuration of Java clients to librdkafka's
+    reachable     explains why a cluster cannot be reached
+    history       describes the cluster's events in words: their `changes` and their `reasons`
+    quorum_by_grpc    sends the requests of `quorum` to controllers instead of brokers
+    controllers   the interface of the controllers' gRPC services, and the loop over their pages
+"""

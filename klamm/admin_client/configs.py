@@ -1,0 +1,150 @@
+"""Describes and changes the configs of topics, brokers, groups and others.
+
+All functions raise the errors of `KafkaClient.any`. ApiError also stands for a refusal, with the
+broker's message.
+"""
+
+from collections.abc import Iterable
+from enum import IntEnum
+from typing import Any, NamedTuple
+
+from klamm.admin_client.kafka_client import KafkaClient, check
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_configs import (
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+    DescribeConfigsResourceResult,
+)
+from klamm.common.protocol.messages.incremental_alter_configs import (
+    AlterableConfig,
+    AlterConfigsResource,
+    IncrementalAlterConfigsRequest,
+)
+from klamm.common.protocol.messages.list_config_resources import ListConfigResourcesRequest
+
+Config = DescribeConfigsResourceResult
+
+
+class ResourceType(IntEnum):
+    """What has configs."""
+
+    TOPIC = 2
+    BROKER = 4
+    BROKER_LOGGER = 8
+    CLIENT_METRICS = 16
+    GROUP = 32
+
+
+class Resource(NamedTuple):
+    type: ResourceType
+    name: str
+    """Of the type BROKER: an id, or "" for the default of all brokers."""
+
+
+class ConfigSource(IntEnum):
+    """Where the value of a config comes from."""
+
+    DYNAMIC_TOPIC_CONFIG = 1
+    DYNAMIC_BROKER_CONFIG = 2
+    DYNAMIC_DEFAULT_BROKER_CONFIG = 3
+    STATIC_BROKER_CONFIG = 4
+    DEFAULT_CONFIG = 5
+    DYNAMIC_BROKER_LOGGER_CONFIG = 6
+    DYNAMIC_CLIENT_METRICS_CONFIG = 7
+    DYNAMIC_GROUP_CONFIG = 8
+
+
+class Operation(IntEnum):
+    """How to change a config."""
+
+    SET = 0
+    DELETE = 1
+    APPEND = 2
+    SUBTRACT = 3
+
+
+class Change(NamedTuple):
+    key: str
+    operation: Operation
+    value: str | None = None
+
+
+async def names(client: KafkaClient, kind: ResourceType) -> list[str]:
+    """The names of the resources of a type that have configs, in alphabetical order."""
+    request = ListConfigResourcesRequest(resource_types=[kind])
+    answer = await client.any(ApiKey.LIST_CONFIG_RESOURCES, request)
+    check(answer)
+    # Until version 4.1, Apache Kafka lists only client metrics, whatever it is asked for.
+    return sorted(row.resource_name for row in answer.config_resources if row.resource_type == kind)
+
+
+async def describe(
+    client: KafkaClient, resource: Resource, *, with_synonyms: bool = False
+) -> list[Config]:
+    """All configs of a resource, in the broker's order."""
+    wanted = DescribeConfigsResource(
+        resource_type=resource.type, resource_name=resource.name, configuration_keys=None
+    )
+    request = DescribeConfigsRequest(resources=[wanted], include_synonyms=with_synonyms)
+    answer = await _ask(client, resource, ApiKey.DESCRIBE_CONFIGS, request)
+    check(answer.results[0])
+    configs: list[Config] = answer.results[0].configs
+    return configs
+
+
+async def is_klamm(client: KafkaClient) -> bool:
+    """Whether the brokers are Klamm's. False if this user may not see their configuration."""
+
+    def request(broker_id: int) -> DescribeConfigsRequest:
+        own = DescribeConfigsResource(
+            resource_type=ResourceType.BROKER, resource_name=str(broker_id), configuration_keys=None
+        )
+        return DescribeConfigsRequest(resources=[own])
+
+    answers = await client.ask_all(ApiKey.DESCRIBE_CONFIGS, request)
+    result = answers[min(answers)].results[0]
+    if result.error_code == ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+        return False
+    check(result)
+    return any(row.name.startswith("klamm.") for row in result.configs)
+
+
+async def describe_topics(client: KafkaClient, topics: Iterable[str]) -> dict[str, list[Config]]:
+    """All configs of each topic, in the broker's order."""
+    resources = [
+        DescribeConfigsResource(resource_type=ResourceType.TOPIC, resource_name=name)
+        for name in topics
+    ]
+    request = DescribeConfigsRequest(resources=resources)
+    answer = await client.any(ApiKey.DESCRIBE_CONFIGS, request)
+    for result in answer.results:
+        check(result)
+    return {result.resource_name: result.configs for result in answer.results}
+
+
+async def alter(client: KafkaClient, resource: Resource, changes: Iterable[Change]) -> None:
+    """Change configs of a resource. All of the changes are made, or none."""
+    configs = [
+        AlterableConfig(name=change.key, config_operation=change.operation, value=change.value)
+        for change in changes
+    ]
+    altered = AlterConfigsResource(
+        resource_type=resource.type, resource_name=resource.name, configs=configs
+    )
+    request = IncrementalAlterConfigsRequest(resources=[altered])
+    answer = await _ask(client, resource, ApiKey.INCREMENTAL_ALTER_CONFIGS, request)
+    check(answer.responses[0])
+
+
+# Any: the class of the response depends on the key, see the codec.
+async def _ask(client: KafkaClient, resource: Resource, key: ApiKey, request: object) -> Any:
+    """The response of any broker; for the configs of one broker, the response of that broker."""
+    of_one_broker = resource.type in (ResourceType.BROKER, ResourceType.BROKER_LOGGER)
+    if not of_one_broker or not resource.name.isdecimal():
+        return await client.any(key, request)
+    address = (await client.brokers()).get(int(resource.name))
+    if address is None:
+        message = f"Timed out waiting for a node assignment: there is no broker {resource.name}"
+        raise ApiError(ErrorCode.REQUEST_TIMED_OUT, message)
+    return await client.ask(address, key, request)

@@ -1,0 +1,574 @@
+"""Sends requests of Kafka's protocol to the brokers of a cluster, of Klamm or of Apache Kafka.
+
+client.any          one of the bootstrap servers; brokers forward metadata changes to the controller
+client.ask          one broker; `client.brokers` has the addresses of all
+client.ask_all      every broker that is not fenced
+client.ask_leaders  the leader of each partition
+client.coordinate   the coordinator of a group or a transactional id
+
+A paused broker accepts connections, but does not respond. So all methods but `ask` give a new
+connection only CONNECT_S, and then choose a broker again: the next bootstrap server, or the one
+that the metadata names by now.
+
+Long because choosing a broker, and telling whether a change may have happened, need one state.
+"""
+
+import asyncio
+import ssl
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import closing, suppress
+from dataclasses import fields, is_dataclass
+from enum import IntEnum
+from typing import Any, NamedTuple, Self, TypeVar
+
+from klamm.admin_client import error_descriptions
+from klamm.common.config.client import bootstrap_addresses
+from klamm.common.config.listeners import format_address
+from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
+from klamm.common.errors import (
+    NO_MAJORITY,
+    NOTHING_CHANGED,
+    UNKNOWN_OUTCOMES,
+    ApiError,
+    CommitUnknownError,
+    ErrorCode,
+    KlammError,
+    UnreachableError,
+)
+from klamm.common.metadata.topic_names import METADATA_TOPIC
+from klamm.common.net.kafka_link import KafkaLink
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from klamm.common.protocol.messages.describe_cluster import DescribeClusterRequest
+from klamm.common.protocol.messages.describe_quorum import (
+    DescribeQuorumRequest,
+    RequestPartitionData,
+    RequestTopicData,
+)
+from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.common.protocol.messages.metadata import (
+    MetadataRequest,
+    MetadataRequestTopic,
+    MetadataResponse,
+)
+
+CLIENT_ID = "klamm-cli"
+
+VERSION_MAX = 32_767
+
+RETRY_PAUSE_S = 0.05
+"""The pause before a retry, and between two attempts to connect."""
+
+CONNECT_S = 0.5
+"""How long a broker has to respond on a new connection, if another broker could take its place. It
+grows by half each time that it is exceeded, so that a slow broker is reached, too."""
+
+EXPLAIN_S = 1.0
+"""How long to ask after a timeout whether the quorum has lost its majority."""
+
+DESCRIBE_QUORUM = DescribeQuorumRequest(
+    topics=[RequestTopicData(topic_name=METADATA_TOPIC, partitions=[RequestPartitionData()])]
+)
+
+Address = tuple[str, int]
+
+Place = tuple[str, int]
+"""A topic and one of its partitions."""
+
+Topics = dict[str, list[int]]
+"""Topics with some of their partitions."""
+
+Answer = TypeVar("Answer")
+
+
+class CoordinatorType(IntEnum):
+    GROUP = 0
+    TRANSACTION = 1
+
+
+class Coordinator(NamedTuple):
+    broker_id: int
+    host: str
+    port: int
+
+
+_SEE_STATUS = ". `klamm status` shows problems."
+
+_QUERIES = (
+    "DESCRIBE_",
+    "CONSUMER_GROUP_DESCRIBE",
+    "SHARE_GROUP_DESCRIBE",
+    "LIST_",
+    "FIND_",
+    "FETCH",
+    "OFFSET_FETCH",
+    "OFFSET_FOR_",
+    "METADATA",
+    "API_",
+)
+"""How the names of APIs begin that change nothing."""
+
+_RETRIABLE = frozenset(
+    {
+        ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+        ErrorCode.COORDINATOR_NOT_AVAILABLE,
+        ErrorCode.NOT_COORDINATOR,
+        ErrorCode.CONCURRENT_TRANSACTIONS,
+    }
+)
+
+_LEADER_CHANGES = frozenset(
+    {
+        ErrorCode.LEADER_NOT_AVAILABLE,
+        ErrorCode.NOT_LEADER_OR_FOLLOWER,
+        ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+        ErrorCode.OFFSET_NOT_AVAILABLE,
+    }
+)
+"""Errors of a broker that does not know yet that it is the leader, or no longer is."""
+
+
+class _SlowBrokerError(UnreachableError):
+    """A broker has not responded on a new connection within its limit. It may only be slow."""
+
+
+class KafkaClient:
+    """The connections of a command; see `run`."""
+
+    @classmethod
+    def run(
+        cls,
+        servers: str,
+        timeout_s: float,
+        security: LinkSecurity,
+        work: Callable[[Self], Awaitable[Answer]],
+        *,
+        on_refusal: Callable[[str], None] | None = None,
+    ) -> Answer:
+        """As `call`, without a running event loop."""
+        return asyncio.run(cls.call(servers, timeout_s, security, work, on_refusal=on_refusal))
+
+    @classmethod
+    async def call(
+        cls,
+        servers: str,
+        timeout_s: float,
+        security: LinkSecurity,
+        work: Callable[[Self], Awaitable[Answer]],
+        *,
+        client_id: str = CLIENT_ID,
+        on_refusal: Callable[[str], None] | None = None,
+    ) -> Answer:
+        """Call `work` with a client of these brokers.
+
+        Args:
+            servers: host:port,… of one or more brokers.
+            timeout_s: For everything together.
+            security: How to connect.
+            work: Sends requests.
+            client_id: What the brokers see.
+            on_refusal: Wait for the brokers if none of them can be reached, and call this once with
+                the reason. Without it, fail.
+
+        Raises:
+            StartError: `servers` is invalid.
+            UnreachableError: No broker responded in time.
+            CommitUnknownError: The same, but a change was sent; or a broker does not know whether
+                a change was made.
+            ApiError: A request was refused.
+        """
+        client = cls(servers, timeout_s, security, client_id=client_id, on_refusal=on_refusal)
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await work(client)
+        except TimeoutError as error:
+            why = await client._explained(str(client._timed_out()))
+            raise client.outcome(UnreachableError(why)) from error
+        except UnreachableError as error:
+            raise client.outcome(error) from error.__cause__
+        finally:
+            client.close()
+
+    def __init__(
+        self,
+        servers: str,
+        timeout_s: float,
+        security: LinkSecurity = PLAIN_TEXT,
+        *,
+        client_id: str = CLIENT_ID,
+        on_refusal: Callable[[str], None] | None = None,
+    ) -> None:
+        self._servers = bootstrap_addresses(servers)
+        self._timeout_s = timeout_s
+        self._timeout_ms = round(timeout_s * 1_000)
+        self._security = security
+        self._client_id = client_id
+        self._on_refusal = on_refusal
+        self.obstacle = ""
+        """Why the last request has to be repeated."""
+        self._coordinators: dict[tuple[CoordinatorType, str], Coordinator] = {}
+        self._has_sent_change = False
+        self._connect_s: dict[Address, float] = {}
+        """The limit for the next connection, for brokers that have exceeded CONNECT_S."""
+        self._links: dict[Address, KafkaLink] = {}
+        self._versions: dict[Address, Mapping[int, int]] = {}
+        """The highest version of each API that a broker supports."""
+
+    def close(self) -> None:
+        for link in self._links.values():
+            link.close()
+
+    def outcome(self, error: UnreachableError) -> UnreachableError | CommitUnknownError:
+        """The error to report if no broker responds. UnreachableError says that nothing has
+        changed, so it becomes CommitUnknownError once this client has sent any change."""
+        return CommitUnknownError(str(error)) if self._has_sent_change else error
+
+    # Any: the class of the response depends on the key, see the codec.
+    async def ask(
+        self,
+        address: Address,
+        key: ApiKey,
+        request: object,
+        *,
+        version_max: int = VERSION_MAX,
+        replaceable: bool = False,
+    ) -> Any:
+        """The response of one broker, in the highest version that both support.
+
+        Args:
+            address: The broker.
+            key: The API.
+            request: The request.
+            version_max: The highest version of the request that may be used.
+            replaceable: Give up soon if a new connection gets no response; see CONNECT_S.
+
+        Raises:
+            UnreachableError: It does not respond.
+            CommitUnknownError: The request is a change, and was sent. There is no response, or the
+                response has an error such as REQUEST_TIMED_OUT.
+            ApiError: It does not support this API, or refuses the user.
+        """
+        link = self._links.get(address) or await self._connect(address, replaceable=replaceable)
+        version = min(key.max_version, self._versions[address].get(key, -1), version_max)
+        if version not in key.versions:
+            raise ApiError(
+                ErrorCode.UNSUPPORTED_VERSION,
+                f"The broker at {_text(address)} does not support {key.title}",
+            )
+        is_change = not (key.name.startswith(_QUERIES) or getattr(request, "validate_only", False))
+        self._has_sent_change |= is_change
+        try:
+            response = await link.ask(key, version, request, self._timeout_ms)
+        except OSError as error:
+            del self._links[address]
+            why = f"The broker at {_text(address)} does not respond: {error}"
+            if is_change:
+                if isinstance(error.__cause__, TimeoutError):
+                    why = await self._explained(why)
+                raise CommitUnknownError(why) from error
+            raise UnreachableError(why + _SEE_STATUS) from error
+        if is_change:
+            try:
+                _check_outcome_known(response)
+            except CommitUnknownError as error:
+                raise CommitUnknownError(await self._explained(str(error))) from None
+        return response
+
+    async def any(self, key: ApiKey, request: object) -> Any:
+        """The response of the first bootstrap server that responds. One that is connected already
+        is asked first. Raises the errors of `ask`."""
+        began_s = time.monotonic()
+        while True:
+            refusals = []
+            for address in sorted(self._servers, key=lambda server: server not in self._links):
+                try:
+                    return await self.ask(address, key, request, replaceable=True)
+                except UnreachableError as error:
+                    refusals.append(error)
+            if not any(isinstance(error, _SlowBrokerError) for error in refusals):
+                cause = refusals[-1].__cause__
+                if self._on_refusal is None or isinstance(cause, ssl.SSLCertVerificationError):
+                    raise refusals[-1]
+                if not self._links:
+                    self._on_refusal(str(refusals[-1]))
+                self._on_refusal = _ignore
+            await self._wait_to_retry(began_s)
+
+    async def ask_all(self, key: ApiKey, request: Callable[[int], object]) -> dict[int, Any]:
+        """The response of each broker, by its id. `request` makes the request for a broker's id.
+
+        A broker that has just failed is waited for until the controllers have fenced it. Raises the
+        errors of `any`.
+        """
+        began_s = time.monotonic()
+        while True:
+            brokers = await self.brokers()
+            try:
+                return {
+                    broker_id: await self.ask(address, key, request(broker_id), replaceable=True)
+                    for broker_id, address in brokers.items()
+                }
+            except UnreachableError as error:
+                self.obstacle = str(error)
+            await self._wait_to_retry(began_s)
+
+    async def brokers(self) -> dict[int, Address]:
+        """The addresses of all brokers, by id. Raises the errors of `any`."""
+        answer = await self.any(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest())
+        check(answer)
+        return {broker.broker_id: (broker.host, broker.port) for broker in answer.brokers}
+
+    async def metadata(self, topics: Iterable[str] | None = None) -> MetadataResponse:
+        """The brokers, and these topics or all. Raises the errors of `any`."""
+        named = None if topics is None else [MetadataRequestTopic(name=name) for name in topics]
+        request = MetadataRequest(topics=named, allow_auto_topic_creation=False)
+        answer: MetadataResponse = await self.any(ApiKey.METADATA, request)
+        return answer
+
+    async def partitions(self, *topics: str) -> list[Place]:
+        """All partitions of these topics. Raises the errors of `any`; ApiError also if there is no
+        such topic."""
+        answer = await self.metadata(topics)
+        for topic in answer.topics:
+            check(topic)
+        return sorted(by_place(answer.topics))
+
+    async def ask_leaders(
+        self,
+        key: ApiKey,
+        partitions: Iterable[Place],
+        request: Callable[[Topics], object],
+        result: Callable[[Any], Any] = lambda answer: answer,
+        *,
+        waits: bool = True,
+        version_max: int = VERSION_MAX,
+    ) -> dict[Place, Any]:
+        """What the leaders say about these partitions: for each, its row in the response, which may
+        have an error code.
+
+        Args:
+            key: The API.
+            partitions: Of any topics.
+            request: Makes the request for partitions of one leader.
+            result: Finds the part with topics in the response.
+            waits: Repeat the request while partitions have no leader. Otherwise, omit these.
+            version_max: The highest version of the request that may be used.
+
+        Raises the errors of `any`; ApiError also if there is no such topic or partition.
+        """
+        found: dict[Place, Any] = {}
+        left, began_s = set(partitions), time.monotonic()
+        while left:
+            is_slow = False
+            for address, topics in (await self._by_leader(left)).items():
+                try:
+                    answer = await self.ask(
+                        address, key, request(topics), version_max=version_max, replaceable=True
+                    )
+                except UnreachableError as error:  # There will be another leader.
+                    self.obstacle = str(error)
+                    is_slow |= isinstance(error, _SlowBrokerError)
+                    continue
+                rows = by_place(result(answer).topics)
+                found |= {
+                    place: row
+                    for place, row in rows.items()
+                    if row.error_code not in _LEADER_CHANGES
+                }
+            left -= found.keys()
+            if not waits and not is_slow:
+                break
+            if left:
+                topic, partition = min(left)
+                self.obstacle = self.obstacle or f"{topic}-{partition} has no leader"
+                await self._wait_to_retry(began_s)
+        return found
+
+    async def _by_leader(self, partitions: Collection[Place]) -> dict[Address, Topics]:
+        """The partitions of each leader. Those without a leader are omitted."""
+        answer = await self.metadata(sorted({topic for topic, _ in partitions}))
+        addresses = {broker.node_id: (broker.host, broker.port) for broker in answer.brokers}
+        for topic in answer.topics:
+            check(topic)
+        rows = by_place(answer.topics)
+        if missing := ",".join(f"{name}-{index}" for name, index in set(partitions) - rows.keys()):
+            why = f'The partitions "{missing}" do not exist'
+            raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, why)
+        led: dict[int, list[Place]] = {}
+        for place in partitions:
+            led.setdefault(rows[place].leader_id, []).append(place)
+        return {
+            addresses[leader]: by_topic(places)
+            for leader, places in led.items()
+            if leader in addresses
+        }
+
+    async def coordinator(self, kind: CoordinatorType, name: str) -> Coordinator:
+        """The broker that coordinates a group or a transactional id. Waits while there is none.
+
+        Raises the errors of `any`.
+        """
+        if (kind, name) in self._coordinators:
+            return self._coordinators[kind, name]
+        find = FindCoordinatorRequest(key=name, key_type=kind, coordinator_keys=[name])
+        began_s = time.monotonic()
+        while True:
+            answer = await self.any(ApiKey.FIND_COORDINATOR, find)
+            row = answer.coordinators[0] if answer.coordinators else answer
+            if row.error_code not in _RETRIABLE:
+                check(row)
+                found = Coordinator(row.node_id, row.host, row.port)
+                self._coordinators[kind, name] = found
+                return found
+            self.obstacle = f"{name} has no coordinator ({ErrorCode(row.error_code).name})"
+            await self._wait_to_retry(began_s)
+
+    async def coordinate(
+        self,
+        kind: CoordinatorType,
+        name: str,
+        key: ApiKey,
+        request: object,
+        result: Callable[[Any], Any] = lambda answer: answer,
+        *,
+        version_max: int = VERSION_MAX,
+    ) -> Any:
+        """What the coordinator of a group or a transactional id says. Repeats the request while
+        there is no coordinator, or it is loading.
+
+        Args:
+            kind: Of the coordinator.
+            name: The group's or transaction's id.
+            key: The API.
+            request: The request.
+            result: Finds the part with the error code in the response. That part is returned.
+            version_max: The highest version of the request that may be used.
+
+        Raises the errors of `any`. ApiError also stands for the error code.
+        """
+        began_s = time.monotonic()
+        while True:
+            _, host, port = await self.coordinator(kind, name)
+            try:
+                answer = await self.ask(
+                    (host, port), key, request, version_max=version_max, replaceable=True
+                )
+            except UnreachableError as error:  # There will be another coordinator.
+                self.obstacle = str(error)
+            else:
+                row = result(answer)
+                if row.error_code not in _RETRIABLE:
+                    check(row)
+                    return row
+                code = ErrorCode(row.error_code).name
+                self.obstacle = f"the coordinator of {name} is not ready ({code})"
+            del self._coordinators[kind, name]
+            await self._wait_to_retry(began_s)
+
+    async def _wait_to_retry(self, began_s: float) -> None:
+        """Pause before a retry. `began_s`: the `time.monotonic` of the first attempt.
+
+        Raises:
+            UnreachableError: The timeout has passed.
+        """
+        if time.monotonic() - began_s >= self._timeout_s:
+            raise self._timed_out()
+        await asyncio.sleep(RETRY_PAUSE_S)
+
+    def _timed_out(self) -> UnreachableError:
+        why = f"No response within {self._timeout_s:g} s"
+        if self.obstacle:
+            why += f": {self.obstacle.removesuffix(_SEE_STATUS)}"
+        return UnreachableError(why + _SEE_STATUS)
+
+    async def _explained(self, why: str) -> str:
+        """The message of a timeout, with what to do if the quorum has lost its majority."""
+        # Other connections, because brokers respond in order, and the request may still be waiting.
+        servers = ",".join(format_address(*server) for server in self._servers)
+        other = KafkaClient(servers, EXPLAIN_S, self._security, client_id=self._client_id)
+        with closing(other), suppress(KlammError, TimeoutError):
+            async with asyncio.timeout(EXPLAIN_S):
+                reason = (await other.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)).error_message
+            if reason and reason.startswith(NO_MAJORITY):
+                return f"{why.removesuffix(_SEE_STATUS)}; {reason}"
+        return why
+
+    async def _connect(self, address: Address, *, replaceable: bool) -> KafkaLink:
+        limit_s = self._connect_s.get(address, CONNECT_S) if replaceable else None
+        try:
+            async with asyncio.timeout(limit_s):
+                link = await KafkaLink.connect(
+                    self._client_id, *address, self._timeout_ms, self._security
+                )
+                try:
+                    # Version 0 is the only one that every broker understands.
+                    answer: ApiVersionsResponse = await link.ask(
+                        ApiKey.API_VERSIONS, 0, ApiVersionsRequest(), self._timeout_ms
+                    )
+                except BaseException:
+                    link.close()
+                    raise
+        except TimeoutError as error:
+            self._connect_s[address] = 1.5 * (limit_s or CONNECT_S)
+            raise _SlowBrokerError(f"The broker at {_text(address)} does not respond") from error
+        except PermissionError as error:
+            why = f"{_text(address)}: {str(error).rstrip('.')}"
+            raise ApiError(ErrorCode.SASL_AUTHENTICATION_FAILED, why) from error
+        except OSError as error:
+            reason = str(error).rstrip(".") or "it closed the connection"
+            why = f"The broker at {_text(address)} does not respond: {reason}"
+            raise UnreachableError(why + _SEE_STATUS) from error
+        self._links[address] = link
+        self._versions[address] = {row.api_key: row.max_version for row in answer.api_keys}
+        return link
+
+
+def by_topic(places: Iterable[Place]) -> Topics:
+    """The partitions of each topic, in order."""
+    topics: Topics = {}
+    for topic, partition in sorted(places):
+        topics.setdefault(topic, []).append(partition)
+    return topics
+
+
+def by_place(topics: Iterable[Any]) -> dict[Place, Any]:
+    """The rows for partitions in the topics of a response."""
+    return {(topic.name, row.partition_index): row for topic in topics for row in topic.partitions}
+
+
+def check(row: Any) -> None:
+    """Raises: ApiError: The response, or this part of it, has an error code. Its message is the
+    broker's, or else Kafka's description of the code."""
+    if row.error_code:
+        raise error_of(row.error_code, getattr(row, "error_message", None))
+
+
+def error_of(code: int, message: str | None = None) -> ApiError:
+    """The error for a code, with Kafka's description of it if there is no message."""
+    return ApiError(ErrorCode(code), message or error_descriptions.describe(code).message)
+
+
+def _check_outcome_known(part: object) -> None:
+    """Look at the error codes in all parts of the response to a change.
+
+    Raises:
+        CommitUnknownError: One of them leaves open whether the change was made.
+    """
+    if isinstance(part, list):
+        for element in part:
+            _check_outcome_known(element)
+    elif is_dataclass(part):
+        if (code := getattr(part, "error_code", 0)) in UNKNOWN_OUTCOMES:
+            error = error_of(code, getattr(part, "error_message", None))
+            if not error.message.startswith(NOTHING_CHANGED):
+                raise CommitUnknownError(f"{error.message.rstrip('.')} ({error.code.name})")
+        _check_outcome_known([getattr(part, field.name) for field in fields(part)])
+
+
+def _text(address: Address) -> str:
+    return f"{address[0]}:{address[1]}"
+
+
+def _ignore(_reason: str) -> None:
+    """Takes the place of `on_refusal` after its first call."""

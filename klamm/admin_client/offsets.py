@@ -1,0 +1,138 @@
+"""Finds offsets in the logs of partitions, and deletes records before an offset.
+
+All functions raise the errors of `KafkaClient.ask_leaders`.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from enum import IntEnum
+
+from klamm.admin_client.kafka_client import KafkaClient, Place, Topics, error_of
+from klamm.common.errors import ApiError
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.delete_records import (
+    DeleteRecordsPartition,
+    DeleteRecordsRequest,
+    DeleteRecordsTopic,
+)
+from klamm.common.protocol.messages.list_offsets import (
+    ListOffsetsPartition,
+    ListOffsetsRequest,
+    ListOffsetsTopic,
+)
+
+TIMEOUT_MS = 30_000
+"""How long a leader may wait for its followers."""
+
+CLIENT_REPLICA_ID = -1
+
+
+class Timestamp(IntEnum):
+    """Timestamps with a meaning, for `find`."""
+
+    LATEST = -1
+    EARLIEST = -2
+    MAX_TIMESTAMP = -3
+    EARLIEST_LOCAL = -4
+    LATEST_TIERED = -5
+    EARLIEST_PENDING_UPLOAD = -6
+
+
+async def find_with_errors(
+    client: KafkaClient, partitions: Iterable[Place], timestamp: int, *, waits: bool = True
+) -> dict[Place, int | ApiError]:
+    """The offset in each partition of the first record that is not older than a timestamp.
+
+    Args:
+        client: The cluster.
+        partitions: Of any topics.
+        timestamp: In milliseconds since the Unix epoch, or a `Timestamp`.
+        waits: Wait for leaders. Otherwise, partitions without a leader are omitted, too.
+
+    Returns:
+        For each partition its offset, or why it has none. Partitions without such a record are
+        omitted.
+    """
+
+    def request(topics: Topics) -> ListOffsetsRequest:
+        return ListOffsetsRequest(
+            replica_id=CLIENT_REPLICA_ID,
+            topics=[
+                ListOffsetsTopic(
+                    name=name,
+                    partitions=[
+                        ListOffsetsPartition(partition_index=partition, timestamp=timestamp)
+                        for partition in partitions
+                    ],
+                )
+                for name, partitions in topics.items()
+            ],
+            timeout_ms=TIMEOUT_MS,
+        )
+
+    rows = await client.ask_leaders(ApiKey.LIST_OFFSETS, partitions, request, waits=waits)
+    return {
+        place: error_of(row.error_code) if row.error_code else row.offset
+        for place, row in sorted(rows.items())
+        if row.error_code or row.offset >= 0
+    }
+
+
+async def find(
+    client: KafkaClient, partitions: Iterable[Place], timestamp: int, *, waits: bool = True
+) -> dict[Place, int]:
+    """As `find_with_errors`. Raises: ApiError: There is an error in one of the partitions."""
+    found = await find_with_errors(client, partitions, timestamp, waits=waits)
+    for offset in found.values():
+        if isinstance(offset, ApiError):
+            raise offset
+    return {place: offset for place, offset in found.items() if isinstance(offset, int)}
+
+
+async def delete_records(
+    client: KafkaClient, offsets: Mapping[Place, int]
+) -> dict[Place, int | ApiError]:
+    """Delete the records before these offsets; -1 stands for the high watermark.
+
+    Returns:
+        For each partition its new first offset, or why nothing was deleted.
+    """
+
+    def request(topics: Topics) -> DeleteRecordsRequest:
+        return DeleteRecordsRequest(
+            topics=[
+                DeleteRecordsTopic(
+                    name=name,
+                    partitions=[
+                        DeleteRecordsPartition(
+                            partition_index=partition, offset=offsets[name, partition]
+                        )
+                        for partition in partitions
+                    ],
+                )
+                for name, partitions in topics.items()
+            ],
+            timeout_ms=TIMEOUT_MS,
+        )
+
+    rows = await client.ask_leaders(ApiKey.DELETE_RECORDS, offsets, request)
+    return {
+        place: error_of(row.error_code) if row.error_code else row.low_watermark
+        for place, row in sorted(rows.items())
+    }
+
+
+async def clamp(client: KafkaClient, wanted: Mapping[Place, int]) -> dict[Place, int]:
+    """These offsets, or the nearest ones in the log."""
+    starts = await find(client, wanted, Timestamp.EARLIEST)
+    ends = await find(client, wanted, Timestamp.LATEST)
+    return {place: min(max(offset, starts[place]), ends[place]) for place, offset in wanted.items()}
+
+
+async def at_time(
+    client: KafkaClient, partitions: Collection[Place], time_ms: int
+) -> tuple[dict[Place, int], list[Place]]:
+    """The offsets of the first records since a time, or else the end of the log; and the partitions
+    without such a record."""
+    found = await find(client, partitions, time_ms)
+    without = sorted(set(partitions) - found.keys())
+    return found | await find(client, without, Timestamp.LATEST), without

@@ -1,0 +1,290 @@
+"""Produces and consumes records with confluent-kafka."""
+
+import logging
+import time
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import confluent_kafka
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    OFFSET_END,
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Message,
+    TopicPartition,
+)
+from confluent_kafka.admin import AdminClient
+
+from klamm.admin_client import reachable
+from klamm.admin_client.librdkafka import BATCH_BYTES, PARTITIONER, security_settings
+from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
+from klamm.common.errors import (
+    CommandError,
+    CommitUnknownError,
+    ErrorCode,
+    KlammError,
+    UnreachableError,
+)
+
+POLL_S = 0.1
+TOPIC_TRIES = 10
+"""Attempts to find a topic. A broker may not know yet that it was created."""
+CHECKED_ADDRESSES_MAX = 5
+"""How many advertised addresses to check after a failure."""
+METADATA_TIMEOUT_S = 5.0
+"""The timeout for getting these addresses."""
+ANY_PARTITION = -1
+"""librdkafka chooses the partition: by key, or in turn."""
+
+_SILENT = logging.getLogger("klamm.librdkafka")
+_SILENT.addHandler(logging.NullHandler())
+_SILENT.propagate = False
+
+_GONE = frozenset(
+    {
+        KafkaError._TRANSPORT,  # noqa: SLF001 - librdkafka's own names begin so
+        KafkaError._ALL_BROKERS_DOWN,  # noqa: SLF001
+        KafkaError._TIMED_OUT,  # noqa: SLF001
+        KafkaError._RESOLVE,  # noqa: SLF001
+    }
+)
+
+
+@dataclass(slots=True)
+class Produced:
+    """How many records were acknowledged, and how many were not."""
+
+    acknowledged: int = 0
+    failed: int = 0
+    first_error: KafkaError | None = None
+    why: KlammError | None = None
+    """The first error, for the user."""
+
+    def on_delivery(self, error: KafkaError | None, _message: Message) -> None:
+        if error is None:
+            self.acknowledged += 1
+            return
+        self.failed += 1
+        self.first_error = self.first_error or error
+
+
+class Producer(confluent_kafka.Producer):
+    """The producer of `klamm produce`, the fixture, the REST API and the tour. It chooses the same
+    partition for a key as Java's producer, has batches of the same size, and waits while its queue
+    is full."""
+
+    def __init__(self, config: dict[str, Any]) -> None:
+        super().__init__({"partitioner": PARTITIONER, "batch.size": BATCH_BYTES, **config})
+
+    def send(self, topic: str, partition: int | None, **record: Any) -> None:
+        """Queue a record. If the queue is full, wait until an earlier record is acknowledged or
+        reaches its delivery timeout.
+
+        Args:
+            topic: The topic's name.
+            partition: None chooses it by the key.
+            record: Other arguments of `produce`: `value`, `key`, `on_delivery`, …
+
+        Raises:
+            KafkaException: librdkafka refuses the record.
+        """
+        where = ANY_PARTITION if partition is None else partition
+        while True:
+            try:
+                return self.produce(topic, partition=where, **record)
+            except BufferError:
+                self.poll(POLL_S)
+
+    def send_all(
+        self,
+        topic: str,
+        partition: int | None,
+        records: Iterable[tuple[str | bytes | None, str | bytes]],
+        timeout_s: float,
+    ) -> Produced:
+        """Send pairs of key and value, then wait at most `timeout_s` for their acknowledgements.
+        Stops at the first record that librdkafka refuses."""
+        produced = Produced()
+        try:
+            try:
+                for key, value in records:
+                    self.send(
+                        topic, partition, key=key, value=value, on_delivery=produced.on_delivery
+                    )
+                    self.poll(0)
+            finally:
+                left = self.flush(timeout_s)
+        except (KafkaException, SystemError) as error:
+            # A fatal error, for example because the producer got no id. librdkafka raises it from
+            # any method; in a callback, Python converts it to a SystemError.
+            cause = error.__cause__ if isinstance(error, SystemError) else error
+            if not isinstance(cause, KafkaException):
+                raise
+            produced.first_error = cause.args[0]
+            left = self.flush(timeout_s)
+        produced.failed += left
+        return produced
+
+
+def client_config(
+    bootstrap_servers: str, security: LinkSecurity = PLAIN_TEXT, **more: Any
+) -> dict[str, Any]:
+    """The configuration of all clients in this package. librdkafka does not log, because errors are
+    printed as one sentence.
+
+    Raises:
+        CommandError: A certificate cannot be read.
+    """
+    return {
+        **security_settings(security),
+        "bootstrap.servers": bootstrap_servers,
+        "logger": _SILENT,
+        "allow.auto.create.topics": False,
+        **more,
+    }
+
+
+def failure(
+    error: KafkaError, client: AdminClient | Consumer | Producer | None = None
+) -> KlammError:
+    """Convert a client's error into one for the user.
+
+    With `client`, it is also checked whether the advertised addresses are the reason.
+    """
+    is_silence = error.code() in _GONE or error.code() == KafkaError._MSG_TIMED_OUT  # noqa: SLF001
+    if client is not None and is_silence and (lost := _lost_addresses(client)):
+        return UnreachableError(
+            f"The brokers advertise {lost}. Clients must be able to reach the addresses in "
+            "advertised.listeners."
+        )
+    if error.code() == KafkaError._MSG_TIMED_OUT:  # noqa: SLF001
+        return CommitUnknownError(
+            "The records were not acknowledged before the timeout. `klamm status` shows problems."
+        )
+    if error.code() in _GONE:
+        return UnreachableError(
+            f"No broker responds: {error.str()}. `klamm status` shows which are running. For "
+            "brokers with TLS or passwords, set --command-config FILE."
+        )
+    known = error.code() in ErrorCode.__members__.values()
+    word = ErrorCode(error.code()).name if known else error.name()
+    if word.endswith("_AUTHORIZATION_FAILED"):
+        return CommandError(f"{error.str()} ({word}). `kafka-acls --list` shows what users may do.")
+    return CommandError(f"{error.str()} ({word}).")
+
+
+def _lost_addresses(client: AdminClient | Consumer | Producer) -> str:
+    """The advertised addresses with their errors if none can be reached; else an empty string."""
+    try:
+        brokers = client.list_topics(timeout=METADATA_TIMEOUT_S).brokers.values()
+    except KafkaException:
+        return ""
+    addresses = [f"{broker.host}:{broker.port}" for broker in brokers][:CHECKED_ADDRESSES_MAX]
+    lost = [
+        f"{address} ({why})"
+        for address in addresses
+        if (why := reachable.connection_error(address))
+    ]
+    return ", ".join(lost) if len(lost) == len(addresses) else ""
+
+
+def _known(
+    client: Consumer | Producer, topic: str, partition: int | None, timeout_s: float
+) -> list[int]:
+    """The partitions of the topic, or only the requested one.
+
+    Raises:
+        CommandError: There is no such topic or partition.
+        KafkaException: No broker responds.
+    """
+    for _ in range(TOPIC_TRIES):
+        found = client.list_topics(topic, timeout=timeout_s).topics[topic]
+        if found.error is None or found.error.code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
+            break
+        # Clients are not notified of new topics, so the only way is to ask again.
+        time.sleep(POLL_S)
+    else:
+        raise CommandError(
+            f"There is no topic {topic} (UNKNOWN_TOPIC_OR_PARTITION). Create it with `klamm topics "
+            f"create {topic}`."
+        )
+    if found.error is not None:
+        raise failure(found.error)
+    if partition is None:
+        return sorted(found.partitions)
+    if partition not in found.partitions:
+        raise CommandError(
+            f"{topic} has partitions 0 to {len(found.partitions) - 1}, but not {partition}."
+        )
+    return [partition]
+
+
+def produce(
+    config: dict[str, Any],
+    topic: str,
+    records: Iterable[tuple[bytes | None, bytes]],
+    partition: int | None,
+    timeout_s: float,
+) -> Produced:
+    """Produce records, and wait until each has been acknowledged or has failed.
+
+    Raises:
+        UnreachableError: No broker responds.
+        CommandError: There is no such topic or partition.
+    """
+    producer = Producer(config)
+    try:
+        _known(producer, topic, partition, timeout_s)
+    except KafkaException as error:
+        raise failure(error.args[0]) from error
+    produced = producer.send_all(topic, partition, records, timeout_s)
+    if produced.first_error is not None:
+        produced.why = failure(produced.first_error, producer)
+    return produced
+
+
+def consume(
+    config: dict[str, Any],
+    topic: str,
+    partition: int | None,
+    *,
+    from_beginning: bool,
+    timeout_s: float,
+    group: str | None = None,
+) -> Iterator[Message | None]:
+    """Consume messages. Yields None now and then if there are none.
+
+    With a group, its members share the partitions, and start at the committed offsets.
+
+    Raises:
+        UnreachableError: No broker responds.
+        CommandError: There is no such topic or partition.
+    """
+    of_group = {
+        "group.id": group or "klamm-consume",
+        "enable.auto.commit": group is not None,
+        "auto.offset.reset": "earliest" if from_beginning else "latest",
+    }
+    consumer = Consumer({**config, **of_group})
+    try:
+        partitions = _known(consumer, topic, partition, timeout_s)
+        if group is None:
+            start = OFFSET_BEGINNING if from_beginning else OFFSET_END
+            consumer.assign([TopicPartition(topic, index, start) for index in partitions])
+        else:
+            consumer.subscribe([topic])
+        while True:
+            message = consumer.poll(POLL_S)
+            if message is not None and (error := message.error()) is not None:
+                no_matter = group is None and error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED
+                if not (no_matter or error.retriable()):
+                    raise failure(error, consumer)
+                continue
+            yield message
+    except KafkaException as error:
+        raise failure(error.args[0], consumer) from error
+    finally:
+        consumer.close()

@@ -1,0 +1,93 @@
+"""Sends the requests of `quorum` to controllers, which speak gRPC instead of Kafka's protocol."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Self, TypeVar
+
+from klamm.admin_client.quorum import TIMEOUT_MS
+from klamm.admin_client.reachable import check_controllers
+from klamm.common.config.client import bootstrap_addresses
+from klamm.common.config.listeners import format_address
+from klamm.common.config.security import LinkSecurity
+from klamm.common.controller_client import kafka_quorum
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, AddRaftVoterResponse
+from klamm.common.protocol.messages.describe_cluster import (
+    DescribeClusterRequest,
+    DescribeClusterResponse,
+)
+from klamm.common.protocol.messages.describe_quorum import DescribeQuorumRequest
+from klamm.common.protocol.messages.remove_raft_voter import (
+    RemoveRaftVoterRequest,
+    RemoveRaftVoterResponse,
+)
+from klamm.common.rpc.transport import Transport
+from klamm.v1.admin_pb2 import ChangeVotersRequest
+
+Answer = TypeVar("Answer")
+
+
+class GrpcQuorumClient:
+    """Implements `quorum.Client`, as a broker would."""
+
+    @classmethod
+    def run(
+        cls,
+        servers: str,
+        timeout_s: float,
+        security: LinkSecurity,
+        work: Callable[[Self], Awaitable[Answer]],
+    ) -> Answer:
+        """Call `work` with a client of these controllers.
+
+        Args:
+            servers: host:port,… of one or more controllers.
+            timeout_s: For each request, including the wait until a controller responds.
+            security: How to connect. Only its TLS settings are used.
+            work: Sends requests.
+
+        Raises:
+            StartError: `servers` is invalid, or a certificate cannot be used.
+            UnreachableError: No controller responded in time, or the quorum has no leader.
+            CommitUnknownError: A change was sent, and there is no response.
+            ApiError, BadRequestError: A request was refused.
+        """
+        addresses = [format_address(*address) for address in bootstrap_addresses(servers)]
+
+        async def connected() -> Answer:
+            if security.tls is None:
+                await check_controllers(addresses)
+            controllers = ControllerClient(addresses, transport=Transport(security.tls))
+            try:
+                return await work(cls(controllers, round(timeout_s * 1_000)))
+            finally:
+                await controllers.close()
+
+        return asyncio.run(connected())
+
+    def __init__(self, controllers: ControllerClient, timeout_ms: int) -> None:
+        self._controllers = controllers
+        self._timeout_ms = timeout_ms
+
+    async def any(self, key: ApiKey, request: object) -> Any:
+        """Kafka's response to a request of `quorum`. Errors are raised; see `run`."""
+        match request:
+            case DescribeClusterRequest():
+                described = await self._controllers.describe_quorum(self._timeout_ms)
+                return DescribeClusterResponse(cluster_id=described.quorum.cluster_id)
+            case DescribeQuorumRequest():
+                quorum = await self._controllers.describe_quorum_by_leader()
+                return kafka_quorum.describe_response(quorum)
+            case AddRaftVoterRequest():
+                await self._change(kafka_quorum.add_request(request))
+                return AddRaftVoterResponse()
+            case RemoveRaftVoterRequest():
+                await self._change(kafka_quorum.remove_request(request))
+                return RemoveRaftVoterResponse()
+        raise AssertionError(f"{key.title} is not about the quorum")
+
+    async def _change(self, request: ChangeVotersRequest) -> None:
+        # The leader must give up first, because its error says why.
+        request.timeout_ms = max(1, min(TIMEOUT_MS, self._timeout_ms // 2))
+        await self._controllers.change_voters(request, self._timeout_ms)

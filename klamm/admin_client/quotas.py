@@ -1,0 +1,69 @@
+"""Describes and changes the quotas of users, client ids and IP addresses.
+
+All functions raise the errors of `KafkaClient.any`. ApiError also stands for a refusal, with the
+broker's message.
+"""
+
+from collections.abc import Iterable, Mapping
+from enum import IntEnum
+
+from klamm.admin_client.kafka_client import KafkaClient, check
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.alter_client_quotas import (
+    AlterClientQuotasRequest,
+    OpData,
+    RequestEntryData,
+)
+from klamm.common.protocol.messages.describe_client_quotas import (
+    ComponentData,
+    DescribeClientQuotasRequest,
+    EntityData,
+    EntryData,
+)
+
+Entity = Mapping[str, str | None]
+"""Whose quotas these are: the name for each of `user` and `client-id`, or for `ip`. None stands for
+all that have no quotas of their own."""
+
+
+class Match(IntEnum):
+    """Which names of a type to find."""
+
+    EXACT = 0
+    DEFAULT = 1
+    ANY = 2
+
+
+async def describe(
+    client: KafkaClient, entity: Entity, any_name: Iterable[str] = (), *, strict: bool = False
+) -> list[EntryData]:
+    """The entities with quotas, and their quotas.
+
+    Args:
+        client: The cluster.
+        entity: Names that the entities must have.
+        any_name: Types for which they must have a name.
+        strict: They may have names of no other type.
+    """
+    components = [
+        ComponentData(
+            entity_type=kind, match_type=Match.DEFAULT if name is None else Match.EXACT, match=name
+        )
+        for kind, name in entity.items()
+    ]
+    components += [ComponentData(entity_type=kind, match_type=Match.ANY) for kind in any_name]
+    request = DescribeClientQuotasRequest(components=components, strict=strict)
+    answer = await client.any(ApiKey.DESCRIBE_CLIENT_QUOTAS, request)
+    check(answer)
+    return list(answer.entries or ())
+
+
+async def alter(client: KafkaClient, entity: Entity, values: Mapping[str, float | None]) -> None:
+    """Set quotas of an entity, and remove those that are None. All of them are changed, or none."""
+    names = [EntityData(entity_type=kind, entity_name=name) for kind, name in entity.items()]
+    changes = [
+        OpData(key=key, value=value or 0.0, remove=value is None) for key, value in values.items()
+    ]
+    request = AlterClientQuotasRequest(entries=[RequestEntryData(entity=names, ops=changes)])
+    answer = await client.any(ApiKey.ALTER_CLIENT_QUOTAS, request)
+    check(answer.entries[0])

@@ -1,0 +1,203 @@
+"""Checks whether servers listen at the given addresses, and accept the security settings.
+
+librdkafka does not report such problems. It retries until its timeout.
+"""
+
+import asyncio
+import socket
+import ssl
+import time
+from collections.abc import Sequence
+
+from klamm.admin_client.kafka_client import DESCRIBE_QUORUM, KafkaClient, check
+from klamm.common.config.listeners import format_address, parse_address
+from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
+from klamm.common.errors import CommandError, ErrorCode, UnreachableError
+from klamm.common.net.kafka_link import KafkaLink
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_quorum import (
+    DescribeQuorumResponse,
+)
+from klamm.common.protocol.messages.metadata import MetadataRequest
+
+LISTEN_S = 1.0
+"""How long a port may refuse connections. A container may still be starting."""
+
+TIMEOUT_S = 1.0
+"""The timeout of one attempt."""
+
+_REQUEST_TIMEOUT_MS = round(TIMEOUT_S * 1_000) + 1_000
+"""Longer, so that TIMEOUT_S applies."""
+
+_HTTP2_GREETING = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
+"""The beginning of an HTTP/2 connection without settings (RFC 9113, 3.4). A broker takes it for a
+request that is too large."""
+
+_FRAME_HEAD_BYTES, _SETTINGS = 9, b"\4"
+
+
+def connection_error(address: str) -> str | None:
+    """Why clients cannot connect to this address; None if they can."""
+    try:
+        socket.create_connection(parse_address(address), TIMEOUT_S).close()
+    except socket.gaierror:
+        return "unknown host"
+    except TimeoutError:
+        return "no response"
+    except OSError as error:
+        return (error.strerror or str(error)).lower()
+    return None
+
+
+def controllers_of(
+    bootstrap_servers: str, timeout_s: float, security: LinkSecurity = PLAIN_TEXT
+) -> tuple[str, ...]:
+    """host:port of the controllers to which these brokers belong.
+
+    Raises:
+        UnreachableError: No broker responds, the quorum has no leader, or none of the controllers
+            can be reached.
+        ApiError: The brokers refuse the user, or have no controllers.
+    """
+
+    async def work(client: KafkaClient) -> DescribeQuorumResponse:
+        answer: DescribeQuorumResponse = await client.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)
+        if answer.error_code == ErrorCode.REQUEST_TIMED_OUT and answer.error_message:
+            raise UnreachableError(answer.error_message)  # The quorum has no leader.
+        check(answer)
+        return answer
+
+    answer = KafkaClient.run(bootstrap_servers, timeout_s, security, work)
+    listeners = [node.listeners[0] for node in answer.nodes if node.listeners]
+    addresses = tuple(format_address(listener.host, listener.port) for listener in listeners)
+    if all(connection_error(address) for address in addresses):
+        raise UnreachableError(
+            f"Cannot reach the controllers of these brokers: {', '.join(addresses)}. If they run "
+            "in containers, set --controller HOST:PORT,… with their published ports."
+        )
+    return addresses
+
+
+async def check_listening(addresses: Sequence[str]) -> None:
+    """Fail soon if nothing listens, instead of after a long timeout.
+
+    Raises:
+        UnreachableError: No address accepts connections.
+    """
+    deadline_s = time.monotonic() + LISTEN_S
+    while True:
+        refusals = [await _refusal(address) for address in addresses]
+        if not all(refusals):
+            return
+        if time.monotonic() >= deadline_s:
+            raise UnreachableError(f"{'; '.join(filter(None, refusals))}.")
+        await asyncio.sleep(LISTEN_S / 10)
+
+
+async def _refusal(address: str) -> str | None:
+    """Why there is no connection; None if there is one, or the reason may be temporary."""
+    host, port = parse_address(address)
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            _, writer = await asyncio.open_connection(host, port)
+        writer.close()
+    except ConnectionRefusedError:
+        return f"Nothing listens on {address}"
+    except socket.gaierror:
+        return f"The host of {address} is unknown"
+    except (OSError, TimeoutError):
+        return None
+    return None
+
+
+async def check_controllers(addresses: Sequence[str]) -> None:
+    """Check that these are addresses of controllers, which use gRPC. Ignores those that do not
+    respond.
+
+    Raises:
+        UnreachableError: All of them belong to brokers.
+    """
+    for address in addresses:
+        if await _is_grpc_server(address) is not False:
+            return
+        try:
+            await _ask(PLAIN_TEXT, address)
+        except (OSError, TimeoutError):
+            return
+    raise UnreachableError(
+        f"{addresses[0]} is the address of a broker. Use --bootstrap-server, or the address of a "
+        "controller."
+    )
+
+
+async def _is_grpc_server(address: str) -> bool | None:
+    """Whether an HTTP/2 server responds; None if nothing responds."""
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            reader, writer = await asyncio.open_connection(*parse_address(address))
+            try:
+                writer.write(_HTTP2_GREETING)
+                head = await reader.read(_FRAME_HEAD_BYTES)
+            finally:
+                writer.close()
+    except ConnectionResetError:
+        return False
+    except (OSError, TimeoutError):
+        return None
+    return head[3:4] == _SETTINGS
+
+
+async def check_access(security: LinkSecurity, addresses: Sequence[str]) -> None:
+    """Check that brokers accept these security settings. Ignores those that do not respond.
+
+    Raises:
+        CommandError: The user or the password is wrong.
+        UnreachableError: The security protocol is wrong, or these are controllers.
+    """
+    refusals: dict[str, OSError] = {}
+    for address in (
+        *addresses,
+        *addresses,
+    ):  # Tried twice, because a broker that is stopping closes connections, too.
+        try:
+            await _ask(security, address)
+        except PermissionError as error:
+            raise CommandError(f"{address}: {str(error).rstrip('.')}.") from error
+        except (ConnectionRefusedError, socket.gaierror, TimeoutError):
+            refusals.pop(address, None)
+        except OSError as error:
+            refusals[address] = error
+        else:
+            return
+    for address, refusal in refusals.items():
+        if security.tls is None and await _is_grpc_server(address):
+            raise UnreachableError(
+                f"{address} is the address of a controller. Use --controller, or the address of a "
+                "broker."
+            )
+        raise UnreachableError(_mismatch(address, security, refusal)) from refusal
+
+
+async def _ask(security: LinkSecurity, address: str) -> None:
+    """Send a request that requires authentication. Raises: OSError, TimeoutError."""
+    async with asyncio.timeout(TIMEOUT_S):
+        link = await KafkaLink.connect(
+            "klamm-cli", *parse_address(address), _REQUEST_TIMEOUT_MS, security
+        )
+        try:
+            # In version 0, an empty list would stand for all topics.
+            await link.ask(ApiKey.METADATA, 1, MetadataRequest(topics=[]), _REQUEST_TIMEOUT_MS)
+        finally:
+            link.close()
+
+
+def _mismatch(address: str, security: LinkSecurity, error: OSError) -> str:
+    if security.tls is None and security.login is None:
+        return f"{address} requires TLS or a password: set --command-config FILE."
+    if isinstance(error, ssl.SSLCertVerificationError):
+        why = error.verify_message.removesuffix(".")
+        return f"The certificate of {address} is not trusted: {why}."
+    return (
+        f"{address} has closed the connection. Check whether it uses "
+        f"security.protocol={security.protocol}."
+    )

@@ -1,0 +1,118 @@
+"""Says in words why a decision was made: "broker 2 lost the connection". Pure."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
+
+from klamm.admin_client.changes import ISR, REPLICAS, STATE, Change, Key, broker
+
+NAMES_MAX = 3
+"""A sentence names at most this many topics or nodes."""
+
+ANONYMOUS = "User:ANONYMOUS"
+
+FAILOVER = "docs/explanation/failover.md"
+DIES, RETURNS = f"{FAILOVER}#a-broker-dies", f"{FAILOVER}#it-comes-back"
+STOPS, LAGS = f"{FAILOVER}#a-broker-stops-in-order", f"{FAILOVER}#a-replica-falls-behind"
+
+ELECTION = "docs/explanation/quorum.md#one-leader-per-epoch"
+
+Source = tuple[Key, str]
+"""A value whose last change led to the decision."""
+
+
+class Reason(NamedTuple):
+    what: str
+    """A sentence."""
+    link: str = ""
+    """What explains it: a path in the repository."""
+    sources: Sequence[Source] = ()
+
+
+SENTENCES = {
+    "AllocateProducerIds": Reason("{who} requested producer ids"),
+    "AlterAcls": Reason("{who} altered ACLs"),
+    "AlterClientQuotas": Reason("{who} altered quotas"),
+    "AlterPartitionReassignments": Reason("{who} reassigned partitions of {names}"),
+    "AlterUserScramCredentials": Reason("{who} altered the password of {names}"),
+    "Bootstrap": Reason("the cluster began"),
+    "ControlledShutdown": Reason("{who} was told to stop", STOPS),
+    "CreatePartitions": Reason("{who} added partitions to {names}"),
+    "CreateTopics": Reason("{who} created {names}"),
+    "DeleteTopics": Reason("{who} deleted {names}"),
+    "ElectLeaders": Reason("{who} elected leaders"),
+    "FenceBroker": Reason("{brokers} lost the connection", DIES),
+    "FenceSilentBroker": Reason("{brokers} sent no heartbeats", DIES),
+    "IncrementalAlterConfigs": Reason("{who} altered the configs of {names}"),
+    "RegisterBroker": Reason("{who} registered", RETURNS),
+    "ReportLostReplicas": Reason(
+        "{who} reported lost records",
+        "docs/how-to/manage-partitions.md#bring-back-an-offline-partition",
+    ),
+    "UnfenceBroker": Reason("{who} was ready", RETURNS),
+    "UnregisterBroker": Reason("{who} unregistered {brokers}"),
+    "UpdateFeatures": Reason("{who} changed the levels of features"),
+}
+"""By the name of the request. `names` are those of everything that has changed, `brokers` those of
+brokers whose state has changed."""
+
+
+def reason(
+    principal: str, request: str, changes: Sequence[Change], controller: Callable[[int], str]
+) -> tuple[str, Reason]:
+    """Returns who asked for the decision, and why.
+
+    Args:
+        principal, request: The cause in the log.
+        controller: Returns the name of a controller.
+    """
+    who = _who(principal, controller)
+    match principal.partition(":")[0], request:
+        case _, "AlterPartition":
+            return who, _altered(changes)
+        case "Controller", "ElectLeaders":
+            sources = [(change.key, ISR) for change in changes]
+            return who, Reason("the preferred replica was in sync again", RETURNS, sources)
+        case "Broker", "FenceBroker":
+            return who, Reason(f"{who} was not ready")
+    known = SENTENCES.get(request, Reason(f"{{who}} sent {request or 'a request'}"))
+    states = [change.key for change in changes if change.field == STATE]
+    what = known.what.format(
+        who=who,
+        names=listed(change.key.name for change in changes),
+        brokers=listed(key.name for key in states),
+    )
+    sources = [(key, STATE) for key in states] if known.link == RETURNS else []
+    return who, Reason(what, known.link, sources)
+
+
+def _altered(changes: Sequence[Change]) -> Reason:
+    """Why a leader has changed the ISRs of its partitions."""
+    joined, left = dict[str, None](), dict[str, None]()
+    for change in changes:
+        if change.field == REPLICAS:
+            return Reason("all new replicas were in sync", "", [(change.key, REPLICAS)])
+        if change.field != ISR:
+            continue
+        before, after = (change.before or "").split(","), (change.after or "").split(",")
+        joined.update(dict.fromkeys(node for node in after if node not in before))
+        left.update(dict.fromkeys(node for node in before if node not in after))
+    if left and not joined:
+        return Reason(f"{listed(f'broker {node}' for node in left)} fell behind", LAGS)
+    names = [f"broker {node}" for node in joined]
+    return Reason(f"{listed(names)} caught up", RETURNS, [(Key(name), STATE) for name in names])
+
+
+def _who(principal: str, controller: Callable[[int], str]) -> str:
+    kind, _, name = principal.partition(":")
+    if name.isdecimal() and kind in ("Broker", "Controller"):
+        return broker(int(name)).name if kind == "Broker" else controller(int(name))
+    return "a client" if principal == ANONYMOUS else name
+
+
+def listed(names: Iterable[str]) -> str:
+    """`a, b and c`, or `a, b, c and 4 more`."""
+    known = list(dict.fromkeys(names))
+    if len(known) > NAMES_MAX:
+        known[NAMES_MAX:] = [f"{len(known) - NAMES_MAX} more"]
+    *most, last = known or ["nothing"]
+    return f"{', '.join(most)} and {last}" if most else last

@@ -1,0 +1,242 @@
+"""Moves partitions to other brokers, and replicas to other log directories of their broker.
+
+All functions raise the errors of `KafkaClient.any`.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from klamm.admin_client import configs
+from klamm.admin_client.configs import Change, Operation, Resource, ResourceType
+from klamm.admin_client.kafka_client import KafkaClient, check, error_of
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.alter_partition_reassignments import (
+    AlterPartitionReassignmentsRequest,
+    ReassignablePartition,
+    ReassignableTopic,
+)
+from klamm.common.protocol.messages.alter_replica_log_dirs import (
+    AlterReplicaLogDir,
+    AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirTopic,
+)
+from klamm.common.protocol.messages.describe_log_dirs import (
+    DescribableLogDirTopic,
+    DescribeLogDirsRequest,
+)
+from klamm.common.protocol.messages.list_partition_reassignments import (
+    ListPartitionReassignmentsRequest,
+    OngoingPartitionReassignment,
+)
+
+Assignment = Mapping[TopicPartition, Sequence[int]]
+"""The brokers of each partition, the preferred leader first."""
+
+TIMEOUT_MS = 60_000
+"""How long a broker may take for a change."""
+
+BROKER_RATES = ("leader.replication.throttled.rate", "follower.replication.throttled.rate")
+LOG_DIR_RATE = "replica.alter.log.dirs.io.max.bytes.per.second"
+TOPIC_REPLICAS = (
+    "leader.replication.throttled.replicas",
+    "follower.replication.throttled.replicas",
+)
+
+
+class Replica(NamedTuple):
+    topic: str
+    partition: int
+    broker: int
+
+    def __str__(self) -> str:
+        return "-".join(map(str, self))
+
+
+class LogDirs(NamedTuple):
+    current: str | None = None
+    future: str | None = None
+    """The directory to which the replica is being moved."""
+
+
+async def ongoing(client: KafkaClient) -> dict[TopicPartition, OngoingPartitionReassignment]:
+    """The partitions that are moving to other brokers."""
+    request = ListPartitionReassignmentsRequest()
+    answer = await client.any(ApiKey.LIST_PARTITION_REASSIGNMENTS, request)
+    check(answer)
+    return {
+        TopicPartition(topic.name, partition.partition_index): partition
+        for topic in answer.topics
+        for partition in topic.partitions
+    }
+
+
+async def alter(
+    client: KafkaClient,
+    wanted: Mapping[TopicPartition, Sequence[int] | None],
+    *,
+    allow_replication_factor_change: bool = True,
+) -> dict[TopicPartition, ApiError]:
+    """Start to move partitions to these brokers, or cancel that (None). Returns the refusals."""
+    topics: dict[str, list[ReassignablePartition]] = {}
+    for (topic, index), replicas in wanted.items():
+        brokers = None if replicas is None else list(replicas)
+        row = ReassignablePartition(partition_index=index, replicas=brokers)
+        topics.setdefault(topic, []).append(row)
+    request = AlterPartitionReassignmentsRequest(
+        timeout_ms=TIMEOUT_MS,
+        allow_replication_factor_change=allow_replication_factor_change,
+        topics=[ReassignableTopic(name=name, partitions=rows) for name, rows in topics.items()],
+    )
+    answer = await client.any(ApiKey.ALTER_PARTITION_REASSIGNMENTS, request)
+    check(answer)
+    return {
+        TopicPartition(topic.name, row.partition_index): error_of(row.error_code, row.error_message)
+        for topic in answer.responses
+        for row in topic.partitions
+        if row.error_code
+    }
+
+
+def propose(
+    current: Assignment, brokers: Iterable[int], racks: Mapping[int, str | None], start: int
+) -> dict[TopicPartition, list[int]]:
+    """Spread partitions evenly over brokers, and the replicas of each over their racks.
+
+    Args:
+        current: The partitions. Each keeps its replication factor.
+        brokers: Those that may have replicas.
+        racks: The rack of each broker.
+        start: Where to begin in the list of brokers. Vary it, so that the first broker does not get
+            a replica of each small topic.
+
+    Raises:
+        ApiError: There are too few brokers.
+    """
+    by_rack: dict[str | None, list[int]] = {}
+    for broker in sorted(brokers):
+        by_rack.setdefault(racks.get(broker), []).append(broker)
+    longest = max(map(len, by_rack.values()), default=0)
+    ring = [rack[i] for i in range(longest) for rack in by_rack.values() if i < len(rack)]
+    proposed = {}
+    for number, (partition, replicas) in enumerate(sorted(current.items()), start=start):
+        if len(replicas) > len(ring):
+            raise ApiError(
+                ErrorCode.INVALID_REPLICATION_FACTOR,
+                f"The target replication factor of {len(replicas)} cannot be reached because only "
+                f"{len(ring)} broker(s) are registered.",
+            )
+        first = number % len(ring)
+        candidates = [*ring[first:], *ring[:first]]
+        chosen = candidates[:1]
+        while len(chosen) < len(replicas):
+            used = [racks.get(broker) for broker in chosen]
+            free = [broker for broker in candidates if broker not in chosen]
+            chosen.append(min(free, key=lambda broker: used.count(racks.get(broker))))
+        proposed[partition] = chosen
+    return proposed
+
+
+async def log_dirs(client: KafkaClient, replicas: Iterable[Replica]) -> dict[Replica, LogDirs]:
+    """The log directories of those replicas that their brokers know."""
+    wanted = list(replicas)
+    addresses = await client.brokers()
+    found: dict[Replica, LogDirs] = {}
+    for broker in sorted({replica.broker for replica in wanted} & set(addresses)):
+        topics: dict[str, list[int]] = {}
+        for replica in wanted:
+            if replica.broker == broker:
+                topics.setdefault(replica.topic, []).append(replica.partition)
+        request = DescribeLogDirsRequest(
+            topics=[
+                DescribableLogDirTopic(topic=name, partitions=partitions)
+                for name, partitions in topics.items()
+            ]
+        )
+        answer = await client.ask(addresses[broker], ApiKey.DESCRIBE_LOG_DIRS, request)
+        check(answer)
+        for result in answer.results:
+            for topic in result.topics:
+                for row in topic.partitions:
+                    replica = Replica(topic.name, row.partition_index, broker)
+                    dirs = found.get(replica, LogDirs())
+                    found[replica] = (
+                        dirs._replace(future=result.log_dir)
+                        if row.is_future_key
+                        else dirs._replace(current=result.log_dir)
+                    )
+    return {replica: found[replica] for replica in wanted if replica in found}
+
+
+async def move_log_dirs(
+    client: KafkaClient, wanted: Mapping[Replica, str]
+) -> dict[Replica, ApiError]:
+    """Start to move replicas to other directories of their brokers. Returns the refusals; that of a
+    replica that is not there yet is REPLICA_NOT_AVAILABLE."""
+    addresses = await client.brokers()
+    refused: dict[Replica, ApiError] = {}
+    for replica, path in wanted.items():
+        topic = AlterReplicaLogDirTopic(name=replica.topic, partitions=[replica.partition])
+        request = AlterReplicaLogDirsRequest(dirs=[AlterReplicaLogDir(path=path, topics=[topic])])
+        if replica.broker not in addresses:
+            refused[replica] = error_of(ErrorCode.BROKER_NOT_AVAILABLE)
+            continue
+        answer = await client.ask(addresses[replica.broker], ApiKey.ALTER_REPLICA_LOG_DIRS, request)
+        code = answer.results[0].partitions[0].error_code
+        if code:
+            refused[replica] = error_of(code)
+    return refused
+
+
+class Move(NamedTuple):
+    sources: frozenset[int]
+    """The brokers with a complete replica."""
+    destinations: frozenset[int]
+    """The brokers that get one."""
+
+
+async def limit_moves(
+    client: KafkaClient, moves: Mapping[TopicPartition, Move], bytes_per_s: int
+) -> None:
+    """Limit the rate at which brokers copy these partitions."""
+    throttled: dict[str, tuple[list[str], list[str]]] = {}
+    for (topic, partition), move in sorted(moves.items()):
+        leaders, followers = throttled.setdefault(topic, ([], []))
+        leaders += [f"{partition}:{broker}" for broker in sorted(move.sources)]
+        followers += [f"{partition}:{broker}" for broker in sorted(move.destinations)]
+    for topic, lists in throttled.items():
+        values = dict(zip(TOPIC_REPLICAS, (",".join(replicas) for replicas in lists), strict=True))
+        await _set(client, Resource(ResourceType.TOPIC, topic), values)
+    for broker in sorted(
+        {broker for move in moves.values() for broker in frozenset().union(*move)}
+    ):
+        rates = dict.fromkeys(BROKER_RATES, str(bytes_per_s))
+        await _set(client, Resource(ResourceType.BROKER, str(broker)), rates)
+
+
+async def limit_log_dir_moves(
+    client: KafkaClient, brokers: Iterable[int], bytes_per_s: int
+) -> None:
+    """Limit the rate at which brokers copy replicas between their log directories."""
+    for broker in sorted(brokers):
+        resource = Resource(ResourceType.BROKER, str(broker))
+        await _set(client, resource, {LOG_DIR_RATE: str(bytes_per_s)})
+
+
+async def remove_limits(client: KafkaClient, topics: Iterable[str], brokers: Iterable[int]) -> None:
+    """Remove the limits of the two functions above."""
+    for broker in brokers:
+        resource = Resource(ResourceType.BROKER, str(broker))
+        await _set(client, resource, dict.fromkeys((*BROKER_RATES, LOG_DIR_RATE)))
+    for topic in topics:
+        await _set(client, Resource(ResourceType.TOPIC, topic), dict.fromkeys(TOPIC_REPLICAS))
+
+
+async def _set(client: KafkaClient, resource: Resource, values: Mapping[str, str | None]) -> None:
+    """Set configs, or remove them (None)."""
+    changes = [
+        Change(key, Operation.DELETE if value is None else Operation.SET, value)
+        for key, value in values.items()
+    ]
+    await configs.alter(client, resource, changes)

@@ -1,0 +1,170 @@
+"""Reads the records of a topic from any position, without a consumer group.
+
+All functions raise the errors of `KafkaClient.ask_leaders`.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Mapping
+from types import SimpleNamespace
+from typing import Any, NamedTuple
+
+from klamm.admin_client import offsets
+from klamm.admin_client.kafka_client import KafkaClient, Topics, check
+from klamm.admin_client.offsets import Timestamp
+from klamm.common.errors import ErrorCode
+from klamm.common.log.record_batch import iter_batches, walk_records
+from klamm.common.log.records import Record
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import (
+    AbortedTransaction,
+    FetchPartition,
+    FetchRequest,
+    FetchTopic,
+)
+
+PARTITION_BYTES_MAX = 1024 * 1024
+"""Limit for the batches of a partition in one response; a larger batch is returned alone."""
+
+DECOMPRESSED_BYTES_MAX = 64 * 1024 * 1024
+
+LEADERS_VERSION = 10
+"""The last version of Fetch that only leaders answer. A follower may lack the last records."""
+
+Positions = dict[int, int]
+"""The next offset of each partition."""
+
+
+class StoredRecord(NamedTuple):
+    partition: int
+    record: Record
+
+
+class Fetched(NamedTuple):
+    records: deque[Record]
+    end: int
+    """The offset after them. There may be others before it, which are not for consumers."""
+
+
+async def positions_at(client: KafkaClient, topic: str, timestamp: int) -> Positions:
+    """In each partition the first offset that is not older than a timestamp, or the end.
+
+    Args:
+        client: The cluster.
+        topic: The topic's name.
+        timestamp: In milliseconds since the Unix epoch, or a `Timestamp`.
+    """
+    places = [(topic, index) for index in await _partitions(client, topic)]
+    ends = await offsets.find(client, places, Timestamp.LATEST, waits=False)
+    found = ends | await offsets.find(client, places, timestamp, waits=False)
+    return {index: offset for (_, index), offset in found.items()}
+
+
+async def last_positions(client: KafkaClient, topic: str, count: int) -> Positions:
+    """The beginning of the last `count` offsets in each partition."""
+    first = await positions_at(client, topic, Timestamp.EARLIEST)
+    ends = await positions_at(client, topic, Timestamp.LATEST)
+    return {index: max(first[index], end - count) for index, end in ends.items()}
+
+
+async def read(
+    client: KafkaClient, topic: str, positions: Mapping[int, int], limit: int
+) -> tuple[list[StoredRecord], Positions]:
+    """Read records that are stored already, the oldest first.
+
+    Args:
+        client: The cluster.
+        topic: The topic's name.
+        positions: Where to begin in each partition. Others are not read. If the record there was
+            deleted, the first one is meant.
+        limit: The largest number of records to return.
+
+    Returns:
+        The records, and the positions after them.
+    """
+    if not positions:
+        return [], {}
+    fetched = await _fetch(client, topic, positions)
+    next_positions = dict(positions)
+    records: list[StoredRecord] = []
+    left = {index: rows.records for index, rows in fetched.items() if rows.records}
+    while left and len(records) < limit:
+        index = min(left, key=lambda index: (left[index][0].timestamp_ms, index))
+        record = left[index].popleft()
+        records.append(StoredRecord(index, record))
+        next_positions[index] = record.offset + 1
+        if not left[index]:
+            del left[index]
+    for index, rows in fetched.items():
+        if index not in left:
+            next_positions[index] = max(next_positions[index], rows.end)
+    return records, next_positions
+
+
+async def _partitions(client: KafkaClient, topic: str) -> list[int]:
+    answer = await client.metadata([topic])
+    check(answer.topics[0])
+    return sorted(row.partition_index for row in answer.topics[0].partitions)
+
+
+async def _fetch(
+    client: KafkaClient, topic: str, positions: Mapping[int, int]
+) -> dict[int, Fetched]:
+    def request(topics: Topics) -> FetchRequest:
+        partitions = [
+            FetchPartition(
+                partition=index,
+                fetch_offset=positions[index],
+                partition_max_bytes=PARTITION_BYTES_MAX,
+            )
+            for index in topics[topic]
+        ]
+        return FetchRequest(topics=[FetchTopic(topic=topic, partitions=partitions)])
+
+    def result(answer: Any) -> Any:
+        check(answer)
+        topics = [
+            SimpleNamespace(name=row.topic, partitions=row.partitions) for row in answer.responses
+        ]
+        return SimpleNamespace(topics=topics)
+
+    places = [(topic, index) for index in positions]
+    rows = await client.ask_leaders(
+        ApiKey.FETCH, places, request, result, waits=False, version_max=LEADERS_VERSION
+    )
+    fetched: dict[int, Fetched] = {}
+    lost: list[int] = []
+    for (_, index), row in rows.items():
+        if row.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+            lost.append(index)
+            continue
+        check(row)
+        fetched[index] = decode_batches(row.records or b"", positions[index])
+    if lost:
+        first = await positions_at(client, topic, Timestamp.EARLIEST)
+        again = {index: first[index] for index in lost if first[index] > positions[index]}
+        if again:  # Else they are behind the end: there is nothing yet.
+            fetched |= await _fetch(client, topic, again)
+    return fetched
+
+
+def decode_batches(
+    data: bytes | memoryview, start: int, aborted: Iterable[AbortedTransaction] | None = None
+) -> Fetched:
+    """The records of a fetch response from the offset `start` on, without those of the `aborted`
+    transactions. The first batch may begin before it."""
+    records, end = deque[Record](), start
+    coming = deque(sorted((row.first_offset, row.producer_id) for row in aborted or ()))
+    aborting: set[int] = set()
+    for header, batch in iter_batches(data):
+        end = header.next_offset
+        while coming and coming[0][0] < end:
+            aborting.add(coming.popleft()[1])
+        if header.is_control:
+            aborting.discard(header.producer_id)
+        elif not (header.is_transactional and header.producer_id in aborting):
+            records += (
+                record
+                for record in walk_records(batch, DECOMPRESSED_BYTES_MAX)
+                if record.offset >= start
+            )
+    return Fetched(records, end)

@@ -1,0 +1,27 @@
+"""What can be done to a local cluster, and the timeline of what was done.
+
+    the fixture, the sweep, the HTTP API ──▶ operations ──▶ Harness ──▶ LocalCluster ──▶ processes
+    klamm kill ──▶ socket ──▶ supervisor ──────┘
+
+An operation is a coroutine function whose first argument is the `Harness` of a cluster. It runs in
+the cluster's event loop. `klamm.testing` turns operations into methods, so their docstrings are
+written for users: they become docs/reference/testing.md.
+
+    harness      the state that operations share, and how other threads run an operation
+    nodes        kill, stop, start, pause and resume nodes
+    faults       faults of requests and of the network; advancing time
+    applications run the code under test as a process
+    topics       create and delete topics
+    records      read the records of a topic
+    groups       consumer groups and share groups
+    status       leaders and replicas; waiting for a condition
+    timeline     what was done to the cluster, and how the cluster reacted
+    reset        returns the cluster to its initial state
+
+    supervisor   the process of `klamm up`, which executes commands such as `klamm kill`
+    lifecycle    starts and stops a supervisor, and sends commands to it
+    processes    the layer below all these: ports, directories, and the nodes' processes
+
+`harness`, `nodes`, `supervisor` and `lifecycle` do not import gRPC when they are loaded: `klamm up`
+forks after importing them, and has to start quickly.
+"""

@@ -1,0 +1,235 @@
+"""Injects faults of requests and of the network, ends them, and advances the brokers' clocks.
+
+`klamm.common.faults` defines what can happen to a request, and `broker.faults` makes it happen.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AsyncExitStack, asynccontextmanager
+from datetime import timedelta
+from typing import Any, Self
+
+from klamm.common.faults.added_time import ADDED_MS_MAX
+from klamm.common.faults.fault import RESPONSE_LATE, Fault, check_known
+from klamm.local_cluster import nodes, status
+from klamm.local_cluster.harness import TIMEOUT_S, Harness
+from klamm.local_cluster.processes.fault_service import InjectedFault
+from klamm.local_cluster.processes.network import CLIENTS
+
+Reconnect = Callable[[], Coroutine[Any, Any, None]]
+"""An operation that ends one network partition."""
+
+
+class AsyncRequestFault:
+    """An injected fault, for coroutines in any event loop. `klamm.testing.faults.RequestFault`
+    describes the methods."""
+
+    def __init__(self, harness: Harness, injected: InjectedFault) -> None:
+        self.fault = injected.fault
+        self._harness, self._injected = harness, injected
+
+    @property
+    def hits(self) -> int:
+        return self._injected.hits
+
+    async def wait(self, hits: int = 1, timeout: float = TIMEOUT_S) -> None:
+        what = f"this fault to affect {hits} {'request' if hits == 1 else 'requests'}: {self.fault}"
+        await status.until(self._harness, lambda: self.hits >= hits, what, timeout)
+
+    async def release(self) -> None:
+        await self._harness.call(self._harness.local.faults.release(self._injected))
+
+    async def end(self) -> None:
+        await self._harness.call(self._harness.local.faults.remove(self._injected))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.end()
+
+
+async def fault(
+    harness: Harness,
+    api: str | None = None,
+    *,
+    then: str,
+    topic: str | None = None,
+    partition: int | None = None,
+    group: str | None = None,
+    transactional_id: str | None = None,
+    client_id: str | None = None,
+    node: str | None = None,
+    when: str | None = None,
+    delay_ms: int | None = None,
+    after: int = 0,
+    times: int | None = 1,
+) -> AsyncRequestFault:
+    """Make the next client requests fail that match all given arguments. Returns the fault; in a
+    `with` statement, the fault ends with the block.
+
+    A request only matches if a broker would handle it: the client has the necessary rights, and the
+    broker is the leader or coordinator, or for Fetch a follower. The requests of `records`, `group`
+    and `coordinator` never match.
+
+    Args:
+        api: Kafka's name of the API: "Produce", "Fetch", "OffsetCommit", … None matches every API.
+        then: What happens to a request. "request lost": the broker closes the connection without
+            handling the request. "response lost": the broker handles the request, then closes the
+            connection. "request held", "response held": the request or response waits for
+            `release`. "request late", "response late": it waits for `delay_ms`. "broker killed":
+            the broker handles the request, and is then killed. Or Kafka's name of an error, such as
+            "NOT_LEADER_OR_FOLLOWER": the matching parts of the request get this error, and the
+            other parts are handled. For consumers there are "rebalance", "member expelled",
+            "application killed", "application stopped", "production log", "tombstone", "no key",
+            "null header" and "undecodable value": see
+            [Test a consumer](../how-to/test-a-consumer.md).
+        topic: The name of a topic in the request.
+        partition: The number of a partition in the request.
+        group: The id of a consumer group.
+        transactional_id: The producer's `transactional.id`.
+        client_id: The client's `client.id`.
+        node: The name of the broker that receives the request.
+        when: For a rebalance, an expelled member, and a killed or stopped application: "before"
+            the broker handles the request, or "after" that, which is the default.
+        delay_ms: The delay for "request late" and "response late", in milliseconds.
+        after: This many matching requests are handled as usual before the first one fails.
+        times: How many requests fail, in the whole cluster. None means all matching requests.
+
+    Raises:
+        ValueError: An argument is invalid. The message lists the valid values.
+    """
+    selectors = {"topic": topic, "partition": partition, "group": group, "node": node}
+    selectors |= {"transactional_id": transactional_id, "client_id": client_id}
+    outcome = {"then": then, "when": when, "delay_ms": delay_ms, "after": after, "times": times}
+    new = Fault.from_dict({"api": api, **selectors, **outcome})
+    return await inject(harness, new)
+
+
+async def inject(harness: Harness, new: Fault) -> AsyncRequestFault:
+    """Inject a fault at all brokers.
+
+    Raises:
+        InvalidFaultError: The fault's broker, topic or partition does not exist.
+    """
+    if new.node is not None:
+        check_known("node", new.node, harness.brokers)
+    if new.topic is not None and new.api != "CreateTopics":
+        partitions = {topic.name: len(topic.partitions) for topic in await status.topics(harness)}
+        check_known("topic", new.topic, partitions)
+        if new.partition is not None:
+            check_known("partition", new.partition, range(partitions[new.topic]))
+    injected = await harness.local.faults.add(new)
+    harness.faults.append(injected)
+    harness.note(f"fault set: {new}")
+    return AsyncRequestFault(harness, injected)
+
+
+async def refuse(harness: Harness, api: str, error: str, times: int = 1) -> AsyncRequestFault:
+    """Respond to the next requests of an API with one of Kafka's errors. Short for
+    `fault(api, then=error, times=times)`."""
+    return await fault(harness, api, then=error, times=times)
+
+
+@asynccontextmanager
+async def slow(harness: Harness, *brokers: str, ms: int) -> AsyncIterator[None]:
+    """Delay all responses to clients during the block.
+
+    Args:
+        brokers: The names of the slow brokers. Without a name, all brokers are slow.
+        ms: The delay of each response, in milliseconds.
+    """
+    async with AsyncExitStack() as faults:
+        for broker in brokers or (None,):
+            late = await fault(harness, then=RESPONSE_LATE, delay_ms=ms, node=broker, times=None)
+            await faults.enter_async_context(late)
+        yield
+
+
+@asynccontextmanager
+async def cut(harness: Harness, node: str, *others: str) -> AsyncIterator[None]:
+    """Simulate a network partition between a node and others during the block. The messages between
+    them are delayed until the block ends.
+
+    Args:
+        node: The name of the node that is cut off.
+        others: The names of other nodes, or "clients". By default, the node is cut off from all
+            nodes and clients, so that another broker or controller takes over.
+
+    Raises:
+        ValueError: A controller is cut off from "clients", or a node from itself.
+    """
+    reconnect = await disconnect(harness, node, *others)
+    try:
+        yield
+    finally:
+        await reconnect()
+
+
+async def disconnect(harness: Harness, node: str, *others: str) -> Reconnect:
+    """Begin a network partition, with the arguments and errors of `cut`."""
+    whom, network = ", ".join(others) or "all", harness.local.network
+    if not others:
+        others = tuple(name for name in harness.nodes if name != node)
+        others += (CLIENTS,) if node in harness.brokers else ()
+    for name in (node, *others):
+        if name != CLIENTS:
+            harness.local.node(name)  # Raises CommandError if there is no such node.
+    await network.cut(node, others, harness.controllers)
+    harness.note(f"{node} cut off from {whom}")
+
+    async def reconnect() -> None:
+        await network.join(node, others, harness.controllers)
+        harness.note(f"{node} connected again with {whom}")
+
+    return reconnect
+
+
+async def heal(harness: Harness) -> None:
+    """End all faults of requests and of the network, resume paused nodes, and start the nodes that
+    are down.
+
+    Raises:
+        StartError: A node does not start.
+    """
+    await harness.local.network.join_all()
+    await harness.local.faults.clear()
+    cures = {"paused": nodes.resume, "down": nodes.start_node}
+    # All at once, because a node is only ready when a majority of the controllers runs.
+    await asyncio.gather(
+        *(cures[state](harness, name) for name, state in harness.nodes.items() if state in cures)
+    )
+
+
+async def advance(
+    harness: Harness,
+    *,
+    days: float = 0,
+    hours: float = 0,
+    minutes: float = 0,
+    seconds: float = 0,
+    clients: bool = False,
+) -> None:
+    """Advance the brokers' clocks for stored data, as if this much time had passed. Returns when
+    the brokers have applied retention and compaction, and have removed expired committed offsets,
+    producer ids and transactional ids. Data that is stored after the call has its real age. The
+    times of several calls add up.
+
+    Args:
+        days: The time that passes is the sum of `days`, `hours`, `minutes` and `seconds`.
+        hours: See `days`.
+        minutes: See `days`.
+        seconds: See `days`.
+        clients: Also advance the clocks for the timeouts of clients, so that sessions of group
+            members, rebalances and transactions can time out.
+
+    Raises:
+        ValueError: The time is less than a millisecond, or more than a hundred years.
+        CommandError: No broker is running.
+    """
+    by_ms = 1_000 * (seconds + 60 * (minutes + 60 * (hours + 24 * days)))
+    if not 1 <= by_ms <= ADDED_MS_MAX:
+        raise ValueError(f"the time must be 1 ms to 36,500 days, is {by_ms / 1_000:g} s")
+    await harness.local.faults.advance(int(by_ms), clients=clients)
+    passed = timedelta(milliseconds=int(by_ms))
+    harness.note(f"{passed} passed for {'clients and ' * clients}stored data")

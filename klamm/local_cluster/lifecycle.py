@@ -1,0 +1,274 @@
+"""Starts the supervisor of a local cluster, in this process or in the background, and sends
+commands to running supervisors.
+
+If the supervisor of a cluster was killed, its nodes can still be stopped: by signals.
+"""
+
+import asyncio
+import contextlib
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from klamm.common.errors import CommandError, StartError
+from klamm.local_cluster.harness import Harness
+from klamm.local_cluster.processes import cluster_file, credentials, state
+from klamm.local_cluster.processes.cluster import START_TIMEOUT_S, LocalCluster, make_directory
+from klamm.local_cluster.processes.cluster_file import RunningNode
+from klamm.local_cluster.processes.fork_server import fork_server
+from klamm.local_cluster.processes.layout import NodeKind
+from klamm.local_cluster.processes.node_process import STOP_TIMEOUT_S, NodeProcess, Say
+from klamm.local_cluster.supervisor import (
+    SUPERVISOR_FILE,
+    NoSupervisorError,
+    Supervisor,
+    send_command,
+)
+
+POLL_S = 0.005
+STDIN, STDOUT, STDERR = 0, 1, 2
+
+FORKS_ARE_SAFE = sys.platform == "linux"
+"""On macOS, system libraries may fail in a fork that does not execute a new program."""
+
+_SIGNALS = {
+    "kill": signal.SIGKILL,
+    "stop": signal.SIGTERM,
+    "pause": signal.SIGSTOP,
+    "resume": signal.SIGCONT,
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """The options of `klamm up`; see `LocalCluster.open`."""
+
+    directory: Path
+    controllers: int | None = None
+    brokers: int | None = None
+    base_port: int | None = None
+    overrides: Mapping[str, str] = field(default_factory=dict)
+    topics: str = ""
+    secure: bool = False
+    advertised_host: str | None = None
+
+
+ServeHttp = Callable[[Harness], AbstractContextManager[str]]
+"""Serves HTTP for a cluster during a `with` block, which gets the address."""
+
+
+def run(request: Request, say: Say, serve_http: ServeHttp | None = None) -> None:
+    """Start the cluster, and return when it has been stopped by SIGINT, SIGTERM or `klamm down`.
+
+    Raises:
+        StartError: The cluster cannot be started.
+    """
+    asyncio.run(_run(request, say, serve_http))
+
+
+async def _run(request: Request, say: Say, serve_http: ServeHttp | None) -> None:
+    cluster = LocalCluster.open(
+        request.directory,
+        controllers=request.controllers,
+        brokers=request.brokers,
+        base_port=request.base_port,
+        overrides=request.overrides,
+        topics=request.topics,
+        secure=request.secure,
+        advertised_host=request.advertised_host,
+        can_cut=serve_http is not None,
+    )
+    supervisor, ends = Supervisor(cluster), contextlib.ExitStack()
+
+    async def on_up() -> None:
+        state.remember(request.directory)
+        for line in describe(cluster):
+            say(line)
+        if serve_http is not None:
+            say(f"  page, HTTP API     {ends.enter_context(serve_http(supervisor.harness))}")
+        if sys.stdout.isatty():
+            say("Ctrl-C stops it.")
+
+    with ends:
+        await supervisor.run(lambda node: say_ready(node, say), on_up)
+    say("The cluster is down.")
+
+
+def say_ready(node: NodeProcess, say: Say) -> None:
+    """Print Kafka's message for a broker that is ready, because some tools wait for this text."""
+    if node.layout.kind is NodeKind.BROKER:
+        say(f"[KafkaServer id={node.layout.node_id}] Kafka Server started: {node.layout.address}")
+
+
+def describe(cluster: LocalCluster) -> Iterator[str]:
+    """Lines about addresses, files and settings, for the output of `klamm up`."""
+    layout = cluster.layout
+    yield f"Cluster {layout.cluster_id} is up in {layout.directory}"
+    yield f"  bootstrap servers  {layout.bootstrap_servers}"
+    yield f"  controllers, gRPC  {','.join(cluster.controller_addresses)}"
+    if cluster.port_passed_over is not None:
+        yield f"  ports              any that are free: {cluster.port_passed_over} is in use"
+    scheme = "https" if layout.secure else "http"
+    yield f"  metrics, health    {scheme}://{layout.brokers[0].http_address}/metrics (broker-1)"
+    if layout.secure:
+        yield f"  clients' settings  {layout.directory / credentials.CLIENT_NAME}"
+        yield f"   for librdkafka    {layout.directory / credentials.LIBRDKAFKA_NAME}"
+    yield f"  logs               {layout.directory / 'logs'}"
+
+
+def start_detached(request: Request, say: Say, serve_http: ServeHttp | None = None) -> None:
+    """Run the supervisor in a fork of this process, and wait until its cluster is up.
+
+    Returns in both processes: in the new one when the cluster has been stopped, as `run` does.
+
+    Raises:
+        StartError: The cluster cannot be started. The message is the supervisor's.
+    """
+    make_directory(request.directory)
+    log_file = request.directory / "logs" / "supervisor.log"
+    begins_at = log_file.stat().st_size if log_file.exists() else 0
+    sys.stdout.flush()
+    if (supervisor := os.fork()) == 0:
+        _leave_terminal(log_file)
+        if not FORKS_ARE_SAFE:
+            words = [word for word in sys.argv[1:] if word not in ("--detach", "-d")]
+            os.execv(sys.executable, [sys.executable, "-P", "-m", "klamm.cli", *words])  # noqa: S606
+        return run(request, say, serve_http)
+    fork_server.leave()
+    path, ended = request.directory / SUPERVISOR_FILE, False
+
+    def is_decided() -> bool:
+        nonlocal ended
+        ended = os.waitpid(supervisor, os.WNOHANG)[0] == supervisor
+        return ended or _is_up(path, supervisor)
+
+    decided = _wait(is_decided, START_TIMEOUT_S)
+    output = log_file.read_bytes()[begins_at:].decode(errors="replace").strip()
+    if ended or not decided:
+        raise StartError(output.removeprefix("klamm: ") or f"It did not start; see {log_file}.")
+    return say(output)
+
+
+def _leave_terminal(log_file: Path) -> None:
+    """Detach this process from the terminal, so that neither Ctrl-C nor SIGHUP reaches it, and
+    redirect its output to the log file."""
+    os.setsid()
+    with open(os.devnull, "rb") as nothing, log_file.open("ab") as log:
+        os.dup2(nothing.fileno(), STDIN)
+        os.dup2(log.fileno(), STDOUT)
+        os.dup2(log.fileno(), STDERR)
+
+
+def _is_up(path: Path, pid: int) -> bool:
+    try:
+        return f'"pid": {pid}, "up": true' in path.read_text()
+    except OSError:
+        return False
+
+
+def change_node(directory: Path, command: str, node: str, say: Say = lambda _: None) -> None:
+    """Kill, stop, pause, resume or start a node.
+
+    Args:
+        directory: The cluster's directory.
+        command: The name of the `klamm` command.
+        node: See `ClusterFile.node`.
+        say: Gets a line when the command has to wait for something.
+
+    Raises:
+        CommandError: There is no such node, or the command failed.
+    """
+    row = cluster_file.read(directory).node(node)
+    try:
+        send_command(directory, command, row.name, say)
+    except NoSupervisorError:
+        if command not in _SIGNALS or not state.is_node_running(directory, row):
+            raise
+        assert row.pid is not None
+        os.kill(row.pid, _SIGNALS[command])
+
+
+def is_supervised(directory: Path) -> bool:
+    """Whether a supervisor of this cluster responds."""
+    try:
+        send_command(directory, "look")
+    except NoSupervisorError:
+        return False
+    return True
+
+
+def change_controllers(directory: Path, command: str, node: str) -> None:
+    """Add or remove a controller's process. Does not change the voters.
+
+    Args:
+        directory: The cluster's directory.
+        command: `add` or `remove`.
+        node: The controller's name.
+
+    Raises:
+        CommandError: The command failed.
+    """
+    send_command(directory, command, node)
+
+
+def stop(directory: Path) -> bool:
+    """Stop the cluster, and wait until it has stopped. Returns False if it was not running.
+
+    Raises:
+        CommandError: The cluster did not stop before the timeout, or there is no cluster in this
+            directory.
+    """
+    cluster_file.read(directory)
+    try:
+        send_command(directory, "down")
+    except NoSupervisorError:
+        if not state.is_running(directory):
+            return _stop_orphans(directory)
+    if not _wait(lambda: not state.is_running(directory), 2 * STOP_TIMEOUT_S):
+        raise CommandError(f"The cluster in {directory} is still stopping; see its logs there.")
+    return True
+
+
+def _stop_orphans(directory: Path) -> bool:
+    """Stop the nodes of a killed supervisor by signals, brokers first. Returns False if no node was
+    running."""
+    cluster = cluster_file.read(directory)
+    any_ran = False
+    for rows in (cluster.brokers, cluster.controllers):
+        orphans = [row for row in rows if state.is_node_running(directory, row)]
+        any_ran = any_ran or bool(orphans)
+        for number in (signal.SIGCONT, signal.SIGTERM, signal.SIGKILL):
+            for orphan in orphans:
+                assert orphan.pid is not None
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(orphan.pid, number)
+            if number is signal.SIGCONT:
+                continue
+            if _wait_ended(orphans, directory):
+                break
+    return any_ran
+
+
+def _wait_ended(nodes: Sequence[RunningNode], directory: Path) -> bool:
+    return _wait(
+        lambda: not any(state.is_node_running(directory, node) for node in nodes), STOP_TIMEOUT_S
+    )
+
+
+def _wait(condition: Callable[[], bool], timeout_s: float) -> bool:
+    """Wait until `condition` holds. Returns False after the timeout."""
+
+    async def poll() -> bool:
+        try:
+            async with asyncio.timeout(timeout_s):
+                while not condition():  # noqa: ASYNC110 - other processes set no Event
+                    await asyncio.sleep(POLL_S)
+        except TimeoutError:
+            return False
+        return True
+
+    return asyncio.run(poll())

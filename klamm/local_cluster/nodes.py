@@ -1,0 +1,101 @@
+"""Kills, stops, starts, pauses and resumes nodes, and notes each action in the timeline."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from klamm.local_cluster.harness import Harness
+from klamm.local_cluster.processes.node_process import Say
+
+
+async def kill(harness: Harness, node: str) -> None:
+    """Kill a node's process, as `kill -9` does, and wait until the process has ended."""
+    await harness.local.kill(node)
+    harness.note(f"{node} killed")
+
+
+async def stop(harness: Harness, node: str) -> None:
+    """Stop a node with SIGTERM, and wait until its process has ended. A broker first hands its
+    partitions over to other brokers: a controlled shutdown."""
+    await harness.local.stop_node(node)
+    harness.note(f"{node} stopped")
+
+
+async def start_node(harness: Harness, node: str) -> None:
+    """Start a node that is down, and wait until it is ready.
+
+    Raises:
+        StartError: The node is paused, ends during its start, or is not ready in time.
+    """
+    await start_and_report(harness, node, lambda _: None)
+
+
+async def start_and_report(harness: Harness, node: str, say: Say) -> None:
+    """Like `start_node`. `say` gets a line whenever the node has to wait for something."""
+    # A start that is cancelled halfway could leave a process that the cluster does not know.
+    await asyncio.shield(harness.local.start_node(node, say=say))
+    harness.note(f"{node} started")
+
+
+async def restart(harness: Harness, node: str) -> None:
+    """Stop a node as `stop` does, then start it as `start_node` does."""
+    await stop(harness, node)
+    await start_node(harness, node)
+
+
+async def pause(harness: Harness, node: str) -> None:
+    """Pause a node's process with SIGSTOP. Its connections stay open, but it does not respond.
+    Other nodes take over within a second; if most brokers are paused, after nine.
+
+    Raises:
+        CommandError: The node is down.
+    """
+    harness.local.pause(node)
+    harness.note(f"{node} paused")
+
+
+async def resume(harness: Harness, node: str) -> None:
+    """Resume a paused node with SIGCONT."""
+    harness.local.resume(node)
+    harness.note(f"{node} resumed")
+
+
+ACTIONS = {
+    "kill": kill,
+    "stop": stop,
+    "start": start_node,
+    "restart": restart,
+    "pause": pause,
+    "resume": resume,
+}
+"""The operations by the names that they have in commands and in the HTTP API."""
+
+
+@asynccontextmanager
+async def killed(harness: Harness, node: str) -> AsyncIterator[None]:
+    """Kill a node before the block, and start it again after the block."""
+    await kill(harness, node)
+    try:
+        yield
+    finally:
+        await start_node(harness, node)
+
+
+@asynccontextmanager
+async def stopped(harness: Harness, node: str) -> AsyncIterator[None]:
+    """Stop a node before the block, and start it again after the block."""
+    await stop(harness, node)
+    try:
+        yield
+    finally:
+        await start_node(harness, node)
+
+
+@asynccontextmanager
+async def paused(harness: Harness, node: str) -> AsyncIterator[None]:
+    """Pause a node before the block, and resume it after the block."""
+    await pause(harness, node)
+    try:
+        yield
+    finally:
+        await resume(harness, node)

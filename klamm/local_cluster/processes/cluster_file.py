@@ -1,0 +1,182 @@
+"""Reads and writes DIR/cluster.json, which has the addresses and process ids of a local cluster's
+nodes."""
+
+import json
+import os
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass
+from functools import lru_cache, partial
+from pathlib import Path
+from typing import Any
+
+from klamm.admin_client.changes import NodeEvent
+from klamm.common.errors import CommandError
+from klamm.local_cluster.processes.layout import ClusterLayout, NodeLayout, controller_name
+
+NAME = "cluster.json"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunningNode:
+    """A node in the file."""
+
+    name: str
+    node_id: int
+    pid: int | None
+    paused: bool
+    address: str
+    rack: str | None = None
+
+    @property
+    def state(self) -> str:
+        """running, paused or down."""
+        return "down" if self.pid is None else "paused" if self.paused else "running"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterFile:
+    """The content of the file."""
+
+    cluster_id: str
+    events: tuple[NodeEvent, ...]
+    """The latest, the oldest first."""
+    controllers: tuple[RunningNode, ...]
+    brokers: tuple[RunningNode, ...]
+
+    @property
+    def nodes(self) -> tuple[RunningNode, ...]:
+        return (*self.controllers, *self.brokers)
+
+    @property
+    def bootstrap_servers(self) -> str:
+        return ",".join(broker.address for broker in self.brokers)
+
+    def node(self, name: str) -> RunningNode:
+        """Find a node by its name, or by its kind and node.id, such as `controller-101`.
+
+        Raises:
+            CommandError: There is no such node.
+        """
+        by_id = {f"controller-{controller.node_id}": controller for controller in self.controllers}
+        by_name = {node.name: node for node in self.nodes}
+        found = (by_id | by_name).get(name)
+        if found is None:
+            raise CommandError(f"There is no {name} here; there are {', '.join(by_name)}.")
+        return found
+
+
+def write(
+    layout: ClusterLayout,
+    pids: Mapping[str, int | None],
+    paused: Collection[str] = (),
+    events: Iterable[NodeEvent] = (),
+) -> None:
+    """Write the file. `pids` has the process ids by the nodes' names, and `paused` the names of
+    those that are paused."""
+
+    def process(node: NodeLayout) -> dict[str, object]:
+        return {"id": node.node_id, "pid": pids.get(node.name), "paused": node.name in paused}
+
+    data = {
+        "cluster_id": layout.cluster_id,
+        "bootstrap_servers": layout.bootstrap_servers,
+        "controllers": [
+            {**process(controller), "grpc": controller.address} for controller in layout.controllers
+        ],
+        "brokers": [
+            {**process(broker), "kafka": broker.address, "rack": broker.rack}
+            for broker in layout.brokers
+        ],
+        "events": [list(event) for event in events],
+    }
+    replace_file(layout.directory / NAME, json.dumps(data, indent=2) + "\n")
+
+
+def read(directory: Path) -> ClusterFile:
+    """Read DIR/cluster.json. Processes that have ended have no pid: the file is not updated if
+    `klamm up` was killed.
+
+    Raises:
+        CommandError: The file is missing or invalid.
+    """
+    path = directory / NAME
+    try:
+        data: dict[str, Any] = json.loads(path.read_bytes())
+        return ClusterFile(
+            cluster_id=data["cluster_id"],
+            events=tuple(NodeEvent(*event) for event in data.get("events", ())),
+            controllers=tuple(
+                RunningNode(
+                    name=controller_name(controller["id"]),
+                    node_id=controller["id"],
+                    pid=_living(controller["pid"]),
+                    paused=controller.get("paused", False),
+                    address=controller["grpc"],
+                )
+                for controller in data["controllers"]
+            ),
+            brokers=tuple(
+                RunningNode(
+                    name=f"broker-{broker['id']}",
+                    node_id=broker["id"],
+                    pid=_living(broker["pid"]),
+                    paused=broker.get("paused", False),
+                    address=broker["kafka"],
+                    rack=broker["rack"],
+                )
+                for broker in data["brokers"]
+            ),
+        )
+    except FileNotFoundError as error:
+        raise CommandError(f"{directory} holds no cluster: there is no {NAME} in it.") from error
+    except OSError as error:
+        raise CommandError(f"Cannot read {path}: {error.strerror}.") from error
+    except (ValueError, KeyError, TypeError) as error:
+        raise CommandError(f"{path} is not the {NAME} of a Klamm cluster.") from error
+
+
+def controller_label(node_id: int, directory: Path | None) -> str:
+    """The name of a controller, for use in a sentence.
+
+    Without a directory it is `controller-ID`, as in the Compose file. In a local cluster, where
+    `controller-1` has the id 101, a controller that has joined from elsewhere is `controller ID`.
+
+    Raises:
+        CommandError: The local cluster does not exist any more.
+    """
+    if directory is None:
+        return f"controller-{node_id}"
+    names = {row.node_id: row.name for row in read(directory).controllers}
+    return names.get(node_id, f"controller {node_id}")
+
+
+def controller_labels(directory: Path | None) -> Callable[[int], str]:
+    """`controller_label` for one cluster. It reads the file only once for each controller."""
+    return lru_cache(partial(controller_label, directory=directory))
+
+
+def node_events(directory: Path | None) -> tuple[NodeEvent, ...]:
+    """What has happened to the processes of a local cluster; nothing without a directory.
+
+    Raises:
+        CommandError: The local cluster does not exist any more.
+    """
+    return () if directory is None else read(directory).events
+
+
+def replace_file(path: Path, text: str) -> None:
+    """Write a file atomically: readers get either the old or the new text."""
+    beside = path.with_name(f".{path.name}.{os.getpid()}")
+    beside.write_text(text)
+    beside.replace(path)
+
+
+def _living(pid: int | None) -> int | None:
+    try:
+        if pid is not None:
+            os.kill(pid, 0)
+    except ProcessLookupError:
+        return None
+    except PermissionError:
+        pass  # The process exists, and belongs to another user.
+    return pid

@@ -1,0 +1,119 @@
+"""Remembers in which directories clusters were started, so that later commands find them.
+
+The list is in $KLAMM_STATE_DIR, $XDG_STATE_HOME/klamm or ~/.local/state/klamm, whichever is set
+first.
+"""
+
+import contextlib
+import fcntl
+import os
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+from klamm.local_cluster.processes.cluster_file import RunningNode, replace_file
+
+LOCK_NAME = ".lock"
+"""A file in the cluster's directory, which is locked while the cluster runs."""
+SOCKET_PATH_BYTES_MAX = 100
+"""The path of a Unix socket may have 107 bytes on Linux and 103 on macOS."""
+_STARTED = "last-cluster"
+"""A file with one directory in each line. The cluster that was started last comes first."""
+
+
+def state_directory() -> Path:
+    if own := os.environ.get("KLAMM_STATE_DIR"):
+        return Path(own)
+    if state_home := os.environ.get("XDG_STATE_HOME"):
+        return Path(state_home) / "klamm"
+    return Path.home() / ".local" / "state" / "klamm"
+
+
+def default_directory(*, secure: bool = False) -> Path:
+    """The directory that `klamm up` uses by default. Clusters with TLS have another one, because a
+    cluster cannot change between plain text and TLS."""
+    return state_directory() / ("secure-cluster" if secure else "cluster")
+
+
+def remember(directory: Path) -> None:
+    """Put a cluster at the beginning of the list. Errors are ignored: the cluster runs without
+    this."""
+    with contextlib.suppress(OSError):
+        state_directory().mkdir(parents=True, exist_ok=True)
+        with _only_writer():
+            first = directory.absolute()
+            others = [path for path in _started() if path != first]
+            lines = "".join(f"{other}\n" for other in (first, *others))
+            replace_file(state_directory() / _STARTED, lines)
+
+
+def last_directory() -> Path | None:
+    """Returns the running cluster that was started last; if none runs, the cluster that was started
+    last; if the list is empty, a cluster in a default directory."""
+    usual = (default_directory(), default_directory(secure=True))
+    there = [*_started(), *filter(_holds_cluster, usual)]
+    return next(filter(is_running, there), next(iter(there), None))
+
+
+def running_directories() -> tuple[Path, ...]:
+    """The clusters that are running, beginning with the one that was started last."""
+    return tuple(path for path in _started() if is_running(path))
+
+
+def is_running(directory: Path) -> bool:
+    """Whether the cluster is running, starting or stopping."""
+    try:
+        lock = os.open(directory / LOCK_NAME, os.O_RDWR)
+    except OSError:
+        return False
+    try:
+        # Shared, because other commands may check it too.
+        fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError:
+        return True
+    finally:
+        os.close(lock)
+    return False
+
+
+def is_node_running(directory: Path, node: RunningNode) -> bool:
+    """Whether a node runs although the supervisor of its cluster was killed: it has locked its data
+    directory. Its pid alone proves nothing, since another process may have it by now."""
+    return node.pid is not None and is_running(directory / node.name / "data")
+
+
+def socket_path(directory: Path, name: str) -> Path:
+    """The path for a new Unix socket of the cluster in `directory`, which is locked. If it would be
+    too long there, the socket gets a directory of its own."""
+    path = directory / name
+    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
+        with contextlib.suppress(OSError):
+            path.unlink()  # Left by a killed process.
+        return path
+    return Path(tempfile.mkdtemp(prefix="klamm-")) / name
+
+
+def _started() -> tuple[Path, ...]:
+    """The directories in the list that still have a cluster."""
+    try:
+        lines = (state_directory() / _STARTED).read_text().splitlines()
+    except (OSError, ValueError):
+        return ()
+    return tuple(Path(line) for line in lines if _holds_cluster(Path(line)))
+
+
+def _holds_cluster(directory: Path) -> bool:
+    try:
+        return (directory / "cluster.json").is_file()
+    except (OSError, ValueError):
+        return False
+
+
+@contextlib.contextmanager
+def _only_writer() -> Iterator[None]:
+    lock = os.open(state_directory(), os.O_RDONLY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(lock)

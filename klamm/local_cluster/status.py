@@ -1,0 +1,105 @@
+"""Asks the controllers about leaders and replicas, and waits for conditions."""
+
+import asyncio
+import inspect
+import time
+from collections.abc import Callable
+
+from klamm.admin_client.controllers import all_pages
+from klamm.common.controller_client.client import TIMEOUT_MS
+from klamm.common.errors import KlammError
+from klamm.local_cluster.harness import TIMEOUT_S, Harness
+from klamm.local_cluster.processes.cluster_file import controller_label
+from klamm.local_cluster.timeline import unused_faults
+from klamm.v1 import metadata_pb2
+
+POLL_S = 0.02
+"""The interval between two checks of a condition."""
+
+
+async def topics(harness: Harness, *names: str) -> list[metadata_pb2.Topic]:
+    """The topics with these names, or all topics if no name is given. Unknown names are left out.
+
+    A topic has a `name` and `partitions`. Each partition has a `leader_id` (-1 if it has no
+    leader), and the broker ids of its `replicas` and of its in-sync replicas, `isr`.
+    """
+    request = metadata_pb2.DescribeTopicsRequest(names=names)
+    return list((await all_pages(harness.queries.describe_topics, request, TIMEOUT_MS)).topics)
+
+
+async def leader(harness: Harness, topic: str, partition: int = 0) -> str:
+    """The name of the broker that leads a partition. Waits until all partitions of the topic have
+    leaders."""
+
+    async def is_led() -> bool:
+        found = await topics(harness, topic)
+        return bool(found) and all(row.leader_id >= 0 for row in found[0].partitions)
+
+    await until(harness, is_led, f"leaders of {topic}")
+    (described,) = await topics(harness, topic)
+    return f"broker-{described.partitions[partition].leader_id}"
+
+
+async def active_controller(harness: Harness) -> str:
+    """The name of the active controller. Waits until a controller is active."""
+    # A controller that is cut off cannot respond, so the client asks the next one.
+    async with harness.client() as client:
+        response = await client.describe_cluster(metadata_pb2.DescribeClusterRequest())
+    return controller_label(response.header.leader_id, harness.local.layout.directory)
+
+
+async def in_sync(harness: Harness, *names: str) -> bool:
+    """Whether all replicas of the topics with these names are in sync. Without a name, all topics
+    are checked."""
+    return all(
+        set(partition.isr) == set(partition.replicas)
+        for topic in await topics(harness, *names)
+        for partition in topic.partitions
+    )
+
+
+async def state(harness: Harness) -> str:
+    """A description of the cluster for error messages. Its lines name the nodes that are down or
+    paused, the active controller, partitions that lack a leader or an in-sync replica, the groups
+    that the test has asked about, and faults that have affected no request."""
+    lines = [f"{name} is {now}" for name, now in harness.nodes.items() if now != "running"]
+    try:
+        lines.append(f"{await active_controller(harness)} is active")
+        lines += [
+            f"{topic.name}-{partition.partition}: leader {partition.leader_id}, in sync "
+            f"{list(partition.isr)} of {list(partition.replicas)}"
+            for topic in await topics(harness)
+            for partition in topic.partitions
+            if partition.leader_id < 0 or len(partition.isr) < len(partition.replicas)
+        ]
+    except KlammError as error:
+        lines.append(str(error))
+    return "\n".join((*lines, *harness.groups.values(), *unused_faults(harness)))
+
+
+async def until(
+    harness: Harness, condition: Callable[[], object], what: str, timeout_s: float = TIMEOUT_S
+) -> None:
+    """Wait until `condition()` is true; it may be a coroutine function. A KlammError counts as
+    false. Unlike other operations, this one can run in any event loop.
+
+    Raises:
+        TimeoutError: The condition was not true in time. The message has `what`, and the `state`.
+    """
+    timeout_s += harness.extra_wait_s
+    deadline_s = time.monotonic() + timeout_s
+    while True:
+        why = ""
+        try:
+            result = condition()
+            if await result if inspect.isawaitable(result) else result:
+                return
+        except KlammError as error:
+            why = f" {error}"
+        if time.monotonic() > deadline_s:
+            raise timed_out(what, timeout_s, f"{why}\n{await harness.call(state(harness))}")
+        await asyncio.sleep(POLL_S)
+
+
+def timed_out(what: str, timeout_s: float, details: str) -> TimeoutError:
+    return TimeoutError(f"timed out after {timeout_s:g} s waiting for {what}.{details}")

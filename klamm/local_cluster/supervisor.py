@@ -1,0 +1,197 @@
+"""Runs a local cluster, and executes the commands that others send to its socket.
+
+    klamm up ──▶ Supervisor ── owns ──▶ Harness ──▶ LocalCluster
+    klamm kill broker-1 ──▶ DIR/control.sock ──▶ one line of JSON in, one out
+
+    {"command": "kill", "node": "broker-1"}  ▶  {"ok": true}  or  {"ok": false, "error": "…"}
+
+With `"waits": true` in the request, lines such as {"waits_for": "…"} may come before the response.
+
+The socket needs no authentication: whoever can write to the directory can also kill the nodes.
+"""
+
+import asyncio
+import contextlib
+import json
+import os
+import signal
+import socket
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+
+from klamm.common.errors import CommandError, KlammError
+from klamm.local_cluster import nodes
+from klamm.local_cluster.harness import Harness
+from klamm.local_cluster.processes.cluster import LocalCluster, OnReady
+from klamm.local_cluster.processes.cluster_file import replace_file
+from klamm.local_cluster.processes.layout import CONTROLLER_IDS_ABOVE, NodeKind
+from klamm.local_cluster.processes.node_process import Say
+from klamm.local_cluster.processes.state import socket_path
+
+SUPERVISOR_FILE = "supervisor.json"
+REQUEST_BYTES_MAX = 4_096
+REQUEST_TIMEOUT_S = 60.0
+DIRECTORY_CHECK_S = 0.25
+"""How often the supervisor checks that the cluster's directory still exists."""
+
+
+class Supervisor:
+    """Runs a cluster until a signal, `klamm down`, `stop` or its directory's deletion ends it."""
+
+    def __init__(self, cluster: LocalCluster) -> None:
+        """Create the supervisor in the event loop that will run the cluster."""
+        self.cluster = cluster
+        self.harness = Harness(cluster, asyncio.get_running_loop(), cluster.initial_topics)
+        self._stopping = asyncio.Event()
+        self._socket_path = socket_path(cluster.layout.directory, "control.sock")
+
+    async def run(self, on_ready: OnReady, on_up: Callable[[], Awaitable[None]]) -> None:
+        """Start the cluster, await `on_up`, execute commands until the end, and stop the cluster.
+
+        A request to stop cancels the start and `on_up`. If `on_up` raises, the cluster is stopped
+        too.
+
+        Raises:
+            StartError: The cluster cannot be started.
+        """
+        loop = asyncio.get_running_loop()
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            loop.add_signal_handler(number, self.stop)
+        try:
+            if await self._unless_stopped(self.cluster.start(on_ready=on_ready)):
+                async with await asyncio.start_unix_server(
+                    self._serve, self._socket_path, limit=REQUEST_BYTES_MAX
+                ):
+                    self._write_file(up=False)
+                    if await self._unless_stopped(on_up()):
+                        self._write_file(up=True)
+                    await self._unless_stopped(self._until_deleted())
+        finally:
+            self._remove_files()
+            await self.harness.close()
+
+    async def _until_deleted(self) -> None:
+        """Wait until the directory is deleted: `klamm down` then cannot find the cluster."""
+        while not self.cluster.is_deleted:  # noqa: ASYNC110 - other processes set no Event
+            await asyncio.sleep(DIRECTORY_CHECK_S)
+
+    async def _unless_stopped(self, work: Awaitable[None]) -> bool:
+        """Run `work`. Returns False if it was cancelled because the supervisor has to stop."""
+        working = asyncio.ensure_future(work)
+        stopping = asyncio.ensure_future(self._stopping.wait())
+        await asyncio.wait((working, stopping), return_when=asyncio.FIRST_COMPLETED)
+        done = working.done()
+        for task in (working, stopping):
+            task.cancel()
+        results = await asyncio.gather(working, return_exceptions=True)
+        if done and isinstance(results[0], BaseException):
+            raise results[0]
+        return done
+
+    def stop(self) -> None:
+        """End `run`."""
+        self._stopping.set()
+
+    def _write_file(self, *, up: bool) -> None:
+        """Write the address of the socket. `up` is True once all nodes have started and their
+        addresses were printed."""
+        content = {"pid": os.getpid(), "up": up, "socket": str(self._socket_path)}
+        replace_file(self.cluster.layout.directory / SUPERVISOR_FILE, json.dumps(content) + "\n")
+
+    def _remove_files(self) -> None:
+        if self.cluster.is_deleted:
+            return
+        with contextlib.suppress(OSError):
+            (self.cluster.layout.directory / SUPERVISOR_FILE).unlink()
+        with contextlib.suppress(OSError):
+            self._socket_path.unlink()
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                answer = await self._answer(await reader.readline(), partial(_write, writer))
+                _write(writer, answer)
+                await writer.drain()
+        except (OSError, TimeoutError, ValueError):
+            pass  # The client has disconnected, is too slow, or sent too much.
+        finally:
+            writer.close()
+
+    async def _answer(
+        self, line: bytes, write: Callable[[dict[str, object]], None]
+    ) -> dict[str, object]:
+        def say(line: str) -> None:
+            if request.get("waits"):
+                write({"waits_for": line})
+
+        try:
+            request = json.loads(line)
+            await self._carry_out(str(request["command"]), str(request.get("node", "")), say)
+        except (KlammError, TimeoutError) as error:
+            return {"ok": False, "error": str(error) or "the command timed out"}
+        except (ValueError, KeyError, TypeError):
+            return {"ok": False, "error": "not a request of the klamm command"}
+        return {"ok": True}
+
+    async def _carry_out(self, command: str, node: str, say: Say) -> None:
+        match command:
+            case "start":
+                await nodes.start_and_report(self.harness, node, say)
+            case _ if command in nodes.ACTIONS:
+                await nodes.ACTIONS[command](self.harness, node)
+            case "add":
+                await self.cluster.add_controller(_id_of_new_controller(node))
+                self.harness.note(f"{node} added")
+            case "remove":
+                await self.cluster.remove_controller(node)
+                self.harness.note(f"{node} removed")
+            case "look":
+                pass
+            case "down":
+                self.stop()
+            case _:
+                raise CommandError(f"There is no command {command!r}.")
+
+
+def _write(writer: asyncio.StreamWriter, answer: dict[str, object]) -> None:
+    writer.write(json.dumps(answer).encode() + b"\n")
+
+
+def _id_of_new_controller(name: str) -> int:
+    kind, _, number = name.partition("-")
+    if kind != NodeKind.CONTROLLER.value or not number.isdecimal() or not number.isascii():
+        raise CommandError(f"{name} is not the name of a controller.")
+    return CONTROLLER_IDS_ABOVE + int(number)
+
+
+def send_command(directory: Path, command: str, node: str = "", say: Say = lambda _: None) -> None:
+    """Send a command to the supervisor of the cluster in `directory`, and wait until it was
+    executed.
+
+    `say` gets a line when the command has to wait for something.
+
+    Raises:
+        NoSupervisorError: No supervisor responds.
+        CommandError: The command was refused, or failed.
+    """
+    try:
+        supervisor = json.loads((directory / SUPERVISOR_FILE).read_bytes())
+        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
+            connection.settimeout(REQUEST_TIMEOUT_S)
+            connection.connect(supervisor["socket"])
+            request = {"command": command, "node": node, "waits": True}
+            connection.sendall(json.dumps(request).encode() + b"\n")
+            answers = connection.makefile("rb")
+            while "ok" not in (answer := json.loads(answers.readline())):
+                say(str(answer["waits_for"]))
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        raise NoSupervisorError(
+            f"No cluster is running in {directory}: `klamm up --dir {directory}` starts it."
+        ) from error
+    if not answer["ok"]:
+        raise CommandError(str(answer["error"]))
+
+
+class NoSupervisorError(CommandError):
+    """The cluster is not running, or its supervisor was killed."""

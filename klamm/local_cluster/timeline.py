@@ -1,0 +1,58 @@
+"""Merges what was done to a cluster with the decisions in its metadata log, ordered by time."""
+
+import asyncio
+import time
+from datetime import datetime
+
+from klamm.admin_client import history
+from klamm.common.errors import KlammError
+from klamm.local_cluster.harness import TIMEOUT_S, Harness
+from klamm.local_cluster.processes import cluster_file
+
+CONTROLLER_TIMEOUT_MS = 5_000
+"""How long to wait for a controller's response. A failed test may have killed the controllers."""
+
+INDENT = "\n" + 14 * " "
+"""Precedes each result of a decision."""
+
+
+async def timeline(harness: Harness, since: float = 0.0) -> str:
+    """What was done to the cluster, and how the cluster reacted. Each event has a line, and its
+    results have indented lines. Changes of internal topics are left out. The last lines name the
+    faults that have affected no request.
+
+    Args:
+        since: Earlier events are left out. In seconds since the Unix epoch, like `time.time()`.
+    """
+    events = [*harness.actions, *await _decisions(harness)]
+    events += [event for application in harness.applications for event in application.events]
+    for injected in harness.faults:
+        events += [(at_s, f"fault at {at}: {injected.fault}") for at_s, at in injected.first_hits]
+    lines = [
+        f"{datetime.fromtimestamp(at_s).astimezone():%H:%M:%S.%f}"[:-3] + f"  {text}"
+        for at_s, text in sorted(events, key=lambda event: event[0])
+        if at_s >= since
+    ]
+    return "\n".join((*lines, *unused_faults(harness)))
+
+
+def unused_faults(harness: Harness) -> list[str]:
+    """A line for each fault that has affected no request."""
+    return [f"fault did not happen: {fault.fault}" for fault in harness.faults if not fault.hits]
+
+
+async def _decisions(harness: Harness) -> list[tuple[float, str]]:
+    """The time and text of each decision. If no controller responds, the last text says so: an
+    error in a hook of pytest would end the whole session."""
+    past = history.History(cluster_file.controller_labels(harness.local.layout.directory))
+    events = []
+    try:
+        async with harness.client() as client, asyncio.timeout(TIMEOUT_S):
+            async for decision in history.read(client, past, CONTROLLER_TIMEOUT_MS):
+                if not decision.is_internal:
+                    text = INDENT.join((decision.what, *decision.lines()))
+                    events.append((decision.at_ms / 1_000, text))
+    except (KlammError, TimeoutError) as error:
+        why = str(error) or "no controller responds"
+        events.append((time.time(), f"later events are unknown: {why}"))
+    return events

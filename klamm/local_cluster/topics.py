@@ -1,0 +1,76 @@
+"""Creates and deletes topics over gRPC, so that faults of Kafka's requests have no effect on it."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+
+from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.local_cluster import status
+from klamm.local_cluster.harness import Harness
+from klamm.v1 import admin_pb2, metadata_pb2
+
+
+async def create_topic(
+    harness: Harness, /, name: str, *, partitions: int = 1, replicas: int = -1, **config: str | int
+) -> None:
+    """Create a topic, and wait until its partitions have leaders.
+
+    Args:
+        name: The topic's name.
+        partitions: The number of partitions.
+        replicas: The replication factor. -1 means three, or the number of brokers if there are
+            fewer.
+        config: The topic's configuration keys, with `_` for `.`: `min_insync_replicas=2`.
+
+    Raises:
+        ApiError: The controller refuses the topic. `code` is Kafka's error, such as
+            TOPIC_ALREADY_EXISTS or INVALID_CONFIG.
+    """
+    new = admin_pb2.NewTopic(
+        name=name,
+        num_partitions=partitions,
+        replication_factor=replicas,
+        configs={key.replace("_", "."): str(value) for key, value in config.items()},
+    )
+    async with harness.client() as client:
+        check((await client.create_topics(admin_pb2.CreateTopicsRequest(topics=[new]))).results)
+    await status.leader(harness, name)
+
+
+async def delete_topics(harness: Harness, *names: str) -> None:
+    """Delete the topics with these names, and their records.
+
+    Raises:
+        ApiError: A topic does not exist (UNKNOWN_TOPIC_OR_PARTITION).
+    """
+    topics = [admin_pb2.TopicReference(name=name) for name in names]
+    async with harness.client() as client:
+        check((await client.delete_topics(admin_pb2.DeleteTopicsRequest(topics=topics))).results)
+
+
+async def lack_of_replicas(harness: Harness, topic: str) -> str:
+    """A sentence about the first partition that refuses records with acks=all, because too few of
+    its replicas are in sync. Empty if there is no such partition, or no controller responds."""
+    request = metadata_pb2.DescribeTopicsRequest(names=[topic], with_effective_configs=True)
+    with suppress(KlammError):
+        for described in (await harness.queries.describe_topics(request)).topics:
+            configs = {config.name: config.value for config in described.effective_configs}
+            needed = int(configs["min.insync.replicas"])
+            for partition in described.partitions:
+                if len(partition.isr) < needed:
+                    return (
+                        f"NOT_ENOUGH_REPLICAS, {topic}-{partition.partition} has "
+                        f"{len(partition.isr)} in sync, and min.insync.replicas is {needed}"
+                    )
+    return ""
+
+
+def check(results: Iterable[Any]) -> None:
+    """Check the results in a controller's response.
+
+    Raises:
+        ApiError: A result has an error code.
+    """
+    for result in results:
+        if result.error_code:
+            raise ApiError(ErrorCode(result.error_code), result.error_message)

@@ -1,0 +1,119 @@
+"""DeleteRecords moves the log start offset on all replicas."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from broker.api import delete_records
+from broker.replica.context import FetchRow
+from broker.replica.storage import HIGH_WATERMARKS, LOG_STARTS
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NodeId, Offset
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.delete_records import (
+    DeleteRecordsPartition,
+    DeleteRecordsPartitionResult,
+    DeleteRecordsRequest,
+    DeleteRecordsTopic,
+)
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
+from tests.unit.broker.api.worlds import (
+    EPOCHS,
+    ME,
+    TOPIC,
+    TWO,
+    Replicas,
+    batch,
+    context,
+    partition_image,
+)
+
+
+def led(replicas: Replicas, *isr: NodeId, **configs: str) -> None:
+    """A partition with three committed records, and an uncommitted one if there is a follower."""
+    own = {key.replace("_", "."): value for key, value in configs.items()}
+    replicas.publish(partition_image(replicas=isr), configs=own)
+    held = replicas.manager.partition(TOPIC, 0)
+    assert held is not None
+    for _ in range(3):
+        held.append_as_leader(batch(b"v"), needs_in_sync=False)
+    if TWO in isr:
+        fetched(replicas, 3, 0)
+
+
+def fetched(replicas: Replicas, offset: int, start: int) -> None:
+    """Fetch as the follower, whose log begins at `start`."""
+    held = replicas.manager.partition(TOPIC, 0)
+    assert held is not None
+    row = FetchRow(
+        fetch_offset=Offset(offset),
+        max_bytes=1,
+        replica_id=TWO,
+        replica_epoch=EPOCHS[TWO],
+        log_start_offset=Offset(start),
+    )
+    held.read(row, at_least_one_batch=False)
+
+
+async def delete(
+    replicas: Replicas, offset: int, timeout_ms: int = DEADLINE_MS, partition: int = 0
+) -> DeleteRecordsPartitionResult:
+    row = DeleteRecordsPartition(partition_index=partition, offset=offset)
+    topics = [DeleteRecordsTopic(name=TOPIC, partitions=[row])]
+    request = DeleteRecordsRequest(topics=topics, timeout_ms=timeout_ms)
+    response = await delete_records.handle(
+        replicas.services, context(ApiKey.DELETE_RECORDS, 2), request
+    )
+    return response.topics[0].partitions[0]
+
+
+@pytest.mark.parametrize(("offset", "low_watermark"), [(2, 2), (0, 0), (-1, 3)])
+async def test_records_are_deleted(tmp_path: Path, offset: int, low_watermark: int) -> None:
+    led(replicas := Replicas(tmp_path), ME)
+    answer = await delete(replicas, offset)
+    assert (answer.error_code, answer.low_watermark) == (0, low_watermark)
+
+
+async def test_the_new_log_start_is_on_the_disk_when_the_client_gets_its_answer(
+    tmp_path: Path,
+) -> None:
+    """Otherwise, a crash before the next checkpoint would bring the records back."""
+    long = {"replica.high.watermark.checkpoint.interval.ms": "100000000"}
+    led(replicas := Replicas(tmp_path, **long), ME)
+    running = asyncio.create_task(replicas.manager.run())
+    record = tmp_path / LOG_STARTS
+    async with asyncio.timeout(DEADLINE_S):
+        await wait_until(lambda: (tmp_path / HIGH_WATERMARKS).exists())
+        await delete(replicas, 2)
+    assert f"{TOPIC} 0 2" in record.read_text()
+    running.cancel()
+
+
+async def test_the_response_waits_for_the_followers(tmp_path: Path) -> None:
+    led(replicas := Replicas(tmp_path), ME, TWO)
+    assert (await delete(replicas, 2, 1)).error_code == ErrorCode.REQUEST_TIMED_OUT
+    answer = asyncio.create_task(delete(replicas, 2))
+    await asyncio.sleep(0)
+    fetched(replicas, 3, 1)
+    await asyncio.sleep(0)
+    assert not answer.done()
+    fetched(replicas, 3, 2)
+    assert (await answer).low_watermark == 2
+
+
+@pytest.mark.parametrize(
+    ("offset", "partition", "policy", "code"),
+    [
+        (4, 0, "delete", ErrorCode.OFFSET_OUT_OF_RANGE),
+        (-2, 0, "delete", ErrorCode.OFFSET_OUT_OF_RANGE),
+        (1, 0, "compact", ErrorCode.POLICY_VIOLATION),
+        (1, 9, "delete", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
+    ],
+)
+async def test_invalid_requests_are_refused(
+    tmp_path: Path, offset: int, partition: int, policy: str, code: ErrorCode
+) -> None:
+    led(replicas := Replicas(tmp_path), ME, cleanup_policy=policy)
+    answer = await delete(replicas, offset, partition=partition)
+    assert (answer.error_code, answer.low_watermark) == (code, -1)

@@ -1,0 +1,99 @@
+"""A leader without contact to the controllers or its followers: another broker may lead by now."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from broker.api.context import LastAnswerError
+from broker.replica.partition import FOLLOWED_MS
+from klamm.common.errors import ErrorCode
+from klamm.common.protocol.messages.produce import ProduceResponse
+from tests.unit.broker.api import test_fetch
+from tests.unit.broker.api.test_produce import follow, request, row, send
+from tests.unit.broker.api.worlds import ME, THREE, TOPIC, TWO, Replicas, batch, partition_image
+
+
+@pytest.fixture
+def cut_off(tmp_path: Path) -> Replicas:
+    """It is the leader according to its metadata, but no controller responds to it."""
+    made = Replicas(tmp_path)
+    made.publish(partition_image())
+    made.in_session = made.has_lease = False
+    return made
+
+
+def refusal(replicas: Replicas, acks: int) -> ProduceResponse:
+    with pytest.raises(LastAnswerError) as refused:
+        send(replicas, request(batch(b"a"), acks=acks))
+    answer = refused.value.answer
+    assert isinstance(answer, ProduceResponse)
+    return answer
+
+
+@pytest.mark.parametrize("acks", [1, -1])
+async def test_a_leader_without_contact_refuses_requests(cut_off: Replicas, acks: int) -> None:
+    refused = row(refusal(cut_off, acks))
+    assert refused.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert refused.current_leader is None, "the broker must not name itself as leader"
+    follow(cut_off, TWO, 0)
+    assert row(refusal(cut_off, acks)).error_code, "the third replica may lead"
+
+
+async def test_a_leader_without_controllers_serves_while_all_replicas_follow_it(
+    cut_off: Replicas,
+) -> None:
+    """Acknowledged records must then be on all replicas, whatever acks the producer requested."""
+    parked = [follow(cut_off, node_id, 0) for node_id in (TWO, THREE)]
+    waiting = send(cut_off, request(batch(b"a"), acks=1))
+    await asyncio.gather(*parked)
+    assert not waiting.done()
+    parked = [follow(cut_off, node_id, 1) for node_id in (TWO, THREE)]
+    assert row(await waiting).base_offset == 0
+    cut_off.clock.now_ms += FOLLOWED_MS + 1
+    assert row(refusal(cut_off, 1)).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+
+
+async def test_waiting_requests_are_refused_when_the_contact_is_lost(cut_off: Replicas) -> None:
+    for node_id in (TWO, THREE):
+        follow(cut_off, node_id, 0)
+    waiting = send(cut_off, request(batch(b"a"), timeout_ms=60_000))
+    cut_off.clock.now_ms += FOLLOWED_MS + 1
+    partition = cut_off.manager.partition(TOPIC, 0)
+    assert partition is not None
+    partition.on_time_passed(cut_off.clock.now_ms)
+    assert row(await waiting).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+
+
+def test_a_consumer_ahead_of_the_log_keeps_its_position(cut_off: Replicas) -> None:
+    """OFFSET_OUT_OF_RANGE would let consumers drop their positions."""
+    ahead = test_fetch.row(test_fetch.ask(cut_off, 1))
+    assert ahead.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert ahead.current_leader is None
+    cut_off.in_session = True
+    assert test_fetch.row(test_fetch.ask(cut_off, 1)).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
+
+
+def test_a_leader_that_is_alone_in_the_isr_serves_without_contact(cut_off: Replicas) -> None:
+    cut_off.clock.now_ms += cut_off.config.replica_lag_time_max_ms + 1
+    cut_off.publish(partition_image(isr=(ME,), partition_epoch=2))
+    assert row(send(cut_off, request(batch(b"a"), acks=1))).base_offset == 0
+
+
+@pytest.mark.parametrize("ended_by", ["follower", "smaller ISR", "lease"])
+async def test_acks_1_without_a_lease_waits_although_too_few_are_in_sync(
+    cut_off: Replicas, ended_by: str
+) -> None:
+    """The high watermark stands still then, and Kafka refuses only acks=all."""
+    cut_off.in_session, configs = True, {"min.insync.replicas": "3"}
+    cut_off.publish(partition_image(isr=(ME, TWO), partition_epoch=2), configs=configs)
+    waiting = send(cut_off, request(batch(b"a"), acks=1))
+    assert not waiting.done()
+    if ended_by == "follower":
+        follow(cut_off, TWO, 1)
+    elif ended_by == "lease":
+        cut_off.manager.on_lease()
+    else:
+        cut_off.publish(partition_image(isr=(ME,), partition_epoch=3), configs=configs)
+    assert waiting.done()
+    assert row(await waiting).error_code == ErrorCode.NONE

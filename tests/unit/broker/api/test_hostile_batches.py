@@ -1,0 +1,244 @@
+"""Batches that are made to do harm: they are refused, or stored without harm to the partition.
+
+A leader does not read the records of a batch; see `broker/replica/admission.py`. So some of these
+batches are stored.
+"""
+
+import asyncio
+import struct
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from crc32c import crc32c
+
+from broker.api import list_offsets, produce
+from broker.api.context import ConnectionState
+from broker.replica.partition import Partition
+from klamm.common.errors import ErrorCode
+from klamm.common.log import timestamp_lookup
+from klamm.common.log.compression import Compression, compress
+from klamm.common.log.record_batch import HEADER_BYTES
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.list_offsets import (
+    LATEST,
+    ListOffsetsPartition,
+    ListOffsetsPartitionResponse,
+    ListOffsetsRequest,
+    ListOffsetsTopic,
+)
+from klamm.common.protocol.messages.produce import (
+    PartitionProduceData,
+    PartitionProduceResponse,
+    ProduceRequest,
+    ProduceResponse,
+    TopicProduceData,
+)
+from klamm.common.protocol.schema import Buffer
+from tests.deadline import DEADLINE_S
+from tests.unit.broker.api.worlds import ME, TOPIC, Replicas, batch, context, partition_image
+
+ATTRIBUTES, LAST_DELTA, MAX_TIME, COUNT = 21, 23, 35, 57
+END_OF_TIME = 2**63 - 1
+NOW_MS = 1_700_000_000_000
+
+
+@pytest.fixture
+def replicas(tmp_path: Path) -> Replicas:
+    made = Replicas(tmp_path)
+    made.publish(partition_image(replicas=(ME,)))
+    return made
+
+
+def altered(
+    *fields: tuple[int, str, int], body: Buffer | None = None, values: tuple[bytes, ...] = (b"x",)
+) -> memoryview:
+    """A valid batch with another header or other records, and the right checksum."""
+    data = bytearray(batch(*values))
+    if body is not None:
+        data[HEADER_BYTES:] = body
+        struct.pack_into(">i", data, 8, len(data) - 12)
+    for position, format_, value in fields:
+        struct.pack_into(">" + format_, data, position, value)
+    struct.pack_into(">I", data, 17, crc32c(bytes(data[ATTRIBUTES:])))
+    return memoryview(data)
+
+
+def sent(
+    replicas: Replicas, records: memoryview, *, is_exact: bool = True
+) -> PartitionProduceResponse:
+    data = [PartitionProduceData(index=0, records=records)]
+    request = ProduceRequest(acks=1, topic_data=[TopicProduceData(name=TOPIC, partition_data=data)])
+    asked = context(ApiKey.PRODUCE, 11, ConnectionState(is_exact=is_exact))
+    response = produce.handle(replicas.services, asked, request)
+    if isinstance(response, Awaitable):
+        response = asyncio.run(_result(response))
+    assert isinstance(response, ProduceResponse)
+    ((row,),) = (topic.partition_responses for topic in response.responses)
+    return row
+
+
+async def _result(response: Awaitable[Any]) -> Any:
+    return await response
+
+
+def looked_up(replicas: Replicas, timestamp: int) -> ListOffsetsPartitionResponse:
+    asked = ListOffsetsPartition(partition_index=0, current_leader_epoch=-1, timestamp=timestamp)
+    request = ListOffsetsRequest(
+        replica_id=-1, topics=[ListOffsetsTopic(name=TOPIC, partitions=[asked])]
+    )
+    response = asyncio.run(
+        list_offsets.handle(replicas.services, context(ApiKey.LIST_OFFSETS, 9), request)
+    )
+    ((row,),) = (topic.partitions for topic in response.topics)
+    return row
+
+
+def the_partition(replicas: Replicas) -> Partition:
+    partition = replicas.manager.partition(TOPIC, 0)
+    assert partition is not None
+    return partition
+
+
+@pytest.mark.parametrize(
+    ("records", "code"),
+    [
+        (altered((MAX_TIME, "q", END_OF_TIME)), ErrorCode.INVALID_TIMESTAMP),
+        (altered((COUNT, "i", 3), (LAST_DELTA, "i", 2)), ErrorCode.INVALID_RECORD),
+        (altered((COUNT, "i", 2**31 - 1), (LAST_DELTA, "i", 2**31 - 2)), ErrorCode.INVALID_RECORD),
+    ],
+    ids=["last time", "more records than bytes", "2**31 records in a few bytes"],
+)
+def test_batches_with_an_invalid_header_are_refused(
+    replicas: Replicas, records: memoryview, code: ErrorCode
+) -> None:
+    """`message.timestamp.after.max.ms` is an hour by default."""
+    answer = sent(replicas, records)
+    assert (answer.error_code, answer.base_offset) == (code, -1)
+    assert answer.error_message
+    assert the_partition(replicas).log.end_offset == 0
+
+
+def varint(value: int) -> bytes:
+    zigzag, out = (value << 1) ^ (value >> 63), bytearray()
+    while zigzag >= 0x80:
+        out.append(zigzag & 0x7F | 0x80)
+        zigzag >>= 7
+    return bytes((*out, zigzag))
+
+
+def record(time_delta: int = 0, offset_delta: int = 0) -> bytes:
+    body = b"\0" + varint(time_delta) + varint(offset_delta) + b"\1\1\0"
+    return varint(len(body)) + body
+
+
+def zipped(body: bytes) -> memoryview:
+    data = compress(body, Compression.ZSTD)
+    return altered((ATTRIBUTES, "h", Compression.ZSTD), body=data)
+
+
+STORED: dict[str, Callable[[], memoryview]] = {
+    "no records": lambda: altered(body=b"\xff" * 40),
+    "nothing compressed": lambda: altered((ATTRIBUTES, "h", Compression.GZIP), body=b"\xff" * 40),
+    "a time past all times": lambda: altered(body=record(time_delta=END_OF_TIME)),
+    "a time past all times, compressed": lambda: zipped(record(time_delta=END_OF_TIME)),
+    "an offset past all offsets": lambda: altered(body=record(offset_delta=END_OF_TIME)),
+    "an offset of another batch": lambda: altered(body=record(offset_delta=7)),
+    "an offset below": lambda: altered(body=record(offset_delta=-1)),
+}
+
+
+@pytest.mark.parametrize("name", STORED)
+@pytest.mark.parametrize("timestamp", [NOW_MS, list_offsets.MAX_TIMESTAMP])
+@pytest.mark.parametrize("is_exact", [True, False])
+def test_invalid_records_make_searches_fail_but_not_the_partition(
+    replicas: Replicas, name: str, timestamp: int, is_exact: bool
+) -> None:
+    """Once, the partition was offline until the broker's next start."""
+    assert sent(replicas, STORED[name](), is_exact=is_exact).error_code == 0
+    assert looked_up(replicas, timestamp).error_code == ErrorCode.CORRUPT_MESSAGE
+    partition = the_partition(replicas)
+    assert partition.offline is None
+    assert sent(replicas, batch(b"more")).base_offset == 1
+    assert looked_up(replicas, LATEST).offset == 2
+
+
+@pytest.mark.parametrize("name", STORED)
+def test_compacted_topics_refuse_invalid_records(replicas: Replicas, name: str) -> None:
+    replicas.publish(
+        partition_image(replicas=(ME,), partition_epoch=2), configs={"cleanup.policy": "compact"}
+    )
+    assert sent(replicas, STORED[name]()).error_code == ErrorCode.INVALID_RECORD
+
+
+def test_records_that_changed_on_the_disk_count_as_damaged(
+    replicas: Replicas, tmp_path: Path
+) -> None:
+    """The checksum shows the difference."""
+    sent(replicas, batch(b"x"))
+    (segment,) = tmp_path.rglob("00000000000000000000.log")
+    with segment.open("r+b") as file:
+        file.seek(HEADER_BYTES)
+        file.write(b"\xff" * 4)
+    assert looked_up(replicas, NOW_MS).error_code == ErrorCode.CORRUPT_MESSAGE
+    assert the_partition(replicas).log.damaged_from == 0
+
+
+def test_a_search_opens_a_limited_number_of_batches_with_false_timestamps(
+    replicas: Replicas,
+) -> None:
+    """Otherwise, a search could open all batches in vain."""
+    for _ in range(list_offsets.BATCHES_OPENED_MAX + 1):
+        assert sent(replicas, altered((MAX_TIME, "q", NOW_MS + 9))).error_code == 0
+    assert looked_up(replicas, NOW_MS + 5).error_code == ErrorCode.CORRUPT_MESSAGE
+
+
+async def test_other_requests_are_served_during_a_search(
+    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    served = threading.Event()
+
+    def search(_: bytes) -> Iterator[None]:
+        served.wait(DEADLINE_S)
+        yield from ()
+
+    monkeypatch.setattr(list_offsets, "youngest", search)
+    sent(replicas, batch(b"x"))
+    asked = ListOffsetsPartition(partition_index=0, current_leader_epoch=-1, timestamp=-3)
+    topics = [ListOffsetsTopic(name=TOPIC, partitions=[asked])]
+    request = ListOffsetsRequest(replica_id=-1, topics=topics)
+    looking = list_offsets.handle(replicas.services, context(ApiKey.LIST_OFFSETS, 9), request)
+    answer = asyncio.ensure_future(looking)
+    await asyncio.sleep(0)
+    served.set()
+    assert (await answer).topics[0].partitions[0].offset == -1
+
+
+def test_a_search_in_a_highly_compressed_batch_is_done_in_steps(
+    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A few bytes can contain millions of records. Once, a search for one of the last was
+    refused."""
+    for module in (timestamp_lookup, list_offsets):
+        monkeypatch.setattr(module, "PIECE_RECORDS", 100)
+    steps: list[object] = []
+
+    async def run(work: Callable[..., Any], *args: Any) -> Any:
+        steps.append(work)
+        return work(*args)
+
+    monkeypatch.setattr(list_offsets, "records_thread", SimpleNamespace(run=run))
+    many = b"".join(record(offset_delta=at) for at in range(1_001))
+    data = compress(many, Compression.ZSTD)
+    fields = (ATTRIBUTES, "h", Compression.ZSTD), (COUNT, "i", 1_001), (LAST_DELTA, "i", 1_000)
+    assert sent(replicas, altered(*fields, body=data)).error_code == 0
+    assert looked_up(replicas, NOW_MS).offset == 0
+    assert len(steps) == 1, "the first record is enough"
+    assert looked_up(replicas, list_offsets.MAX_TIMESTAMP).offset == 0
+    assert len(steps) == 12
+    monkeypatch.setattr(timestamp_lookup, "LOOKUP_BYTES_MAX", len(many) - 1)
+    assert looked_up(replicas, NOW_MS).error_code == ErrorCode.CORRUPT_MESSAGE
+    assert the_partition(replicas).offline is None

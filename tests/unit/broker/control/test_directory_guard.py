@@ -1,0 +1,116 @@
+"""A whole broker keeps its partition when its metadata are continued by those of controllers that
+have begun anew. With real controllers, the refused registration nearly always comes first:
+tests/process/test_unknown_brokers.py."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from broker.app import serve
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.sources import from_file
+from klamm.common.directory import DataDirectory
+from klamm.common.errors import StartError, UnknownRecordError
+from klamm.common.ids import NodeId, Offset
+from klamm.common.metadata.image import EMPTY, MetadataImage
+from klamm.v1 import controller_pb2, metadata_pb2
+from klamm.v1.controller_pb2_grpc import (
+    ControllerServiceServicer,
+    add_ControllerServiceServicer_to_server,
+)
+from klamm.v1.metadata_pb2_grpc import (
+    MetadataServiceServicer,
+    add_MetadataServiceServicer_to_server,
+)
+from tests.deadline import DEADLINE_S, wait_until
+from tests.unit.broker.control.test_metadata_subscription import CLUSTER, FakeController, FakeLog
+from tests.unit.controller.plan.views import cluster, with_topic
+from tests.unit.klamm.common.metadata.test_metadata_snapshot import snapshot_of
+
+ME = NodeId(1)
+FORMER = with_topic(cluster([ME]), ((ME,), (ME,), ME)).image
+UNKNOWN = r"do not know its directory .* would have it delete orders-0\."
+
+
+class Controller(FakeController, MetadataServiceServicer, ControllerServiceServicer):  # type: ignore[misc]
+    """Serves `FORMER` at first, and accepts the registration. It never responds to heartbeats."""
+
+    def __init__(self) -> None:
+        super().__init__(FakeLog())
+        self.server.add("M", partial(add_MetadataServiceServicer_to_server, self))
+        self.server.add("C", partial(add_ControllerServiceServicer_to_server, self))
+        self.has_begun_anew = False
+        self.offer(FORMER)
+
+    def offer(self, image: MetadataImage) -> None:
+        """Give this snapshot to the broker's next fetch."""
+        self.snapshot, self.snapshot_end = snapshot_of(image), image.provenance.offset
+        self.log.end = self.snapshot_end
+
+    async def FindController(self, request: Any, context: Any) -> Any:
+        header = metadata_pb2.ResponseHeader(epoch=4, leader_id=101, responder_id=101)
+        return metadata_pb2.FindControllerResponse(header=header)
+
+    async def RegisterBroker(self, request: Any, context: Any) -> Any:
+        if self.has_begun_anew:
+            return controller_pb2.RegisterBrokerResponse(strays=request.stored)
+        return controller_pb2.RegisterBrokerResponse(broker_epoch=FORMER.brokers[ME].broker_epoch)
+
+    async def Session(self, requests: Any, context: Any) -> Any:
+        yield await asyncio.Event().wait()
+
+
+@pytest.fixture
+async def controller() -> AsyncIterator[Controller]:
+    it = Controller()  # type: ignore[abstract]
+    await it.server.start()
+    yield it
+    await it.server.stop(grace_ms=0)
+
+
+@pytest.fixture
+async def broker(controller: Controller, tmp_path: Path) -> AsyncIterator[asyncio.Task[None]]:
+    """A broker that has created orders-0 in `tmp_path`."""
+    DataDirectory.open(tmp_path, CLUSTER, ME, FORMER.brokers[ME].log_dirs[0]).close()
+    keys = {
+        "process.roles": "broker",
+        "node.id": str(ME),
+        "cluster.id": CLUSTER,
+        "listeners": "PLAINTEXT://127.0.0.1:0",
+        "controller.listener.names": "CONTROLLER",
+        "controller.quorum.bootstrap.servers": controller.address,
+        "log.dirs": str(tmp_path),
+    }
+    text = "".join(f"{key}={value}\n" for key, value in keys.items())
+    config = BrokerConfig.from_sources(from_file("server.properties", text))
+    running = asyncio.create_task(serve(config, asyncio.Event()))
+    await wait_until(lambda: (tmp_path / "orders-0").exists() or running.done())
+    yield running
+    running.cancel()
+    await asyncio.gather(running, return_exceptions=True)
+
+
+async def test_a_snapshot_without_the_brokers_directory_deletes_nothing(
+    controller: Controller, broker: asyncio.Task[None], tmp_path: Path
+) -> None:
+    controller.offer(replace(EMPTY, provenance=replace(FORMER.provenance, offset=Offset(1_000))))
+    await wait_until(lambda: broker.done() or not (tmp_path / "orders-0").exists())
+    assert (tmp_path / "orders-0").exists()
+    with pytest.raises(StartError, match=UNKNOWN):
+        await broker
+
+
+@pytest.mark.parametrize("has_begun_anew", [True, False])
+async def test_a_record_that_does_not_fit_is_explained_if_the_controllers_have_begun_anew(
+    controller: Controller, broker: asyncio.Task[None], has_begun_anew: bool
+) -> None:
+    controller.has_begun_anew = has_begun_anew
+    controller.log.commit()
+    expected, words = (StartError, UNKNOWN) if has_begun_anew else (UnknownRecordError, "offset")
+    with pytest.raises(expected, match=words):
+        await asyncio.wait_for(broker, DEADLINE_S)

@@ -1,0 +1,291 @@
+"""A broker fetches the metadata log from one controller after the other, over real gRPC
+connections."""
+
+import asyncio
+import random
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from broker.control import metadata_subscription as subject
+from broker.control.metadata_subscription import MetadataFollower
+from controller.server.grpc_server import GrpcServer
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.controller_client.controllers import Leader
+from klamm.common.errors import StartError
+from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.record_batch import build_batch, iter_batches
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.snapshot_batches import SnapshotReader
+from klamm.v1 import quorum_pb2 as pb
+from klamm.v1.quorum_pb2_grpc import QuorumServiceServicer, add_QuorumServiceServicer_to_server
+from tests.deadline import DEADLINE_S
+from tests.unit.klamm.common.metadata.histories import history
+from tests.unit.klamm.common.metadata.test_metadata_snapshot import snapshot_of
+
+CLUSTER = "abc"
+
+
+class FakeLog:
+    """The committed log, which all controllers share."""
+
+    def __init__(self) -> None:
+        self.batches: list[bytes] = []
+        self.end = 0
+        self.changed = asyncio.Event()
+
+    def commit(self, records: int = 1) -> None:
+        new = [NewRecord(value=b"%d" % self.end)] * records
+        self.batches.append(
+            build_batch(new, base_offset=Offset(self.end), leader_epoch=Epoch(1), timestamp_ms=0)
+        )
+        self.end += records
+        self.changed.set()
+        self.changed = asyncio.Event()
+
+
+class FakeController(QuorumServiceServicer):
+    def __init__(self, log: FakeLog) -> None:
+        self.log = log
+        self.server = GrpcServer("127.0.0.1", 0)
+        self.address = f"127.0.0.1:{self.server.port}"
+        self.server.add("Q", lambda server: add_QuorumServiceServicer_to_server(self, server))
+        self.requests: list[pb.FetchRequest] = []
+        self.error = pb.QUORUM_ERROR_UNSPECIFIED
+        self.silent = False
+        self.another = False
+        """Whether this controller's log differs from offset 0 on."""
+        self.snapshot = b""
+        """The snapshot for followers whose log ends before `snapshot_end`."""
+        self.snapshot_end = 0
+        self.chunks: list[pb.FetchSnapshotRequest] = []
+        self.breaks_at: int | None = None
+
+    async def FetchSnapshot(self, requests: Any, context: Any) -> Any:
+        async for request in requests:
+            self.chunks.append(request)
+            if self.breaks_at is not None and request.position >= self.breaks_at:
+                self.breaks_at = None
+                return
+            end = request.position + min(request.max_bytes, 1_000)
+            yield pb.FetchSnapshotResponse(
+                position=request.position,
+                size_bytes=len(self.snapshot),
+                chunk=self.snapshot[request.position : end],
+            )
+
+    async def Fetch(self, requests: Any, context: Any) -> Any:
+        async for request in requests:
+            self.requests.append(request)
+            if self.another and request.log_end.offset > 0:
+                told = pb.OffsetAndEpoch(offset=0, epoch=0)
+                yield pb.FetchResponse(epoch=9, leader_id=1, diverging=told)
+                continue
+            if request.log_end.offset < self.snapshot_end:
+                told = pb.OffsetAndEpoch(offset=self.snapshot_end, epoch=1)
+                yield pb.FetchResponse(epoch=4, leader_id=1, snapshot_id=told)
+                continue
+            while self.silent or request.log_end.offset >= self.log.end:
+                changed = self.log.changed
+                await changed.wait()
+            data = b"".join(
+                batch
+                for batch in self.log.batches
+                for header, _ in iter_batches(batch)
+                if header.base_offset >= request.log_end.offset
+            )
+            yield pb.FetchResponse(
+                error=self.error,
+                epoch=4,
+                leader_id=1,
+                high_watermark=self.log.end,
+                batches=b"" if self.error else data,
+            )
+
+
+class Loader:
+    def __init__(self) -> None:
+        self.end = OffsetAndEpoch(Epoch(0), Offset(0))
+        self.loaded: list[int] = []
+        self.images: list[MetadataImage] = []
+        self.changed = asyncio.Event()
+
+    def load(self, batches: bytes, high_watermark: Offset) -> None:
+        for header, _ in iter_batches(batches):
+            assert header.base_offset == self.end.offset, (
+                "batches are missing, repeated or out of order"
+            )
+            assert header.next_offset <= high_watermark
+            self.loaded.append(header.base_offset)
+            self.end = OffsetAndEpoch(Epoch(header.leader_epoch), header.next_offset)
+        self.changed.set()
+        self.changed = asyncio.Event()
+
+    def adopt(self, reader: SnapshotReader) -> None:
+        self.images.append(reader.finish())
+        self.end = self.images[-1].provenance
+        self.changed.set()
+        self.changed = asyncio.Event()
+
+    async def reached(self, offset: int) -> None:
+        async with asyncio.timeout(DEADLINE_S):
+            while self.end.offset < offset:
+                await self.changed.wait()
+
+
+class FollowingBroker:
+    def __init__(self, controllers: list[FakeController], log: FakeLog) -> None:
+        self.controllers = controllers
+        self.log = log
+        self.loader = Loader()
+        self.client = ControllerClient([controller.address for controller in controllers])
+        self.follower = MetadataFollower(
+            self.client,
+            self.loader,
+            cluster_id=CLUSTER,
+            node_id=NodeId(7),
+            directory_id=UUID(int=7),
+        )
+        self.task = asyncio.create_task(self.follower.run())
+
+    def feeding(self) -> FakeController:
+        return max(self.controllers, key=lambda controller: len(controller.requests))
+
+
+@asynccontextmanager
+async def world(controllers: int = 2) -> AsyncIterator[FollowingBroker]:
+    log = FakeLog()
+    fakes = [FakeController(log) for _ in range(controllers)]  # type: ignore[abstract]  # the rest is UNIMPLEMENTED
+    for fake in fakes:
+        await fake.server.start()
+    world = FollowingBroker(fakes, log)
+    try:
+        yield world
+    finally:
+        world.task.cancel()
+        await asyncio.gather(world.task, return_exceptions=True)
+        await world.client.close()
+        for fake in fakes:
+            await fake.server.stop(grace_ms=0)
+
+
+async def test_committed_records_are_loaded_once_and_in_order() -> None:
+    async with world() as it:
+        for _ in range(5):
+            it.log.commit(3)
+        await it.loader.reached(15)
+        it.log.commit()
+        await it.loader.reached(16)
+        assert it.loader.loaded == [0, 3, 6, 9, 12, 15]
+        assert it.follower.lag == 0
+        request = it.feeding().requests[-1]
+        assert request.observer
+        assert (request.caller.cluster_id, request.caller.node_id) == (CLUSTER, 7)
+
+
+async def test_the_follower_changes_to_another_controller_if_one_is_killed() -> None:
+    async with world() as it:
+        it.log.commit()
+        await it.loader.reached(1)
+        await it.feeding().server.stop(grace_ms=0)
+        it.log.commit()
+        await it.loader.reached(2)
+        assert it.loader.loaded == [0, 1]
+
+
+async def test_the_follower_changes_to_the_leader_if_no_standby_is_left() -> None:
+    """As when a quorum has shrunk to one controller."""
+    async with world(3) as it:
+        leader, *standbys = it.controllers
+        it.client.controllers.leader = Leader(NodeId(1), Epoch(4), leader.address)
+        for standby in standbys:
+            await standby.server.stop(grace_ms=0)
+        it.log.commit()
+        await it.loader.reached(1)
+
+
+async def test_the_follower_changes_to_another_controller_if_one_does_not_respond(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(subject, "SILENCE_MS_MAX", 100)
+    async with world() as it:
+        it.log.commit()
+        await it.loader.reached(1)
+        it.feeding().silent = True
+        it.log.commit()
+        await it.loader.reached(2)
+
+
+async def test_the_follower_changes_to_another_controller_if_one_refuses() -> None:
+    async with world() as it:
+        it.controllers[0].error = pb.QUORUM_ERROR_UNKNOWN_LEADER_EPOCH
+        it.log.commit()
+        await it.loader.reached(1)
+
+
+async def test_the_follower_uses_the_controllers_epoch() -> None:
+    async with world() as it:
+        it.log.commit()
+        await it.loader.reached(1)
+        it.log.commit()
+        await it.loader.reached(2)
+        assert it.feeding().requests[0].epoch == 0
+        assert it.feeding().requests[1].epoch == 4
+
+
+async def test_a_restored_metadata_log_ends_the_broker_with_an_explanation() -> None:
+    async with world() as it:
+        it.log.commit(2)
+        await it.loader.reached(2)
+        assert it.follower.divergence == ""
+        for controller in it.controllers:
+            controller.another = True
+        it.log.commit()
+        async with asyncio.timeout(DEADLINE_S):
+            while not it.follower.divergence:
+                await asyncio.sleep(0)
+        assert "to offset 2" in it.follower.divergence
+        assert "restart the broker" in it.follower.divergence
+        assert it.loader.end.offset == 2, "a part of the response was applied"
+        it.controllers[0].another = False  # Only one controller was wrong.
+        it.controllers[1].another = False
+        await it.loader.reached(3)
+        assert it.follower.divergence == ""
+
+
+async def test_controllers_of_another_cluster_end_the_broker() -> None:
+    async with world(controllers=1) as it:
+        it.controllers[0].error = pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID
+        it.log.commit()
+        with pytest.raises(StartError, match="a different cluster than 'abc'"):
+            await it.task
+
+
+@pytest.mark.parametrize("trouble", ["", "breaks", "damaged", "cut"])
+async def test_the_follower_downloads_a_snapshot_if_the_log_begins_later(trouble: str) -> None:
+    """In chunks, and again from the beginning if the connection breaks."""
+    _, image = history(random.Random(1), 300)
+    whole = snapshot_of(image)
+    async with world(controllers=2) as it:
+        it.log.commit(int(image.provenance.offset))
+        del it.log.batches[:]
+        for controller in it.controllers:
+            controller.snapshot, controller.snapshot_end = whole, image.provenance.offset
+        first = it.controllers[0]
+        match trouble:
+            case "breaks":
+                first.breaks_at = 2_000
+            case "damaged":
+                first.snapshot = whole[:2_500] + bytes([whole[2_500] ^ 8]) + whole[2_501:]
+            case "cut":
+                first.snapshot = whole[:-70]
+        await it.loader.reached(image.provenance.offset)
+        it.log.commit(2)
+        await it.loader.reached(image.provenance.offset + 2)
+        assert it.loader.images == [image]
+        assert it.loader.loaded == [image.provenance.offset]
+        assert sum(len(controller.chunks) for controller in it.controllers) >= len(whole) // 1_000

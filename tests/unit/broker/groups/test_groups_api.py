@@ -1,0 +1,413 @@
+"""The APIs of groups at one broker, in each version; and the state of the next coordinator."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from broker.advanced_clock import AdvancedClock
+from broker.coordination import coordinated_partition, memory
+from broker.coordination.led_partitions import partition_of
+from broker.groups.coordinator import OFFSETS_TOPIC, GroupCoordinator
+from klamm.common.clock import SystemClock
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NodeId
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
+from klamm.common.protocol.messages.describe_groups import DescribeGroupsRequest
+from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.common.protocol.messages.heartbeat import HeartbeatRequest
+from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from klamm.common.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from klamm.common.protocol.messages.list_groups import ListGroupsRequest
+from klamm.common.protocol.messages.offset_commit import (
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitRequestTopic,
+)
+from klamm.common.protocol.messages.offset_fetch import (
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+    OffsetFetchRequestTopic,
+    OffsetFetchRequestTopics,
+)
+from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from klamm.v1 import admin_pb2 as pb
+from tests.deadline import DEADLINE_S
+from tests.unit.broker.api.asking import ask, versions
+from tests.unit.broker.api.one_broker import OneBroker
+
+LOADING = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+
+EVERYTHING = 0b1101_0100_1000
+"""All operations on groups: read 3, delete 6, describe 8, describe and alter configs 10 and 11."""
+
+
+@pytest.fixture
+async def one(tmp_path: Path) -> AsyncIterator[OneBroker]:
+    """A broker with a topic `t` of three partitions, and a loaded coordinator."""
+    made = OneBroker(tmp_path, offsets_retention_check_interval_ms="1")
+    async with made.serving():
+        topic = pb.NewTopic(name="t", num_partitions=3, replication_factor=1)
+        await made.controllers.create_topics(pb.CreateTopicsRequest(topics=[topic]))
+        await ask(made, ApiKey.FIND_COORDINATOR, FindCoordinatorRequest(key="g"), 1)
+        await loaded(made)
+        yield made
+
+
+async def loaded(one: OneBroker) -> None:
+    async with asyncio.timeout(DEADLINE_S):
+        while (await heartbeat(one, "nobody")) in (LOADING, ErrorCode.NOT_COORDINATOR):
+            await asyncio.sleep(0.001)
+
+
+async def next_coordinator(one: OneBroker) -> None:
+    """A coordinator that loads the same log."""
+    one.groups.partitions.close()
+    again = GroupCoordinator(one.config, one.replicas, AdvancedClock(SystemClock()))
+    object.__setattr__(one.services, "groups", again)
+    one.groups = again
+    await loaded(one)
+
+
+async def heartbeat(one: OneBroker, member_id: str, generation: int = 1) -> ErrorCode:
+    request = HeartbeatRequest(group_id="g", member_id=member_id, generation_id=generation)
+    return ErrorCode((await ask(one, ApiKey.HEARTBEAT, request)).error_code)
+
+
+async def join(one: OneBroker, version: int = 9, **more: Any) -> Any:
+    """Join as clients do: a second time with the member id from the first response."""
+    fields: dict[str, Any] = {
+        "group_id": "g",
+        "session_timeout_ms": 10_000,
+        "rebalance_timeout_ms": 10_000,
+        "protocol_type": "consumer",
+        "protocols": [JoinGroupRequestProtocol(name="range", metadata=b"t")],
+        **more,
+    }
+    answer = await ask(one, ApiKey.JOIN_GROUP, JoinGroupRequest(**fields), version)
+    if answer.error_code == ErrorCode.MEMBER_ID_REQUIRED:
+        fields["member_id"] = answer.member_id
+        answer = await ask(one, ApiKey.JOIN_GROUP, JoinGroupRequest(**fields), version)
+    return answer
+
+
+async def member(one: OneBroker, version: int = 9, sync_version: int = 5) -> str:
+    """Returns the only member of the group, with its assignment."""
+    joined = await join(one, version)
+    assert (joined.error_code, joined.leader) == (0, joined.member_id)
+    request = SyncGroupRequest(
+        protocol_type="consumer",
+        protocol_name="range",
+        group_id="g",
+        generation_id=joined.generation_id,
+        member_id=joined.member_id,
+        assignments=[SyncGroupRequestAssignment(member_id=joined.member_id, assignment=b"all")],
+    )
+    synced = await ask(one, ApiKey.SYNC_GROUP, request, sync_version)
+    assert (synced.error_code, synced.assignment) == (0, b"all")
+    return str(joined.member_id)
+
+
+async def test_a_damaged_offset_is_skipped_only_if_no_other_replica_is_complete(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Not as if a later version had written it."""
+    monkeypatch.setattr(coordinated_partition, "LOAD_AGAIN_S", 0.001)
+    assert await commit(one) is ErrorCode.NONE
+    assert await commit(one) is ErrorCode.NONE
+    await next_coordinator(one)  # Has verified the log.
+    topic = one.services.image.topics.named(OFFSETS_TOPIC)
+    assert topic is not None
+    held = one.replicas.partition(OFFSETS_TOPIC, partition_of("g", len(topic.partitions)))
+    assert held is not None
+    (path,) = held.log.directory.glob("*.log")
+    data = bytearray(path.read_bytes())
+    data[data.index(b"\0\1\0\1g\0\1t")] = 64  # The version of the key.
+    path.write_bytes(data)
+    complete, held._complete = held._complete, frozenset((NodeId(1), NodeId(2)))
+    one.groups.partitions.close()
+    one.groups.partitions.follow(one.replicas.image)
+    async with asyncio.timeout(DEADLINE_S):
+        while held.log.damaged_from is None:
+            assert await heartbeat(one, "nobody") == LOADING
+            await asyncio.sleep(0.001)
+    held._complete = complete
+    await loaded(one)
+    assert (1, 5, "m") in await committed(one)
+
+
+OF_THE_REQUEST = {"member_id", "generation_id_or_member_epoch", "retention_time_ms"}
+
+
+async def commit(one: OneBroker, version: int = 9, topic: str = "t", **more: Any) -> ErrorCode:
+    fields: dict[str, Any] = {
+        "partition_index": 1,
+        "committed_offset": 5,
+        "committed_metadata": "m",
+    }
+    of_request = {key: more.pop(key) for key in OF_THE_REQUEST & more.keys()}
+    row = OffsetCommitRequestPartition(**{**fields, **more})
+    topics = [OffsetCommitRequestTopic(name=topic, topic_id=id_of(one, topic), partitions=[row])]
+    request = OffsetCommitRequest(group_id="g", topics=topics, **of_request)
+    answer = await ask(one, ApiKey.OFFSET_COMMIT, request, version)
+    return ErrorCode(answer.topics[0].partitions[0].error_code)
+
+
+def id_of(one: OneBroker, topic: str) -> UUID:
+    return one.services.image.topics.by_name.get(topic, UUID(int=7))
+
+
+async def committed(one: OneBroker, version: int = 9) -> list[tuple[int, int, str | None]]:
+    topic = OffsetFetchRequestTopics(name="t", topic_id=id_of(one, "t"), partition_indexes=[0, 1])
+    request = OffsetFetchRequest(
+        group_id="g",
+        topics=[OffsetFetchRequestTopic(name="t", partition_indexes=[0, 1])],
+        groups=[OffsetFetchRequestGroup(group_id="g", topics=[topic])] * 2,
+    )
+    answer = await ask(one, ApiKey.OFFSET_FETCH, request, version)
+    assert len(answer.groups) == (version >= 8)
+    rows = (answer.groups[0] if version >= 8 else answer).topics[0].partitions
+    return [(row.partition_index, row.committed_offset, row.metadata) for row in rows]
+
+
+def test_the_partition_of_a_group_is_the_same_as_in_kafka() -> None:
+    """Uses the values of Java's String.hashCode()."""
+    assert [partition_of(name, 50) for name in ("", "g", "console-consumer-1", "größe")] == [
+        0,
+        3,
+        java_hash("console-consumer-1") % 50,
+        java_hash("größe") % 50,
+    ]
+    assert partition_of("polygenelubricants", 50) == 0, (
+        "the hash is the lowest int, which has no absolute value"
+    )
+
+
+def java_hash(text: str) -> int:
+    value = 0
+    for name in text:
+        value = (31 * value + ord(name)) % 2**32
+    return abs(value - 2**32 if value >= 2**31 else value)
+
+
+@pytest.mark.parametrize("version", versions(ApiKey.JOIN_GROUP))
+async def test_a_member_joins_and_leaves_in_every_version(one: OneBroker, version: int) -> None:
+    member_id = await member(one, version, min(version, 5))
+    assert await heartbeat(one, member_id) is ErrorCode.NONE
+    leaving = [MemberIdentity(member_id=member_id)]
+    request = LeaveGroupRequest(group_id="g", member_id=member_id, members=leaving)
+    answer = await ask(one, ApiKey.LEAVE_GROUP, request, min(version, 5))
+    assert (answer.error_code, [row.error_code for row in answer.members]) in ((0, []), (0, [0]))
+    assert await heartbeat(one, member_id) is ErrorCode.UNKNOWN_MEMBER_ID
+
+
+@pytest.mark.parametrize(("version", "told"), [(2, (25, [])), (3, (0, [25])), (5, (0, [25]))])
+async def test_leaving_an_unknown_group_returns_an_error_for_each_member(
+    one: OneBroker, version: int, told: tuple[int, list[int]]
+) -> None:
+    """As in Kafka: clients check the results of the members."""
+    request = LeaveGroupRequest(
+        group_id="none", member_id="m", members=[MemberIdentity(member_id="m")]
+    )
+    answer = await ask(one, ApiKey.LEAVE_GROUP, request, version)
+    assert (answer.error_code, [row.error_code for row in answer.members]) == told
+
+
+@pytest.mark.parametrize("version", versions(ApiKey.OFFSET_COMMIT))
+async def test_offsets_are_committed_and_fetched_in_every_version(
+    one: OneBroker, version: int
+) -> None:
+    assert await committed(one) == [(0, -1, ""), (1, -1, "")]
+    assert await commit(one, version) is ErrorCode.NONE
+    for fetched in versions(ApiKey.OFFSET_FETCH):
+        assert await committed(one, fetched) == [(0, -1, ""), (1, 5, "m")]
+
+
+@pytest.mark.parametrize(
+    ("more", "code"),
+    [
+        ({"topic": "nope"}, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
+        ({"committed_metadata": "m" * 4_097}, ErrorCode.OFFSET_METADATA_TOO_LARGE),
+        ({"member_id": "m", "generation_id_or_member_epoch": 3}, ErrorCode.GROUP_ID_NOT_FOUND),
+        ({"topic": "nope", "version": 10}, ErrorCode.UNKNOWN_TOPIC_ID),
+    ],
+)
+async def test_invalid_commits_are_refused(
+    one: OneBroker, more: dict[str, Any], code: ErrorCode
+) -> None:
+    assert await commit(one, **more) is code
+    assert await committed(one) == [(0, -1, ""), (1, -1, "")]
+
+
+async def test_concurrent_commits_are_written_together(one: OneBroker) -> None:
+    partition = one.groups.partitions.of("g").partition
+    before = partition.counters.appends
+    told = await asyncio.gather(*(commit(one, committed_offset=number) for number in range(5)))
+    assert (set(told), partition.counters.appends - before) == ({ErrorCode.NONE}, 1)
+    assert (await committed(one))[1] == (1, 4, "m"), "the last commit must count"
+    await next_coordinator(one)
+    assert (await committed(one))[1] == (1, 4, "m")
+
+
+async def test_a_failed_write_fails_only_its_own_commit(one: OneBroker) -> None:
+    partition = one.groups.partitions.of("g").partition
+    partition.reconfigure(replace(partition.config, max_message_bytes=200))
+    metadata = ["first", "m" * 200, "last"]
+    told = await asyncio.gather(*(commit(one, committed_metadata=name) for name in metadata))
+    assert told == [ErrorCode.NONE, ErrorCode.INVALID_COMMIT_OFFSET_SIZE, ErrorCode.NONE]
+    assert (await committed(one))[1] == (1, 5, "last")
+
+
+@pytest.mark.parametrize(
+    ("more", "code"),
+    [
+        ({"group_id": ""}, ErrorCode.INVALID_GROUP_ID),
+        ({"session_timeout_ms": 10}, ErrorCode.INVALID_SESSION_TIMEOUT),
+        ({"protocols": []}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
+        ({"protocols": [JoinGroupRequestProtocol()] * 101}, ErrorCode.INVALID_REQUEST),
+        (
+            {"protocols": [JoinGroupRequestProtocol(metadata=bytes(2**19 + 1))] * 2},
+            ErrorCode.INVALID_REQUEST,
+        ),
+        ({"member_id": "nobody"}, ErrorCode.UNKNOWN_MEMBER_ID),
+    ],
+)
+async def test_invalid_members_are_refused(
+    one: OneBroker, more: dict[str, Any], code: ErrorCode
+) -> None:
+    assert (await join(one, **more)).error_code == code
+
+
+@pytest.mark.parametrize(("version", "name"), [(6, ""), (7, None)])
+async def test_a_refused_join_returns_no_protocol(
+    one: OneBroker, version: int, name: str | None
+) -> None:
+    refused = await join(one, version, member_id="nobody")
+    assert (refused.protocol_type, refused.protocol_name) == (None, name)
+
+
+async def test_groups_are_listed_described_and_not_deleted_with_members(one: OneBroker) -> None:
+    member_id = await member(one)
+    (listed,) = (await ask(one, ApiKey.LIST_GROUPS, ListGroupsRequest())).groups
+    assert (listed.group_id, listed.group_state, listed.protocol_type) == (
+        "g",
+        "Stable",
+        "consumer",
+    )
+    filtered = ListGroupsRequest(states_filter=["Empty"])
+    assert (await ask(one, ApiKey.LIST_GROUPS, filtered)).groups == []
+    names = ["g", "none", "g"]  # One result for each group: a request can name it 100,000 times.
+    asked = DescribeGroupsRequest(groups=names, include_authorized_operations=True)
+    group, none = (await ask(one, ApiKey.DESCRIBE_GROUPS, asked)).groups
+    assert (group.group_state, group.protocol_data, none.group_state) == ("Stable", "range", "Dead")
+    assert none.error_code == ErrorCode.GROUP_ID_NOT_FOUND
+    assert (group.authorized_operations, none.authorized_operations) == (EVERYTHING, -(2**31))
+    before = (await ask(one, ApiKey.DESCRIBE_GROUPS, asked, 5)).groups[1]
+    assert (before.group_state, before.error_code) == ("Dead", ErrorCode.NONE)
+    assert [(row.member_id, row.member_assignment) for row in group.members] == [
+        (member_id, b"all")
+    ]
+    deleted = DeleteGroupsRequest(groups_names=["g", "none", "g"])
+    codes = [
+        result.error_code for result in (await ask(one, ApiKey.DELETE_GROUPS, deleted)).results
+    ]
+    assert codes == [ErrorCode.NON_EMPTY_GROUP, ErrorCode.GROUP_ID_NOT_FOUND]
+
+
+async def test_an_empty_group_is_deleted_with_its_offsets(one: OneBroker) -> None:
+    await commit(one)
+    request = DeleteGroupsRequest(groups_names=["g"])
+    (result,) = (await ask(one, ApiKey.DELETE_GROUPS, request)).results
+    assert result.error_code == ErrorCode.NONE
+    assert await committed(one) == [(0, -1, ""), (1, -1, "")]
+    assert (await ask(one, ApiKey.LIST_GROUPS, ListGroupsRequest())).groups == []
+
+
+async def test_the_next_coordinator_knows_members_and_offsets(one: OneBroker) -> None:
+    member_id = await member(one)
+    mine: dict[str, Any] = {"member_id": member_id, "generation_id_or_member_epoch": 1}
+    assert await commit(one, **mine) is ErrorCode.NONE
+    await next_coordinator(one)
+    assert await heartbeat(one, member_id) is ErrorCode.NONE
+    assert await committed(one) == [(0, -1, ""), (1, 5, "m")]
+
+
+async def test_offsets_of_a_deleted_topic_go_with_it(one: OneBroker) -> None:
+    await commit(one)
+    topic = pb.TopicReference(name="t")
+    await one.controllers.delete_topics(pb.DeleteTopicsRequest(topics=[topic]))
+    async with asyncio.timeout(DEADLINE_S):
+        while await committed(one) != [(0, -1, ""), (1, -1, "")]:
+            await asyncio.sleep(0.001)
+
+
+async def test_the_topic_for_offsets_has_kafkas_configuration(one: OneBroker) -> None:
+    (created,) = (
+        topic
+        for asked in one.controllers.asked
+        for topic in getattr(asked, "topics", ())
+        if topic.name == OFFSETS_TOPIC
+    )
+    assert created.configs["cleanup.policy"] == "compact"
+
+
+async def test_members_stay_and_commit_if_no_memory_is_left_for_others(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(memory, "COUNT_AGAIN_MS", 0)
+    has = await member(one)
+    assert await commit(one, generation_id_or_member_epoch=1, member_id=has) is ErrorCode.NONE
+    used_bytes = one.groups._size_bytes()
+    one.groups.memory = memory.CoordinatorMemory(
+        "groups", one.groups._size_bytes, SystemClock(), used_bytes + 500
+    )
+    refused = ErrorCode.COORDINATOR_NOT_AVAILABLE
+    assert (await join(one, group_id="other")).error_code == refused
+    more: dict[str, Any] = {"partition_index": 0, "committed_metadata": "x" * 400}
+    of_member: dict[str, Any] = {"generation_id_or_member_epoch": 1, "member_id": has}
+    assert await commit(one, **more, **of_member) is refused
+    assert await heartbeat(one, has) is ErrorCode.NONE
+    assert await commit(one, **of_member) is ErrorCode.NONE
+    leaving = LeaveGroupRequest(group_id="g", members=[MemberIdentity(member_id=has)])
+    await ask(one, ApiKey.LEAVE_GROUP, leaving)
+    assert (await join(one, group_id="other")).error_code == ErrorCode.NONE
+
+
+async def test_a_long_client_id_is_not_repeated_in_member_ids(one: OneBroker) -> None:
+    """A client that never comes back would leave 32 KB behind with each request."""
+    joined = await join(one, group_instance_id="i" * 32_000)
+    assert len(joined.member_id) < 300
+
+
+@pytest.mark.parametrize("turns", range(6))
+async def test_a_commit_during_a_deletion_has_the_same_result_for_the_next_coordinator(
+    one: OneBroker, turns: int
+) -> None:
+    """Whichever was written first."""
+    await commit(one)
+    request = DeleteGroupsRequest(groups_names=["g"])
+    deleting = asyncio.create_task(ask(one, ApiKey.DELETE_GROUPS, request))
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    assert await commit(one) is ErrorCode.NONE
+    await deleting
+    before = await committed(one)
+    await next_coordinator(one)
+    assert await committed(one) == before
+
+
+async def test_offsets_expire(one: OneBroker) -> None:
+    """Those of one commit at once, as requested, and the others after a week."""
+    assert await commit(one, 4, retention_time_ms=2**63 - 1) is ErrorCode.NONE
+    await commit(one, 4, retention_time_ms=0)
+    await commit(one, partition_index=0)
+    looking = asyncio.create_task(one.groups.run())
+    async with asyncio.timeout(DEADLINE_S):
+        while await committed(one) != [(0, 5, "m"), (1, -1, "")]:
+            await asyncio.sleep(0.001)
+    looking.cancel()

@@ -1,0 +1,310 @@
+"""Compaction of a partition: when it begins, and that a crash at any time loses nothing."""
+
+import asyncio
+from itertools import count
+from pathlib import Path
+from random import Random
+from typing import Any, NamedTuple
+
+import pytest
+
+from broker.replica.compaction import Compaction, DirtyPart, dirty_part
+from broker.replica.follower import FetchAnswer
+from broker.replica.partition import Partition
+from klamm.common.config.topic import TopicConfig
+from klamm.common.errors import CorruptLogError, ErrorCode
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
+from klamm.common.log.log import Log
+from klamm.common.log.record_batch import build_batch, iter_batches, read_records
+from klamm.common.log.records import NewRecord
+from tests.deadline import wait_until
+from tests.sim.disk import PowerCutError, SimFiles
+from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, partition_image
+
+NAME = TopicPartition(TOPIC, 0)
+HOUR_MS = 3_600_000
+COMPACT = {
+    "cleanup.policy": "compact",
+    "internal.segment.bytes": "300",
+    "index.interval.bytes": "100",
+    "min.insync.replicas": "1",
+    "min.cleanable.dirty.ratio": "0",
+}
+
+Contents = dict[bytes | None, tuple[Offset, bytes | None]]
+
+
+class FakeSegment(NamedTuple):
+    base_offset: int
+    end_offset: int
+    size_bytes: int
+    first_timestamp_ms: int
+    max_timestamp_ms: int
+    added_ms: int = 0
+
+
+def segments(*ages_ms: int) -> Any:
+    """Segments with ten records and 100 bytes each, all of the same age."""
+    return [
+        FakeSegment(10 * at, 10 * at + 10, 100, HOUR_MS - age, HOUR_MS - age)
+        for at, age in enumerate(ages_ms)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("ages", "cleaned_up_to", "configs", "expected"),
+    [
+        ((9, 9), 0, {}, (0, 20)),
+        ((9, 9), 10, {}, None),  # Half of it was compacted before.
+        ((9, 9), 10, {"min.cleanable.dirty.ratio": "0.49"}, (10, 20)),
+        ((9, 9, 9), 10, {}, (10, 30)),
+        ((9, 9), 20, {"min.cleanable.dirty.ratio": "0"}, None),
+        ((9, 9), 15, {"min.cleanable.dirty.ratio": "0"}, (15, 20)),
+        ((), 0, {}, None),
+        ((900, 500), 0, {"min.compaction.lag.ms": "600"}, (0, 10)),
+        ((500, 900), 0, {"min.compaction.lag.ms": "600"}, None),
+        ((900, 500), 10, {"max.compaction.lag.ms": "500"}, None),
+        ((900, 501), 10, {"max.compaction.lag.ms": "500"}, (10, 20)),
+    ],
+)
+def test_when_compaction_begins(
+    ages: tuple[int, ...],
+    cleaned_up_to: int,
+    configs: dict[str, str],
+    expected: tuple[int, int] | None,
+) -> None:
+    config = TopicConfig.effective(configs)
+    found = dirty_part(segments(*ages), Offset(cleaned_up_to), HOUR_MS, config)
+    assert found == (None if expected is None else DirtyPart(*map(Offset, expected)))
+
+
+def test_added_time_counts_for_the_lags_of_compaction() -> None:
+    old, new = segments(900, 900)
+    older = old._replace(added_ms=100)
+    least = TopicConfig.effective({"min.compaction.lag.ms": "1000"})
+    assert dirty_part([old, new], Offset(0), HOUR_MS, least) is None
+    assert dirty_part([older, new], Offset(0), HOUR_MS, least) == DirtyPart(Offset(0), Offset(10))
+    never = {"min.cleanable.dirty.ratio": "1"}
+    most = TopicConfig.effective({"max.compaction.lag.ms": "999", **never})
+    assert dirty_part([old, new], Offset(0), HOUR_MS, most) is None
+    assert dirty_part([older, new], Offset(0), HOUR_MS, most) == DirtyPart(Offset(0), Offset(20))
+
+
+class CompactedPartition:
+    """A broker with a compacted partition on a simulated disk."""
+
+    def __init__(self, directory: Path) -> None:
+        self.files = SimFiles()
+        self.files.make_directory(directory)
+        self.replicas = Replicas(directory, files=self.files)
+        self.storage = self.replicas.manager._storage
+        self.replicas.publish(partition_image(isr=(ME,)), configs=COMPACT)
+        self.compaction = Compaction((), self.replicas.config, self.replicas.clock, self.storage)
+
+    @property
+    def partition(self) -> Partition:
+        found = self.replicas.manager.partition(TOPIC, 0)
+        assert found is not None
+        return found
+
+    def produce(self, rng: Random, batches: int) -> None:
+        for _ in range(batches):
+            self.partition.append_as_leader(keyed(rng), needs_in_sync=False)
+
+    async def compact(self) -> None:
+        await self.compaction.compact(self.partition)
+
+
+def keyed(rng: Random) -> memoryview:
+    records = [
+        NewRecord(key=rng.choice((b"a", b"b", b"c", b"d")), value=rng.choice((None, b"1", b"22")))
+        for _ in range(rng.randint(1, 4))
+    ]
+    made = build_batch(
+        records, base_offset=Offset(0), leader_epoch=Epoch(0), timestamp_ms=1_700_000_000_000
+    )
+    return memoryview(bytearray(made))
+
+
+def contents(log: Log) -> Contents:
+    """The last value of each key, as a reader sees them. Checks that offsets have no gap."""
+    found: Contents = {}
+    at = log.log_start_offset
+    while at < log.end_offset:
+        for header, batch in iter_batches(log.read(at, 100)):
+            assert header.base_offset == at
+            at = header.next_offset
+            for record in read_records(batch):
+                found[record.key] = record.offset, record.value
+    return found
+
+
+async def test_a_compacted_partition_is_smaller_and_has_the_same_values(tmp_path: Path) -> None:
+    world, rng = CompactedPartition(tmp_path), Random(1)
+    for _ in range(4):
+        world.produce(rng, 40)
+        before, size_bytes = contents(world.partition.log), world.partition.log.size_bytes
+        await world.compact()
+        assert contents(world.partition.log) == before
+        assert world.partition.log.size_bytes < size_bytes
+    assert len(world.partition.log.readers()) < 5
+    await world.compact()  # There are no new records.
+    cleaned = world.storage.read_cleaned(NAME)
+    assert cleaned is not None
+    assert cleaned.offset == world.partition.log.closed_segments(cleaned.offset)[-1].end_offset
+
+
+async def test_with_little_memory_for_keys_there_are_several_passes(tmp_path: Path) -> None:
+    world = CompactedPartition(tmp_path)
+    world.replicas.config.dynamic.update({"log.cleaner.dedupe.buffer.size": "320"})
+    world.produce(Random(1), 40)
+    before, ends = contents(world.partition.log), set()
+    for _ in range(60):
+        await world.compact()
+        assert contents(world.partition.log) == before
+        ends.add(world.storage.read_cleaned(NAME))
+    assert len(ends) > 5
+
+
+async def test_the_time_between_compactions_can_change_meanwhile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("broker.replica.compaction.PAUSE_MS_MAX", 1)
+    world = CompactedPartition(tmp_path)
+    world.produce(Random(1), 40)
+    config, clock = world.replicas.config, world.replicas.clock
+    periodic = Compaction([world.partition], config, clock, world.storage)
+    task = asyncio.create_task(periodic.run())
+    config.dynamic.update({"log.cleaner.backoff.ms": "1"})
+    await wait_until(lambda: world.storage.read_cleaned(NAME) is not None)
+    task.cancel()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("power", [True, False], ids=["power cut", "killed"])
+async def test_a_crash_during_compaction_loses_nothing(tmp_path: Path, power: bool) -> None:
+    """It happens before each operation on the disk. Then the log is opened and compacted again."""
+    for operation in count():
+        world, rng = CompactedPartition(tmp_path), Random(operation)
+        world.produce(rng, 12)
+        await world.compact()
+        world.produce(rng, 12)
+        log = world.partition.log
+        log.checkpoint()
+        before, end = contents(log), log.end_offset
+        world.files.crash_at_operation = world.files.operations + operation
+        try:
+            await world.compact()
+        except PowerCutError:
+            pass
+        else:
+            assert operation > 20
+            break
+        if power:
+            world.files.crash(rng)
+        else:
+            world.files.kill()
+        again = Log.open(world.files, log.directory, log.config, recovery_point=Offset(0))
+        assert (contents(again), again.end_offset) == (before, end), operation
+        assert not [name for name in world.files.list(log.directory) if "cleaned" in name]
+        again.close()
+
+
+async def test_records_truncated_during_compaction_stay_deleted(tmp_path: Path) -> None:
+    """After an unclean election, a follower truncates its log while it compacts."""
+    world = CompactedPartition(tmp_path)
+    world.produce(Random(1), 40)
+    log = world.partition.log
+    task = asyncio.create_task(world.compact())
+    while not [name for name in world.files.list(log.directory) if "cleaned" in name]:
+        await asyncio.sleep(0)
+    log.truncate_to(Offset(12))
+    before, end = contents(log), log.end_offset
+    await task
+    assert (contents(log), log.end_offset) == (before, end)
+    assert not [name for name in world.files.list(log.directory) if "cleaned" in name]
+
+
+async def test_a_damaged_log_is_not_compacted(tmp_path: Path) -> None:
+    """Another replica is complete, and is about to lead."""
+    world = CompactedPartition(tmp_path)
+    world.replicas.publish(partition_image(isr=(ME, TWO), partition_epoch=2))
+    world.produce(Random(1), 40)
+    log = world.partition.log
+    world.partition.high_watermark = log.end_offset
+    log.close()
+    world.files.damage(log.directory / f"{0:020}.log", 100, 1)
+    opened = Log.open(world.files, log.directory, log.config, clean_shutdown=True)
+    world.partition.storage.log = opened
+    size_bytes = opened.size_bytes
+    await world.compact()
+    assert opened.size_bytes == size_bytes
+    assert world.partition.log.damaged_from == 0
+
+
+@pytest.mark.parametrize("number", [0, 3])
+async def test_a_batch_that_is_damaged_everywhere_does_not_prevent_compaction(
+    tmp_path: Path, number: int
+) -> None:
+    """It stays damaged, whatever is written anew. Once, the log grew without end."""
+    world, rng = CompactedPartition(tmp_path), Random(1)
+    world.produce(rng, 40)
+    log = world.partition.log
+    damaged = log.closed_segments(log.end_offset)[number]
+    ((header, _),) = list(iter_batches(log.read(damaged.base_offset, 1)))
+    world.files.damage(damaged.path, header.size_bytes - 1, 1)
+    before, end = log.size_bytes, log.end_offset
+    for _ in range(2):
+        await world.compact()
+    assert world.partition.log.damaged_from is not None
+    assert log.size_bytes < before / 2
+    assert log.end_offset == end
+    for at in range(header.base_offset, header.next_offset):
+        with pytest.raises(CorruptLogError):
+            log.read(Offset(at), 1)
+
+
+async def test_a_follower_can_fetch_from_a_leader_that_has_compacted_more(tmp_path: Path) -> None:
+    leads, follows = CompactedPartition(tmp_path / "one"), CompactedPartition(tmp_path / "two")
+    rng = Random(1)
+    batches = [keyed(rng) for _ in range(40)]
+    for batch in batches:
+        leads.partition.append_as_leader(batch, needs_in_sync=False)
+    await leads.compact()
+    runs = [
+        header
+        for header, _ in iter_batches(leads.partition.log.read(Offset(0), 1_000))
+        if not header.records_count and header.last_offset_delta > 5
+    ]
+    assert runs
+    follows.replicas.publish(partition_image(leader=TWO, leader_epoch=1, partition_epoch=1))
+    partition = follows.partition
+    end = Offset(0)
+    for batch in batches:  # Former batches of the leader.
+        ((header, _),) = iter_batches(batch)
+        if header.next_offset > runs[0].last_offset:
+            break
+        assert fetched(partition, leads.partition, batch) is ErrorCode.NONE
+        end = header.next_offset
+    assert runs[0].base_offset < end
+    while (at := partition.log.end_offset) < leads.partition.log.end_offset:
+        records = leads.partition.log.read(at, 200)
+        assert fetched(partition, leads.partition, records) is ErrorCode.NONE
+        assert partition.log.end_offset > at
+    assert contents(partition.log) | contents(leads.partition.log) == contents(partition.log)
+
+
+def fetched(follower: Partition, leader: Partition, records: bytes | memoryview) -> ErrorCode:
+    position = follower.fetch_position()
+    assert position is not None
+    answer = FetchAnswer(position=position, has_records=True, high_watermark=leader.high_watermark)
+    return follower.on_fetch_answered(answer, records)
+
+
+async def test_the_checkpoint_of_a_former_log_is_ignored(tmp_path: Path) -> None:
+    world = CompactedPartition(tmp_path)
+    world.produce(Random(1), 40)
+    world.storage.write_cleaned(NAME, OffsetAndEpoch(epoch=Epoch(7), offset=Offset(50)))
+    size_bytes = world.partition.log.size_bytes
+    await world.compact()
+    assert world.partition.log.size_bytes < size_bytes

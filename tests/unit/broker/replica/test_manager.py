@@ -1,0 +1,473 @@
+"""The replica manager: from metadata to leaders and followers, and over restarts of the broker."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from uuid import UUID
+
+import pytest
+
+from broker.api import fetch
+from broker.replica import maintenance
+from broker.replica.isr import IsrAnswer
+from broker.replica.link import Link
+from broker.replica.partition import Partition
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NO_NODE, Epoch, NodeId, TopicId, TopicPartition
+from klamm.common.metadata.records import ResourceType
+from klamm.common.persistent_map import Map
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
+from tests.deadline import DEADLINE_MS, wait_until
+from tests.unit.broker.api.worlds import (
+    EPOCHS,
+    ME,
+    THREE,
+    TOPIC,
+    TOPIC_ID,
+    TWO,
+    Delta,
+    Replicas,
+    batch,
+    context,
+    partition_image,
+)
+
+OTHER_ID = TopicId(UUID(int=0xDEF))
+
+
+@pytest.fixture
+def replicas(tmp_path: Path) -> Replicas:
+    return Replicas(tmp_path)
+
+
+def partition(replicas: Replicas, index: int = 0, topic: str = TOPIC) -> Partition:
+    found = replicas.manager.partition(topic, index)
+    assert found is not None
+    return found
+
+
+def append(replicas: Replicas, *values: bytes, **producer: int) -> None:
+    for value in values:
+        partition(replicas).append_as_leader(batch(value, **producer), needs_in_sync=False)
+
+
+def directories(replicas: Replicas) -> list[str]:
+    return sorted(path.name for path in replicas.directory.iterdir() if path.is_dir())
+
+
+async def restarted(replicas: Replicas) -> Replicas:
+    """Shut the broker down, and start it on the same disk."""
+    await replicas.manager.stop()
+    return await started(replicas)
+
+
+async def started(replicas: Replicas) -> Replicas:
+    again = Replicas(replicas.directory)
+    await again.manager.load()
+    return again
+
+
+class TestRoles:
+    def test_a_replica_leads_follows_or_does_neither(self, replicas: Replicas) -> None:
+        replicas.publish(
+            partition_image(0),
+            partition_image(1, leader=TWO),
+            partition_image(2, leader=NO_NODE),
+            partition_image(3, replicas=(TWO, THREE), leader=TWO),
+        )
+        assert partition(replicas, 0).leader is not None
+        assert partition(replicas, 1).follower is not None
+        assert partition(replicas, 2).fetch_position() is None
+        assert replicas.manager.partition(TOPIC, 3) is None
+        assert replicas.manager.following == 1
+        assert directories(replicas) == ["orders-0", "orders-1", "orders-2"]
+
+    def test_metadata_from_before_the_registration_is_ignored(self, replicas: Replicas) -> None:
+        """It may show partitions that the former process led."""
+        replicas.broker_epoch = 99
+        replicas.publish(partition_image())
+        assert len(replicas.manager) == 0
+        replicas.broker_epoch = EPOCHS[ME]
+        replicas.publish(partition_image())
+        assert partition(replicas).leader is not None
+
+    def test_a_new_isr_does_not_begin_a_new_epoch(self, replicas: Replicas) -> None:
+        replicas.publish(partition_image())
+        before = partition(replicas).leader
+        replicas.publish(partition_image(isr=(ME, TWO), partition_epoch=2))
+        after = partition(replicas).leader
+        assert before is not None
+        assert after is not None
+        assert after.epoch_state.isr == (ME, TWO)
+        assert after.followers == before.followers
+
+    def test_a_recreated_topic_gets_a_new_log(self, replicas: Replicas) -> None:
+        replicas.publish(partition_image())
+        append(replicas, b"of the former life")
+        replicas.publish(partition_image(), topic_id=OTHER_ID)
+        assert partition(replicas).topic_id == OTHER_ID
+        assert partition(replicas).log.end_offset == 0
+
+    def test_the_log_of_a_deleted_topic_is_removed(self, replicas: Replicas) -> None:
+        replicas.publish(partition_image())
+        gone = partition(replicas)
+        replicas.remove()
+        assert len(replicas.manager) == 0
+        assert directories(replicas) == [f"orders-0.{TOPIC_ID.hex}-delete"]
+        with pytest.raises(ApiError) as refused:
+            gone.leading()
+        assert refused.value.code is ErrorCode.NOT_LEADER_OR_FOLLOWER
+
+    def test_a_topic_with_the_longest_name_can_be_deleted(self, replicas: Replicas) -> None:
+        """File names may have at most 255 bytes."""
+        topic = "a" * 249
+        replicas.publish(partition_image(), topic=topic)
+        replicas.remove(topic)
+        assert [directory[-7:] for directory in directories(replicas)] == ["-delete"]
+        (replicas.directory / f"{topic}-0").mkdir()
+        replicas.publish(partition_image(), topic=topic, topic_id=OTHER_ID)
+        endings = sorted(directory[-7:] for directory in directories(replicas))
+        assert endings == ["-delete", "0-stray", "aaaaa-0"]
+
+    def test_the_log_is_removed_when_the_partition_has_moved_away(self, replicas: Replicas) -> None:
+        replicas.publish(partition_image())
+        replicas.publish(
+            partition_image(replicas=(TWO, THREE), leader=TWO, leader_epoch=2, partition_epoch=2)
+        )
+        assert len(replicas.manager) == 0
+
+    def test_a_partition_whose_directory_cannot_be_created_is_offline(
+        self, replicas: Replicas
+    ) -> None:
+        replicas.directory.joinpath("orders-0").write_text("in the way")
+        replicas.directory.joinpath("orders-0.0-stray").mkdir()
+        replicas.directory.chmod(0o500)
+        try:
+            (replicas.directory / "probe").touch()
+        except PermissionError:
+            pass
+        else:
+            pytest.skip("permissions do not bind this user")
+        replicas.publish(partition_image())
+        replicas.directory.chmod(0o700)
+        refusal = replicas.manager.absence(partition_name())
+        assert refusal.code is ErrorCode.KAFKA_STORAGE_ERROR
+
+    def test_a_disk_that_fails_takes_the_partition_offline(self, replicas: Replicas) -> None:
+        replicas.publish(partition_image())
+        broken = partition(replicas)
+        broken.log._failure.record("write to", OSError(5, "Input/output error"))
+        for _ in range(2):
+            with pytest.raises(ApiError) as refused:
+                append(replicas, b"x")
+            assert refused.value.code is ErrorCode.KAFKA_STORAGE_ERROR
+
+
+def partition_name() -> TopicPartition:
+    return TopicPartition(TOPIC, 0)
+
+
+class TestRestart:
+    async def test_a_clean_restart_keeps_everything(self, replicas: Replicas) -> None:
+        replicas.publish(partition_image(replicas=(ME,)))
+        append(replicas, b"a", producer_id=3, producer_epoch=0, base_sequence=0)
+        again = await restarted(replicas)
+        assert again.manager.clean_shutdown_epoch == EPOCHS[ME]
+        again.publish(partition_image(replicas=(ME, TWO), isr=(ME, TWO), leader_epoch=2))
+        kept = partition(again)
+        assert (kept.log.end_offset, kept.high_watermark) == (1, 1)
+        retried = batch(b"a", producer_id=3, producer_epoch=0, base_sequence=0)
+        assert kept.append_as_leader(retried, needs_in_sync=False).base_offset == 0
+        third = await started(again)
+        assert third.manager.clean_shutdown_epoch == -1, "the epoch must be used only once"
+
+    async def test_the_previous_broker_epoch_is_known(self, replicas: Replicas) -> None:
+        replicas.publish(partition_image(replicas=(ME,)))
+        running = asyncio.create_task(replicas.manager.run())
+        await wait_until(lambda: (replicas.directory / "broker-epoch").exists())
+        running.cancel()
+        await asyncio.wait([running])
+        again = await started(replicas)
+        assert again.manager.previous_broker_epoch == EPOCHS[ME]
+        third = await started(again)
+        assert third.manager.previous_broker_epoch == -1, (
+            "the previous process may have registered with another epoch"
+        )
+
+    async def test_after_a_crash_the_producer_state_is_rebuilt_from_the_log(
+        self, replicas: Replicas
+    ) -> None:
+        replicas.publish(partition_image(replicas=(ME,)))
+        append(replicas, b"a", producer_id=3, producer_epoch=0, base_sequence=0)
+        again = await started(replicas)
+        assert again.manager.clean_shutdown_epoch == -1
+        again.publish(partition_image(leader_epoch=2))
+        retried = batch(b"a", producer_id=3, producer_epoch=0, base_sequence=0)
+        appended = partition(again).append_as_leader(retried, needs_in_sync=False)
+        assert appended.base_offset == 0
+        assert partition(again).high_watermark == 0, (
+            "the high watermark must come from the followers"
+        )
+
+    async def test_logs_of_topics_deleted_meanwhile_are_removed(self, replicas: Replicas) -> None:
+        """They were deleted, or deleted and recreated, while this broker was down."""
+        replicas.publish(partition_image())
+        replicas.publish(partition_image(), topic="gone", topic_id=OTHER_ID)
+        append(replicas, b"a")
+        again = await restarted(replicas)
+        again.publish(partition_image(), topic_id=TopicId(UUID(int=5)))
+        assert partition(again).log.end_offset == 0
+        assert again.manager.partition("gone", 0) is None
+        assert directories(again) == [
+            f"gone-0.{OTHER_ID.hex}-delete",
+            "orders-0",
+            f"orders-0.{TOPIC_ID.hex}-delete",
+        ]
+        third = await started(again)
+        assert directories(third) == ["orders-0"], (
+            "a deleted partition must be removed at the next start at the latest"
+        )
+
+    async def test_a_log_without_a_topic_id_is_set_aside(self, replicas: Replicas) -> None:
+        replicas.publish(partition_image())
+        append(replicas, b"a")
+        (replicas.directory / "orders-0" / "partition.metadata").write_bytes(b"")
+        again = await started(replicas)
+        again.publish(partition_image(leader_epoch=2))
+        assert directories(again) == ["orders-0", "orders-0.0-stray"]
+        assert partition(again).log.end_offset == 0
+
+
+class LocalLink:
+    """A connection to a leader in the same process, which calls the real handler."""
+
+    def __init__(self, leader: Replicas) -> None:
+        self._leader = leader
+        self._waiting: asyncio.Future[FetchResponse] | None = None
+        self._closed = False
+
+    async def fetch(self, request: FetchRequest, timeout_ms: int) -> FetchResponse:
+        if self._closed:
+            raise ConnectionResetError("closed")
+        answer = fetch.handle(self._leader.services, context(ApiKey.FETCH, 17), request)
+        if not isinstance(answer, Awaitable):
+            await asyncio.sleep(0)
+            return answer
+        self._waiting = asyncio.ensure_future(answer)
+        try:
+            return await self._waiting
+        except asyncio.CancelledError:
+            if self._closed:
+                raise ConnectionAbortedError("closed") from None
+            raise
+
+    def close(self) -> None:
+        self._closed = True
+        if self._waiting is not None:
+            self._waiting.cancel()
+
+
+@asynccontextmanager
+async def two_brokers(tmp_path: Path, **keys: str) -> AsyncIterator[tuple[Replicas, Replicas]]:
+    """Brokers ME and TWO, each of which can fetch from the other."""
+    made: dict[str, Replicas] = {}
+
+    async def connect(host: str, port: int) -> Link:
+        return LocalLink(made[host])
+
+    for id_ in (ME, TWO):
+        directory = tmp_path / str(id_)
+        directory.mkdir()
+        replicas = made[f"broker-{id_}"] = Replicas(directory, node_id=str(id_), **keys)
+        replicas.broker_epoch = EPOCHS[id_]
+        replicas.manager._fetchers._connect = connect
+    running = [asyncio.create_task(one_replicas.manager.run()) for one_replicas in made.values()]
+    try:
+        yield made["broker-1"], made["broker-2"]
+    finally:
+        for task in running:
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await task
+
+
+def lead(both: tuple[Replicas, Replicas], leader: NodeId, epoch: int, *partitions: int) -> None:
+    for one_replicas in both:
+        one_replicas.publish(
+            *(
+                partition_image(
+                    index,
+                    leader=leader,
+                    leader_epoch=epoch,
+                    partition_epoch=epoch,
+                    replicas=(ME, TWO),
+                )
+                for index in partitions or (0,)
+            )
+        )
+
+
+class TestReplication:
+    async def test_a_follower_gets_records_and_the_high_watermark(self, tmp_path: Path) -> None:
+        async with two_brokers(tmp_path) as both:
+            one, two = both
+            lead(both, ME, 1)
+            append(one, b"a", b"b")
+            await wait_until(lambda: partition(one).high_watermark == 2)
+            assert partition(two).log.end_offset == 2
+            append(one, b"c")
+            await wait_until(lambda: partition(two).high_watermark >= 2)
+
+    async def test_a_new_partition_is_fetched_at_once(self, tmp_path: Path) -> None:
+        long_ms = str(10 * DEADLINE_MS)
+        keys = {"replica_fetch_wait_max_ms": long_ms, "replica_lag_time_max_ms": long_ms}
+        async with two_brokers(tmp_path, **keys) as both:
+            one, _ = both
+            lead(both, ME, 1, 0)
+            await wait_until(lambda: one.manager.purgatory.fetches == 1)
+            lead(both, ME, 1, 0, 1)
+            partition(one, 1).append_as_leader(batch(b"x"), needs_in_sync=True)
+            await wait_until(lambda: partition(one, 1).high_watermark == 1)
+
+    async def test_a_leader_that_does_not_know_its_role_yet_is_asked_again_soon(
+        self, tmp_path: Path
+    ) -> None:
+        async with two_brokers(tmp_path) as (one, two):
+            two.publish(partition_image(leader=ME, replicas=(ME, TWO)))
+            for _ in range(50):
+                await asyncio.sleep(0)
+            one.publish(partition_image(leader=ME, replicas=(ME, TWO)))
+            append(one, b"a")
+            two.clock.now_ms += 5
+            await wait_until(lambda: partition(one).high_watermark == 1)
+
+    async def test_a_former_leader_truncates_records_that_no_other_replica_has(
+        self, tmp_path: Path
+    ) -> None:
+        async with two_brokers(tmp_path) as both:
+            one, two = both
+            lead(both, ME, 1)
+            append(one, b"a")
+            await wait_until(lambda: partition(one).high_watermark == 1)
+            # TWO leads, but ONE does not know it yet.
+            image = partition_image(
+                leader=TWO, leader_epoch=2, partition_epoch=2, replicas=(ME, TWO)
+            )
+            two.publish(image)
+            append(one, b"lost", producer_id=9, producer_epoch=0, base_sequence=0)
+            append(two, b"kept")
+            one.publish(image)
+            await wait_until(lambda: partition(two).high_watermark == 2)
+            assert partition(one).log.epochs == partition(two).log.epochs
+            assert partition(one).log.epochs.last_epoch == 2
+            assert 9 not in partition(one).producers.table, (
+                "the producer's state must be removed with its records"
+            )
+
+    async def test_the_isr_shrinks_and_expands(self, tmp_path: Path) -> None:
+        async with two_brokers(tmp_path) as both:
+            one, two = both
+            lead(both, ME, 1)
+            await wait_until(lambda: one.manager.purgatory.fetches == 1)
+            two.publish(partition_image(leader=NO_NODE, leader_epoch=2, replicas=(ME, TWO)))
+            append(one, b"a")
+            await wait_until(lambda: one.manager.purgatory.fetches == 0)
+            one.clock.now_ms += 60_000
+            partition(one).on_time_passed(one.clock.now_ms)
+            ((change, answered),) = one.proposals.asked
+            assert change.isr == (ME,)
+            answered(
+                IsrAnswer(error=ErrorCode.NONE, leader_epoch=Epoch(1), partition_epoch=2, isr=(ME,))
+            )
+            assert partition(one).high_watermark == 1
+            two.publish(
+                partition_image(leader=ME, leader_epoch=3, partition_epoch=3, replicas=(ME, TWO))
+            )
+            one.publish(
+                partition_image(
+                    leader=ME, leader_epoch=3, partition_epoch=3, replicas=(ME, TWO), isr=(ME,)
+                )
+            )
+            await wait_until(lambda: len(one.proposals.asked) == 2)
+            assert one.proposals.asked[1][0].isr == (ME, TWO)
+            assert one.proposals.asked[1][0].members[1].broker_epoch == EPOCHS[TWO]
+
+    async def test_a_follower_joins_the_isr_as_soon_as_its_broker_is_active(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        """Its only fetch may have come before the leader knew that."""
+        long_ms = 10 * DEADLINE_MS
+        monkeypatch.setattr("broker.replica.maintenance.TICK_MS_MAX", long_ms)
+        keys = {"replica_fetch_wait_max_ms": str(long_ms), "replica_lag_time_max_ms": str(long_ms)}
+        async with two_brokers(tmp_path, **keys) as (one, two):
+            image = partition_image(leader=ME, replicas=(ME, TWO), isr=(ME,))
+            brokers = one.image.brokers
+            fenced = replace(brokers[TWO], fenced=True)
+            one.image = replace(one.image, brokers=brokers.set(TWO, fenced))
+            one.publish(image)
+            two.publish(image)
+            await wait_until(lambda: one.manager.purgatory.fetches == 1)
+            assert not one.proposals.asked
+            one.image = replace(one.image, brokers=brokers)
+            one.publish(image)
+            await wait_until(lambda: bool(one.proposals.asked))
+            assert one.proposals.asked[0][0].isr == (ME, TWO)
+
+
+def test_changed_configs_apply_to_partitions_at_once(replicas: Replicas) -> None:
+    """The leader uses min.insync.replicas. Topics with the same configuration share one object."""
+    names = ("a", "b", "c")
+    for number, name in enumerate(names):
+        replicas.publish(partition_image(), topic=name, topic_id=TopicId(UUID(int=number + 1)))
+    partitions = [found for name in names if (found := replicas.manager.partition(name, 0))]
+    assert len(partitions) == 3
+    assert len({id(one_partition.config) for one_partition in partitions}) == 1, (
+        "partitions with the same configuration must share it"
+    )
+
+    def configure(*alike: str, **keys: str) -> None:
+        own = Map({key.replace("_", "."): value for key, value in keys.items()})
+        changed = {(ResourceType.TOPIC, name) for name in alike}
+        configs = replicas.image.configs.update(dict.fromkeys(changed, own))
+        replicas.image = replace(replicas.image, configs=configs)
+        nobodys = (ResourceType.TOPIC, "nobody's"), (ResourceType.BROKER, "a")
+        delta = Delta(configs_changed={*changed, *nobodys})
+        replicas.manager.publish(delta, replicas.image)
+
+    configure("a", "b", min_insync_replicas="2", segment_bytes="2000000")
+    configure("c", segment_bytes="3000000")
+    assert partitions[0].config is partitions[1].config
+    assert [one_partition.config.min_insync_replicas for one_partition in partitions] == [2, 2, 1]
+    assert [one_partition.leading().epoch_state.min_insync for one_partition in partitions] == [
+        2,
+        2,
+        1,
+    ]
+    assert [one_partition.log.config.segment_bytes for one_partition in partitions] == [
+        2_000_000
+    ] * 2 + [3_000_000]
+    replicas.publish(partition_image(), topic="c", topic_id=TopicId(UUID(int=9)))
+    made_again = replicas.manager.partition("c", 0)
+    assert made_again is not None
+    assert made_again.config == partitions.pop().config
+    partitions.append(made_again)
+    configure("a", "b", "c")
+    assert [one_partition.leading().epoch_state.min_insync for one_partition in partitions] == [
+        1
+    ] * 3
+    assert {one_partition.config.segment_bytes for one_partition in partitions} == {1 << 30}
+
+
+async def test_producers_expire_after_the_time_that_is_set_now(replicas: Replicas) -> None:
+    replicas.publish(partition_image(isr=(ME,)))
+    held = partition(replicas)
+    held.append_as_leader(batch(b"a", producer_id=5, producer_epoch=0, base_sequence=0), False)
+    ticking = asyncio.create_task(maintenance.tick([held], replicas.config, held._context))
+    replicas.config.dynamic.update({"producer.id.expiration.ms": "1"})
+    await asyncio.sleep(0)
+    replicas.clock.now_ms += maintenance.EXPIRE_PRODUCERS_MS
+    await wait_until(lambda: not held.producers.table)
+    ticking.cancel()

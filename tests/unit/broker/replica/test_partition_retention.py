@@ -1,0 +1,223 @@
+"""Old records are deleted by time, by size and by request, and the new log start offset is known
+everywhere."""
+
+import asyncio
+import errno
+import os
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from broker.replica import maintenance
+from broker.replica.context import FetchRow
+from broker.replica.follower import FetchAnswer
+from broker.replica.partition import Partition
+from broker.replica.retention import SegmentSummary, expired_before
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Offset, TopicId
+from klamm.common.log.index import NO_TIMESTAMP
+from tests.deadline import wait_until
+from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
+from tests.unit.broker.replica.test_manager import OTHER_ID, partition, restarted
+
+HOUR_MS = 3_600_000
+
+
+def segments(*ages_ms: int | None) -> list[SegmentSummary]:
+    """Segments with ten records and 100 bytes each. None is a segment without timestamps."""
+    return [
+        SegmentSummary(Offset(10 * at + 10), 100, NO_TIMESTAMP if age is None else HOUR_MS - age)
+        for at, age in enumerate(ages_ms)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("ages", "high_watermark", "retention_ms", "retention_bytes", "start"),
+    [
+        ((500, 400, 10), 30, -1, -1, None),
+        ((500, 400, 10), 30, 450, -1, 10),
+        ((500, 400, 10), 30, 100, -1, 20),
+        ((500, 400, 200), 30, 100, -1, 30),
+        ((500, 400, 200), 25, 100, -1, 20),  # The last segment is not committed.
+        ((10, 400), 20, 100, -1, None),  # Only from the beginning of the log.
+        ((None, 400), 20, 100, -1, 20),  # A segment without timestamps does not keep later ones.
+        ((None, 10), 20, 100, -1, None),
+        ((400, None), 20, 100, -1, 10),
+        ((1, 1, 1), 30, -1, 250, None),
+        ((1, 1, 1), 30, -1, 200, 10),
+        ((1, 1, 1), 30, -1, 0, 30),
+        ((500, 1, 1), 30, 100, 100, 20),
+    ],
+)
+def test_which_segments_are_deleted(
+    ages: tuple[int | None, ...],
+    high_watermark: int,
+    retention_ms: int,
+    retention_bytes: int,
+    start: int | None,
+) -> None:
+    found = expired_before(
+        segments(*ages),
+        size_bytes=100 * len(ages),
+        high_watermark=Offset(high_watermark),
+        now_ms=HOUR_MS,
+        retention_ms=retention_ms,
+        retention_bytes=retention_bytes,
+    )
+    assert found == start
+
+
+@pytest.fixture
+def replicas(tmp_path: Path) -> Replicas:
+    return Replicas(tmp_path)
+
+
+def filled(replicas: Replicas, *ages_ms: int, **configs: str) -> Partition:
+    """A partition that only this broker has, with one record in each segment."""
+    own = {key.replace("_", "."): value for key, value in configs.items()}
+    own |= {"min.insync.replicas": "1", "internal.segment.bytes": "100"}
+    replicas.publish(partition_image(isr=(ME,)), configs=own)
+    held = partition(replicas)
+    for age_ms in ages_ms:
+        record = batch(b"v", timestamp_ms=replicas.clock.wall_ms() - age_ms)
+        held.append_as_leader(record, needs_in_sync=False)
+    return held
+
+
+def expire(held: Partition) -> None:
+    for segment in held.expire():
+        segment.remove()
+
+
+def files(replicas: Replicas) -> list[int]:
+    return sorted(int(path.stem) for path in (replicas.directory / "orders-0").glob("*.log"))
+
+
+async def test_the_log_start_after_retention_is_kept_over_a_restart(replicas: Replicas) -> None:
+    await replicas.manager.load()
+    held = filled(replicas, 5_000, 4_000, 10, retention_ms="1000")
+    expire(held)
+    assert (held.log_start_offset, files(replicas)) == (2, [2])
+    with pytest.raises(ApiError) as raised:
+        held.read(FetchRow(fetch_offset=Offset(1), max_bytes=100), True)
+    assert raised.value.code is ErrorCode.OFFSET_OUT_OF_RANGE
+    replicas.clock.now_ms += 5_000
+    expire(held)
+    assert (held.log_start_offset, held.log.end_offset, files(replicas)) == (3, 3, [3])
+    again = await restarted(replicas)
+    again.publish(partition_image(isr=(ME,)))
+    assert partition(again).log_start_offset == partition(again).log.end_offset == 3
+
+
+async def test_expired_segments_that_cannot_be_deleted_take_only_the_partition_offline(
+    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Once, the broker ended. The next start finds all segments again, without a gap."""
+    held = filled(replicas, 9_000, 9_000, 0, retention_ms="5000")
+
+    def refused(_: Path) -> None:
+        raise PermissionError(errno.EPERM, "Operation not permitted")
+
+    monkeypatch.setattr(Path, "unlink", refused)
+    expiring = asyncio.create_task(
+        maintenance.expire_all([held], interval_ms=1, context=held._context)
+    )
+    await wait_until(lambda: not held.usable)
+    assert not expiring.done()
+    expiring.cancel()
+    assert files(replicas) == [0, 1, 2]
+
+
+def test_records_without_timestamps_have_the_age_of_their_file(replicas: Replicas) -> None:
+    held = filled(replicas, retention_ms="1000")
+    held.append_as_leader(batch(b"v", timestamp_ms=-1), needs_in_sync=False)
+    (path,) = (replicas.directory / "orders-0").glob("*.log")
+    written_s = replicas.clock.wall_ms() / 1_000
+    for age_s, start in ((0, 0), (2, 1)):
+        os.utime(path, (written_s, written_s - age_s))
+        expire(held)
+        assert held.log_start_offset == start
+
+
+@pytest.mark.parametrize("at", range(0, 66, 5))
+async def test_damaged_segments_have_the_age_of_their_file(tmp_path: Path, at: int) -> None:
+    """A damaged timestamp, or indexes that cannot be loaded, once kept them and all later ones for
+    ever, if no other replica has a copy."""
+    before = Replicas(tmp_path)
+    await before.manager.load()
+    filled(before, 9_000, 9_000, 0)
+    await before.manager.stop()
+    path = tmp_path / "orders-0" / f"{0:020d}.log"
+    path.write_bytes(path.read_bytes()[:at] + b"\x7f" * (path.stat().st_size - at))
+    again = Replicas(tmp_path)
+    await again.manager.load()  # This may write to the file.
+    written_s = again.clock.wall_ms() / 1_000 - 9
+    os.utime(path, (written_s, written_s))
+    again.publish(partition_image(isr=(ME,)), configs={"retention.ms": "5000"})
+    held = partition(again)
+    expire(held)
+    assert (held.log_start_offset, held.log.end_offset) == (2, 3)
+
+
+def test_retention_does_not_apply_to_compacted_topics(replicas: Replicas) -> None:
+    held = filled(replicas, 5_000, 4_000, cleanup_policy="compact", retention_ms="1")
+    expire(held)
+    assert held.log_start_offset == 0
+
+
+async def test_records_deleted_from_a_part_of_a_segment_stay_deleted(replicas: Replicas) -> None:
+    await replicas.manager.load()
+    replicas.publish(partition_image(isr=(ME,)), configs={"min.insync.replicas": "1"})
+    held = partition(replicas)
+    for _ in range(5):
+        held.append_as_leader(batch(b"v"), needs_in_sync=False)
+    held.retention.raise_to(Offset(3))
+    expire(held)
+    assert (held.log_start_offset, files(replicas)) == (3, [0])
+    again = await restarted(replicas)
+    again.publish(partition_image(isr=(ME,)))
+    assert partition(again).log_start_offset == 3
+
+
+@pytest.mark.parametrize("is_down", [True, False])
+async def test_the_log_of_a_new_topic_begins_at_0(replicas: Replicas, is_down: bool) -> None:
+    """Even if records of a former topic with this name were deleted."""
+    await replicas.manager.load()
+    filled(replicas, *[0] * 3).retention.raise_to(Offset(3))
+    again = await restarted(replicas)
+    if not is_down:
+        again.publish(partition_image(), topic="other", topic_id=OTHER_ID)
+    again.publish(partition_image(isr=(ME,)), topic_id=TopicId(UUID(int=5)))
+    partition(again).append_as_leader(batch(b"v"), needs_in_sync=False)
+    assert partition(again).log_start_offset == 0
+
+
+def test_a_follower_has_the_log_start_offset_of_its_leader(replicas: Replicas) -> None:
+    """If this is within a batch, the follower gets the whole batch."""
+    replicas.publish(partition_image(leader=TWO))
+    held = partition(replicas)
+
+    def answer(start: int, **more: Any) -> FetchAnswer:
+        position = held.fetch_position()
+        assert position is not None
+        return FetchAnswer(position=position, log_start_offset=Offset(start), **more)
+
+    refused = answer(2, error=ErrorCode.OFFSET_OUT_OF_RANGE)
+    held.on_fetch_answered(refused, b"")
+    assert (held.log_start_offset, held.log.end_offset) == (2, 2)
+    three = batch(b"1", b"2", b"3")
+    held.on_fetch_answered(answer(2, has_records=True, high_watermark=Offset(3)), three)
+    assert (held.log_start_offset, held.log.end_offset, held.high_watermark) == (2, 3, 3)
+    held.on_fetch_answered(answer(3, high_watermark=Offset(3)), b"")
+    assert held.log_start_offset == 3
+
+
+def test_segment_ms_limits_the_time_between_a_segments_records(replicas: Replicas) -> None:
+    replicas.publish(partition_image(isr=(ME,)), configs={"segment.ms": "1000"})
+    held = partition(replicas)
+    for age_ms in (5_000, 4_500, 3_900, 10):
+        record = batch(b"v", timestamp_ms=replicas.clock.wall_ms() - age_ms)
+        held.append_as_leader(record, needs_in_sync=False)
+    assert files(replicas) == [0, 2, 3]

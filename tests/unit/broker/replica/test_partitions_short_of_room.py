@@ -1,0 +1,304 @@
+"""With a full disk, or without free file descriptors, a broker refuses records, but its partitions
+stay online.
+
+Once, they were offline until the next start.
+"""
+
+import asyncio
+import errno
+import os
+from pathlib import Path
+
+import pytest
+
+from broker.replica import maintenance
+from broker.replica.checkpoints import offsets_of
+from broker.replica.context import NO_ROOM_MS, FetchRow
+from broker.replica.follower import FetchAnswer
+from broker.replica.partition import Partition
+from broker.replica.storage import HIGH_WATERMARKS, PARTITION_METADATA
+from klamm.common.errors import ApiError, ErrorCode, StartError
+from klamm.common.ids import Epoch, Offset, TopicPartition
+from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
+from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
+from klamm.common.log.record_batch import assign_offsets
+from tests.deadline import wait_until
+from tests.sim.disk import SimFiles
+from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image
+from tests.unit.broker.replica.test_manager import append, partition, restarted, started
+
+SHORT = pytest.mark.parametrize("code", [errno.ENOSPC, errno.EMFILE])
+
+
+@pytest.fixture
+def files() -> SimFiles:
+    return SimFiles()
+
+
+@pytest.fixture
+def replicas(tmp_path: Path, files: SimFiles) -> Replicas:
+    return replicas_on(tmp_path, files)
+
+
+def replicas_on(tmp_path: Path, files: SimFiles) -> Replicas:
+    files.make_directory(tmp_path)
+    return Replicas(tmp_path, files=files, replica_lag_time_max_ms="100")
+
+
+def the_one(replicas: Replicas) -> Partition:
+    found = replicas.manager.partition(TOPIC, 0)
+    assert found is not None
+    return found
+
+
+def refused(partition: Partition) -> None:
+    with pytest.raises(ApiError) as caught:
+        partition.append_as_leader(batch(b"too much"), needs_in_sync=False)
+    assert caught.value.code is ErrorCode.KAFKA_STORAGE_ERROR
+    assert partition.offline is None
+
+
+@SHORT
+def test_a_leader_refuses_records_until_there_is_space(
+    replicas: Replicas, files: SimFiles, code: int
+) -> None:
+    replicas.publish(partition_image(replicas=(ME,)))
+    leads = the_one(replicas)
+    leads.append_as_leader(batch(b"first"), needs_in_sync=False)
+    files.fail("append", code, once=False)
+    refused(leads)
+    assert replicas.manager.no_room()
+    files.heal()
+    replicas.clock.now_ms += NO_ROOM_MS
+    assert not replicas.manager.no_room()
+    done = leads.append_as_leader(batch(b"second"), needs_in_sync=False)
+    assert (done.base_offset, leads.high_watermark) == (1, 2)
+
+
+@SHORT
+async def test_a_broker_with_a_full_disk_syncs_its_logs_when_it_stops(
+    replicas: Replicas, files: SimFiles, code: int
+) -> None:
+    """Once, it ended with an error before that."""
+    replicas.publish(partition_image(replicas=(ME,)))
+    the_one(replicas).append_as_leader(batch(b"first"), needs_in_sync=False)
+    running = asyncio.create_task(replicas.manager.run())
+    await wait_until(lambda: files.exists(replicas.directory / HIGH_WATERMARKS))
+    running.cancel()
+    await asyncio.wait([running])
+    before = files.durable()
+    files.fail("append", code, once=False)
+    await replicas.manager.stop()
+    files.heal()
+    log = replicas.directory / "orders-0" / f"{0:020d}.log"
+    assert before[log] == b""
+    assert files.durable()[log]
+    assert not files.exists(replicas.directory / CLEAN_SHUTDOWN), (
+        "the next start must check the logs"
+    )
+
+
+@SHORT
+def test_a_follower_continues_when_there_is_space(
+    replicas: Replicas, files: SimFiles, code: int
+) -> None:
+    replicas.publish(partition_image(leader=TWO))
+    follows = the_one(replicas)
+    position = follows.fetch_position()
+    assert position is not None
+    records = batch(b"first")
+    assign_offsets(records, Offset(0), Epoch(1))
+    answer = FetchAnswer(position=position, has_records=True, high_watermark=Offset(1))
+    files.fail("append", code, once=False)
+    assert follows.on_fetch_answered(answer, records) is ErrorCode.KAFKA_STORAGE_ERROR
+    assert follows.fetch_position() == position, "the follower must fetch again"
+    assert replicas.manager.no_room()
+    files.heal()
+    assert follows.on_fetch_answered(answer, records) is ErrorCode.NONE
+    assert (follows.log.end_offset, follows.high_watermark) == (1, 1)
+
+
+@SHORT
+@pytest.mark.parametrize("operation", ["open", "append"])
+@pytest.mark.parametrize("after", range(2))
+def test_a_new_partition_is_created_when_there_is_space(
+    replicas: Replicas, files: SimFiles, operation: str, code: int, after: int
+) -> None:
+    """Failed attempts leave no files."""
+    files.fail(operation, code, after=after, once=False)
+    replicas.publish(partition_image(0, replicas=(ME,)), partition_image(1, replicas=(ME,)))
+    assert replicas.manager.no_room()
+    last = TopicPartition(TOPIC, 1)
+    assert replicas.manager.partition(TOPIC, 1) is None
+    assert replicas.manager.absence(last).code is ErrorCode.KAFKA_STORAGE_ERROR
+    for _ in range(3):
+        replicas.manager._pending.look_for_room()
+        replicas.manager.create_some()
+    files.heal()
+    replicas.manager._pending.look_for_room()
+    replicas.manager.create_some()
+    for index in range(2):
+        found = replicas.manager.partition(TOPIC, index)
+        assert found is not None
+        assert found.append_as_leader(batch(b"first"), needs_in_sync=False).base_offset == 0
+    assert not replicas.manager._pending._waiting
+    assert {path.parent.name for path in files.snapshot()} == {"orders-0", "orders-1"}
+
+
+def test_records_that_cannot_be_flushed_are_not_acknowledged(
+    replicas: Replicas, files: SimFiles
+) -> None:
+    """With `flush.messages`. The next successful flush makes both records durable."""
+    replicas.publish(partition_image(replicas=(ME,)), configs={"flush.messages": "1"})
+    leads = the_one(replicas)
+    files.fail("sync_directory", errno.EMFILE, once=False)
+    refused(leads)
+    files.heal()
+    assert leads.append_as_leader(batch(b"second"), needs_in_sync=False).base_offset == 1
+    assert leads.log._segments.durable_end == 2
+
+
+async def test_a_failed_flush_in_the_background_is_repeated(
+    replicas: Replicas, files: SimFiles
+) -> None:
+    """With `flush.ms`."""
+    replicas.publish(partition_image(replicas=(ME,)), configs={"flush.ms": "10"})
+    leads = the_one(replicas)
+    leads.append_as_leader(batch(b"first"), needs_in_sync=False)
+    now_ms = replicas.clock.monotonic_ms() + 10
+    assert leads.begins_flush(now_ms)
+    files.fail("sync_directory", errno.EMFILE, once=False)
+    await maintenance.flush(leads)
+    files.heal()
+    assert leads.offline is None
+    assert leads.begins_flush(now_ms)
+    assert not leads.begins_flush(now_ms)
+
+
+async def test_files_that_cannot_be_opened_yet_do_not_take_a_partition_offline(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a start, the files of a log are opened when they are first needed."""
+    before = Replicas(tmp_path)
+    await before.manager.load()
+    before.publish(partition_image(replicas=(ME,)))
+    append(before, b"1", b"2")
+    again = await restarted(before)
+    again.publish(partition_image(replicas=(ME,)))
+    held = partition(again)
+
+    def refused(*_: object) -> int:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    with monkeypatch.context() as short:
+        short.setattr(os, "open", refused)
+        for use in (
+            lambda: append(again, b"3"),
+            lambda: held.read(FetchRow(fetch_offset=Offset(0), max_bytes=1), True),
+            held.youngest_batch,
+        ):
+            with pytest.raises(ApiError, match="too many open files"):
+                use()
+        held.expire()
+    assert held.offline is None
+    append(again, b"3")
+    assert held.verify_from(Offset(0), 1_000) == 3
+
+
+def test_new_partitions_are_synced_by_the_next_attempt(replicas: Replicas, files: SimFiles) -> None:
+    """Otherwise a power failure could remove them, with records that were synced later."""
+    replicas.publish(partition_image(replicas=(ME,)))
+    storage = replicas.manager._storage
+    files.fail("sync_directory", errno.EMFILE, once=False)
+    with pytest.raises(OSError, match="Too many open files"):
+        storage.sync_new()
+    files.heal()
+    assert not files.durable()
+    storage.sync_new()
+    assert PARTITION_METADATA in {path.name for path in files.durable()}
+
+
+@pytest.mark.parametrize("suffix", [".log", "partition.metadata"])
+async def test_a_broker_does_not_start_without_its_logs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, suffix: str
+) -> None:
+    """With some of them missing, it would report their records as lost."""
+    before = Replicas(tmp_path)
+    await before.manager.load()
+    before.publish(partition_image(replicas=(ME,)))
+    append(before, b"1")
+    real = os.open
+
+    def limited(path: Path, *more: int) -> int:
+        if str(path).endswith(suffix):
+            raise OSError(errno.EMFILE, "Too many open files", str(path))
+        return real(path, *more)
+
+    with monkeypatch.context() as short:
+        short.setattr(os, "open", limited)
+        with pytest.raises(StartError, match="ulimit"):
+            await started(before)
+    again = await started(before)
+    again.publish(partition_image(replicas=(ME,)))
+    append(again, b"2")
+
+
+async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: SimFiles) -> None:
+    """Once, it was offline until the next start, and reported as lost."""
+    before = replicas_on(tmp_path, files)
+    images = [partition_image(index, replicas=(ME, TWO)) for index in range(2)]
+    before.publish(*images)
+    append(before, b"1", b"2")
+    before.manager._storage.write_high_watermarks({TopicPartition(TOPIC, 0): Offset(2)})
+    files.kill()
+    files.fail("open", errno.ENOSPC, path=f"{TOPIC}-0/{0:020d}.log", once=False)
+    again = replicas_on(tmp_path, files)
+    await again.manager.load()
+    again.publish(*images)
+    name = TopicPartition(TOPIC, 0)
+    assert again.manager.absence(name).code is ErrorCode.KAFKA_STORAGE_ERROR
+    await again.manager._open_waiting(name)
+    assert again.manager.partition(TOPIC, 0) is None
+    assert again.manager.no_room()
+    await again.manager.checkpoints._write(offsets_of(again.manager))
+    assert again.manager._storage.read_high_watermarks() == {name: 2, TopicPartition(TOPIC, 1): 0}
+    files.heal()
+    running = asyncio.create_task(again.manager.run())
+    await wait_until(lambda: again.manager.partition(TOPIC, 0) is not None)
+    running.cancel()
+    await asyncio.wait([running])
+    append(again, b"3")
+    assert (the_one(again).log.end_offset, the_one(again).high_watermark) == (3, 2)
+    assert not again.manager._storage.waiting
+    assert {perhaps for _, _, perhaps in again.losses.reported} == {True}
+
+
+@SHORT
+@pytest.mark.parametrize("deleted", [1, 2], ids=["one segment", "all records"])
+@pytest.mark.parametrize("is_checkpointed", [False, True])
+async def test_segments_that_expired_without_a_checkpoint_are_not_taken_for_lost(
+    replicas: Replicas, files: SimFiles, code: int, deleted: int, is_checkpointed: bool
+) -> None:
+    """Retention deletes segments even if it cannot write down the new log start offset."""
+    image = partition_image(replicas=(ME,))
+    replicas.publish(image)
+    held = the_one(replicas)
+    for value in (b"1", b"2"):
+        append(replicas, value)
+        held.log.roll()
+    held.delete_before(Offset(deleted))
+    files.fail("append", code, path=LEADER_EPOCH_CHECKPOINT, once=False)
+    await maintenance._expire(held)
+    files.heal()
+    if is_checkpointed:
+        await maintenance._checkpoint(held, replicas.manager._storage)
+    await replicas.manager.stop()
+
+    for _ in range(2):
+        again = replicas_on(replicas.directory, files)
+        await again.manager.load()
+        again.publish(image)
+        log = the_one(again).log
+        assert (log.log_start_offset, log.damaged_from) == (deleted, None)
+        append(again, b"3")
+        files.kill()

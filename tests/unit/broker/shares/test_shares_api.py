@@ -1,0 +1,311 @@
+"""ShareFetch, ShareAcknowledge and the offsets of share groups at one broker."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.record_batch import build_batch, iter_batches, read_records
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.records import ConfigRecord, ResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_share_group_offsets import (
+    DescribeShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsRequestGroup,
+)
+from klamm.common.protocol.messages.offset_delete import OffsetDeleteRequest
+from klamm.common.protocol.messages.share_acknowledge import (
+    AcknowledgementBatch,
+    AcknowledgePartition,
+    AcknowledgeTopic,
+    ShareAcknowledgeRequest,
+)
+from klamm.common.protocol.messages.share_fetch import FetchPartition, FetchTopic, ShareFetchRequest
+from klamm.common.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
+from klamm.v1 import admin_pb2 as pb
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
+from tests.unit.broker.api.one_broker import OneBroker, RawClient
+
+ACCEPT, RELEASE, REJECT = 1, 2, 3
+
+
+class Member:
+    """A member of the group `g` that reads partition 0 of `t`."""
+
+    def __init__(self, one: OneBroker, client: RawClient, member_id: str = "m") -> None:
+        self.one, self.client, self.member_id = one, client, member_id
+        topic = one.metadata.image.topics.named("t")
+        assert topic is not None
+        self.topic_id: UUID = topic.topic_id
+
+    async def join(self) -> None:
+        """Wait until the coordinator has loaded its groups, too."""
+        request = ShareGroupHeartbeatRequest(
+            group_id="g", member_id=self.member_id, subscribed_topic_names=["t"]
+        )
+        async with asyncio.timeout(DEADLINE_S):
+            while (await self.client.ask(ApiKey.SHARE_GROUP_HEARTBEAT, 1, request)).error_code:
+                await asyncio.sleep(0.01)
+
+    async def fetch(self, epoch: int, *given: tuple[int, int, int], **more: Any) -> Any:
+        """The response; see `acknowledgements` for `given`."""
+        row = FetchPartition(acknowledgement_batches=_batches(given))
+        values: dict[str, Any] = {
+            "group_id": "g",
+            "member_id": self.member_id,
+            "share_session_epoch": epoch,
+            "max_wait_ms": DEADLINE_MS,
+            "min_bytes": 1,
+            "max_records": 500,
+            "batch_size": 500,
+            "topics": [FetchTopic(topic_id=self.topic_id, partitions=[row])],
+        }
+        return await self.client.ask(ApiKey.SHARE_FETCH, 2, ShareFetchRequest(**{**values, **more}))
+
+    async def acknowledge(self, epoch: int, *given: tuple[int, int, int], **more: Any) -> Any:
+        """`given`: first offset, last offset, and the type of acknowledgement."""
+        row = AcknowledgePartition(acknowledgement_batches=_batches(given))
+        topic = AcknowledgeTopic(topic_id=self.topic_id, partitions=[row])
+        request = ShareAcknowledgeRequest(
+            group_id="g",
+            member_id=self.member_id,
+            share_session_epoch=epoch,
+            topics=[topic],
+            **more,
+        )
+        return await self.client.ask(ApiKey.SHARE_ACKNOWLEDGE, 2, request)
+
+
+def _batches(given: tuple[tuple[int, int, int], ...]) -> list[Any]:
+    return [
+        AcknowledgementBatch(first_offset=first, last_offset=last, acknowledge_types=[answer])
+        for first, last, answer in given
+    ]
+
+
+def acquired(response: Any) -> list[tuple[int, int, int]]:
+    """First offset, last offset, and deliveries."""
+    return [
+        (part.first_offset, part.last_offset, part.delivery_count)
+        for topic in response.responses
+        for row in topic.partitions
+        for part in row.acquired_records
+    ]
+
+
+def codes(response: Any) -> list[ErrorCode]:
+    """The errors of the partition: for the fetch, and for acknowledgements."""
+    (topic,) = response.responses
+    (row,) = topic.partitions
+    acknowledging = getattr(row, "acknowledge_error_code", ErrorCode.NONE)
+    return [ErrorCode(row.error_code), ErrorCode(acknowledging)]
+
+
+@pytest.fixture
+async def one(tmp_path: Path) -> AsyncIterator[OneBroker]:
+    broker = OneBroker(tmp_path)
+    async with broker.serving():
+        for name in ("__consumer_offsets", "t"):
+            topic = pb.NewTopic(name=name, num_partitions=1, replication_factor=1)
+            await broker.controllers.create_topics(pb.CreateTopicsRequest(topics=[topic]))
+        reset = ConfigRecord(ResourceType.GROUP, "g", "share.auto.offset.reset", "earliest")
+        broker.metadata.write(reset)
+        yield broker
+        broker.shares.close()
+
+
+@pytest.fixture
+async def member(one: OneBroker) -> Member:
+    member = await another(one, "m")
+    await member.join()
+    return member
+
+
+async def another(one: OneBroker, member_id: str) -> Member:
+    return Member(one, await RawClient.connect(one.listeners.ports["PLAINTEXT"]), member_id)
+
+
+def append(one: OneBroker, *values: str, index: int = 0) -> None:
+    partition = one.replicas.partition("t", index)
+    assert partition is not None
+    records = [NewRecord(value.encode()) for value in values]
+    batch = build_batch(
+        records, base_offset=Offset(0), leader_epoch=Epoch(0), timestamp_ms=one.clock.wall_ms()
+    )
+    partition.append_own(memoryview(bytearray(batch)))
+
+
+async def test_a_member_fetches_and_acknowledges(one: OneBroker, member: Member) -> None:
+    append(one, "a", "b", "c")
+    append(one, "d")
+    first = await member.fetch(0, max_records=2)
+    assert acquired(first) == [(0, 2, 1)]
+    data = bytes(first.responses[0].partitions[0].records)
+    values = [record.value for _, batch in iter_batches(data) for record in read_records(batch)]
+    assert values == [b"a", b"b", b"c"], "only the batches with records for this member"
+    assert codes(await member.acknowledge(1, (0, 0, ACCEPT), (1, 2, RELEASE))) == [0, 0]
+    assert acquired(await member.fetch(2)) == [(1, 2, 2), (3, 3, 1)]
+    last = await member.fetch(3, (1, 3, ACCEPT), max_wait_ms=0)
+    assert (acquired(last), codes(last)) == ([], [0, 0])
+    groups = [DescribeShareGroupOffsetsRequestGroup(group_id="g", topics=None)]
+    request = DescribeShareGroupOffsetsRequest(groups=groups)
+    answer = await member.client.ask(ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, 1, request)
+    (row,) = answer.groups[0].topics[0].partitions
+    assert (row.start_offset, row.lag) == (4, 0)
+
+
+async def test_a_fetch_waits_for_records(one: OneBroker, member: Member) -> None:
+    waiting = asyncio.create_task(member.fetch(0, max_wait_ms=60_000))
+    other = await another(one, "n")
+    assert acquired(await other.fetch(0, max_wait_ms=20)) == []
+    append(one, "a")
+    assert acquired(await waiting) == [(0, 0, 1)]
+
+
+async def test_others_get_the_records_of_a_closed_connection(
+    one: OneBroker, member: Member
+) -> None:
+    append(one, "a")
+    other = await another(one, "n")
+    assert acquired(await other.fetch(0)) == [(0, 0, 1)]
+    waiting = asyncio.create_task(member.fetch(0, max_wait_ms=60_000))
+    await other.client.close()
+    assert acquired(await waiting) == [(0, 0, 2)]
+
+
+async def test_a_session_outlives_the_connection_that_it_has_left(
+    one: OneBroker, member: Member
+) -> None:
+    append(one, "a")
+    await member.fetch(0)
+    again = await another(one, "m")
+    assert acquired(await again.fetch(0)) == [(0, 0, 2)]
+    await member.client.close()
+    assert codes(await again.acknowledge(1, (0, 0, ACCEPT))) == [0, 0]
+
+
+async def test_errors_of_sessions(one: OneBroker, member: Member) -> None:
+    async def code(epoch: int, **more: Any) -> ErrorCode:
+        return ErrorCode((await member.fetch(epoch, max_wait_ms=0, **more)).error_code)
+
+    assert await code(1) is ErrorCode.SHARE_SESSION_NOT_FOUND
+    assert await code(-1) is ErrorCode.SHARE_SESSION_NOT_FOUND
+    assert await code(0) is ErrorCode.NONE
+    assert await code(2) is ErrorCode.INVALID_SHARE_SESSION_EPOCH
+    assert await code(1, is_renew_ack=True) is ErrorCode.INVALID_REQUEST
+    assert await code(0, member_id="") is ErrorCode.INVALID_REQUEST
+    assert await code(0, group_id=None) is ErrorCode.INVALID_REQUEST
+    answer = await member.acknowledge(0)
+    assert answer.error_code == ErrorCode.INVALID_SHARE_SESSION_EPOCH
+
+
+@pytest.mark.parametrize(
+    ("given", "code"),
+    [
+        ((1, 0, ACCEPT), ErrorCode.INVALID_REQUEST),
+        ((0, 0, 9), ErrorCode.INVALID_REQUEST),
+        ((0, 0, 4), ErrorCode.INVALID_REQUEST),
+        ((0, 5, ACCEPT), ErrorCode.INVALID_REQUEST),
+        ((5, 5, ACCEPT), ErrorCode.INVALID_REQUEST),
+    ],
+)
+async def test_invalid_acknowledgements(
+    one: OneBroker, member: Member, given: tuple[int, int, int], code: ErrorCode
+) -> None:
+    append(one, "a")
+    await member.fetch(0)
+    assert codes(await member.acknowledge(1, given)) == [code, 0]
+    assert codes(await member.acknowledge(2, (0, 0, ACCEPT))) == [0, 0], "nothing has changed"
+
+
+async def test_a_share_group_has_no_offsets_of_consumers_to_delete(member: Member) -> None:
+    response = await member.client.ask(ApiKey.OFFSET_DELETE, 0, OffsetDeleteRequest(group_id="g"))
+    assert response.error_code == ErrorCode.GROUP_ID_NOT_FOUND
+
+
+async def test_unknown_partitions_get_an_error(member: Member) -> None:
+    member.topic_id = UUID(int=7)
+    assert codes(await member.fetch(0)) == [ErrorCode.UNKNOWN_TOPIC_ID, 0]
+
+
+async def test_records_come_with_the_errors_of_other_partitions(
+    one: OneBroker, member: Member
+) -> None:
+    append(one, "a")
+    assert acquired(await member.fetch(0)) == [(0, 0, 1)]
+    append(one, "b")
+    unknown = FetchTopic(topic_id=UUID(int=7), partitions=[FetchPartition()])
+    response = await member.fetch(1, topics=[unknown])
+    assert acquired(response) == [(1, 1, 1)]
+    errors = [topic.partitions[0].error_code for topic in response.responses]
+    assert sorted(errors) == [ErrorCode.NONE, ErrorCode.UNKNOWN_TOPIC_ID]
+
+
+async def test_an_acknowledgement_does_not_concern_what_comes_with_its_response(
+    one: OneBroker, member: Member
+) -> None:
+    """The member releases a record twice. The second time, it is about to get it again."""
+    append(one, "a")
+    await member.fetch(0)
+    await member.acknowledge(1, (0, 0, RELEASE))
+    again = await member.fetch(2, (0, 0, RELEASE))
+    assert (acquired(again), codes(again)) == ([(0, 0, 2)], [0, ErrorCode.INVALID_RECORD_STATE])
+    assert codes(await member.acknowledge(3, (0, 0, ACCEPT))) == [0, 0]
+
+
+async def test_a_response_has_at_most_one_batch_beyond_its_limit(
+    one: OneBroker, member: Member
+) -> None:
+    """However many partitions a member reads."""
+    request = pb.MorePartitions(name="t", num_partitions=3)
+    await one.controllers.create_partitions(pb.CreatePartitionsRequest(topics=[request]))
+    await member.join()
+    rows = [FetchPartition(partition_index=index) for index in range(3)]
+    topics = [FetchTopic(topic_id=member.topic_id, partitions=rows)]
+    epoch = read = 0
+    for max_bytes, expected in ((1_000_000, 3), (1, 4)):
+        for index in range(3):
+            append(one, "a record", index=index)
+        while read < expected:
+            response = await member.fetch(epoch, topics=topics, max_bytes=max_bytes)
+            read, epoch = read + len(acquired(response)), epoch + 1
+        assert read == expected
+
+
+async def test_a_copy_that_is_too_large_does_not_stop_the_dead_letters(
+    one: OneBroker, member: Member
+) -> None:
+    """Its headers still tell where the record is."""
+    configs = {"errors.deadletterqueue.group.enable": "true", "max.message.bytes": "1000"}
+    topic = pb.NewTopic(name="dlq.t", num_partitions=1, replication_factor=1, configs=configs)
+    await one.controllers.create_topics(pb.CreateTopicsRequest(topics=[topic]))
+    for key, value in (("topic.name", "dlq.t"), ("copy.record.enable", "true")):
+        name = f"errors.deadletterqueue.{key}"
+        one.metadata.write(ConfigRecord(ResourceType.GROUP, "g", name, value))
+    append(one, "first", "x" * 1_000, "last")
+    assert acquired(await member.fetch(0)) == [(0, 2, 1)]
+    await member.acknowledge(1, (0, 2, REJECT))
+    dead = one.replicas.partition("dlq.t", 0)
+    assert dead is not None
+    await wait_until(lambda: dead.high_watermark >= 3)
+    batches = iter_batches(dead.log.read(Offset(0), 1_000_000))
+    letters = [record.value for _, batch in batches for record in read_records(batch)]
+    assert letters == [b"first", None, b"last"]
+
+
+async def test_rows_that_mean_no_leader_do_not_name_broker_0(
+    one: OneBroker, member: Member
+) -> None:
+    """franz-go would move the partition to broker 0, and stall if there is none."""
+    append(one, "a")
+    fetched = await member.fetch(0)
+    refused = await member.acknowledge(1, (5, 5, ACCEPT))
+    assert codes(refused)[0] is not ErrorCode.NONE
+    for response in (fetched, refused):
+        leader = response.responses[0].partitions[0].current_leader
+        assert (leader.leader_id, leader.leader_epoch) == (-1, -1)

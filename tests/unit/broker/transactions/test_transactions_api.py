@@ -1,0 +1,645 @@
+"""The APIs for transactions at one broker, with the error codes of Apache Kafka 4.4.
+
+Long because the steps of a transaction, which every test needs, are defined once.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from uuid import UUID, uuid4
+
+import pytest
+
+from broker.advanced_clock import AdvancedClock
+from broker.api.produce import handle as produce
+from broker.api.served import APIS
+from broker.groups.coordinator import OFFSETS_TOPIC
+from broker.replica.partition import Partition
+from broker.replica.producer_state import ProducerEpoch
+from broker.transactions.coordinator import TRANSACTIONS_TOPIC
+from broker.transactions.state import EPOCH_MAX
+from broker.transactions.wiring import Transactions
+from klamm.common.clock import SystemClock
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Epoch, Offset, TopicPartition
+from klamm.common.log.record_batch import build_batch, iter_batches, read_records
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.records import ConfigRecord, ResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
+from klamm.common.protocol.messages.add_partitions_to_txn import (
+    AddPartitionsToTxnRequest,
+    AddPartitionsToTxnTopic,
+)
+from klamm.common.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
+from klamm.common.protocol.messages.describe_transactions import DescribeTransactionsRequest
+from klamm.common.protocol.messages.end_txn import EndTxnRequest
+from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.common.protocol.messages.list_offsets import (
+    ListOffsetsPartition,
+    ListOffsetsRequest,
+    ListOffsetsTopic,
+)
+from klamm.common.protocol.messages.list_transactions import ListTransactionsRequest
+from klamm.common.protocol.messages.offset_fetch import (
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+    OffsetFetchRequestTopics,
+)
+from klamm.common.protocol.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    TopicProduceData,
+)
+from klamm.common.protocol.messages.txn_offset_commit import (
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitRequestPartition,
+    TxnOffsetCommitRequestTopic,
+)
+from klamm.v1 import admin_pb2 as pb
+from tests.deadline import DEADLINE_S, wait_until
+from tests.unit.broker.api.asking import ask, context_of, versions
+from tests.unit.broker.api.one_broker import OneBroker
+
+ID = "payments"
+ALL = ErrorCode.NONE
+PRODUCE_VERSION, ADDS_VERSION = 11, 12
+
+
+@pytest.fixture
+async def one(tmp_path: Path) -> AsyncIterator[OneBroker]:
+    """A broker with a topic `t` of two partitions, and loaded coordinators."""
+    made = OneBroker(tmp_path, transaction_abort_timed_out_transaction_cleanup_interval_ms="1")
+    async with made.serving():
+        topic = pb.NewTopic(name="t", num_partitions=2, replication_factor=1)
+        await made.controllers.create_topics(pb.CreateTopicsRequest(topics=[topic]))
+        for kind in (0, 1):
+            find = FindCoordinatorRequest(key="g", key_type=kind)
+            await ask(made, ApiKey.FIND_COORDINATOR, find, 1)
+        await loaded(made)
+        yield made
+
+
+async def loaded(one: OneBroker) -> None:
+    async with asyncio.timeout(DEADLINE_S):
+        for partitions in (one.groups.partitions, one.transactions.coordinator.partitions):
+            while not all(partition.loaded for partition in partitions):
+                await asyncio.sleep(0.001)
+
+
+async def next_coordinator(one: OneBroker) -> None:
+    """A coordinator that loads the same log."""
+    await one.transactions.close()
+    again = Transactions(
+        one.config, one.replicas, one.groups, one.controllers, AdvancedClock(SystemClock())
+    )
+    object.__setattr__(one.services, "transactions", again)
+    one.transactions = again
+    again.coordinator.partitions.follow(one.replicas.image)
+    await loaded(one)
+
+
+async def begin(one: OneBroker, version: int = 5, **more: Any) -> ProducerEpoch:
+    fields = {"transactional_id": ID, "transaction_timeout_ms": 60_000, **more}
+    answer = await ask(one, ApiKey.INIT_PRODUCER_ID, InitProducerIdRequest(**fields), version)
+    assert answer.error_code == 0, ErrorCode(answer.error_code)
+    return ProducerEpoch(answer.producer_id, answer.producer_epoch)
+
+
+async def add(
+    one: OneBroker, producer: ProducerEpoch, *partitions: int, topic: str = "t", version: int = 3
+) -> ErrorCode:
+    request = AddPartitionsToTxnRequest(
+        v3_and_below_transactional_id=ID,
+        v3_and_below_producer_id=producer.producer_id,
+        v3_and_below_producer_epoch=producer.epoch,
+        v3_and_below_topics=[AddPartitionsToTxnTopic(name=topic, partitions=[*partitions])],
+    )
+    answer = await ask(one, ApiKey.ADD_PARTITIONS_TO_TXN, request, version)
+    (row,) = answer.results_by_topic_v3_and_below
+    return ErrorCode(row.results_by_partition[0].partition_error_code)
+
+
+async def end(
+    one: OneBroker, producer: ProducerEpoch, is_commit: bool = True, version: int = 4
+) -> Any:
+    request = EndTxnRequest(
+        transactional_id=ID,
+        producer_id=producer.producer_id,
+        producer_epoch=producer.epoch,
+        committed=is_commit,
+    )
+    return await ask(one, ApiKey.END_TXN, request, version)
+
+
+async def ended(one: OneBroker, producer: ProducerEpoch, is_commit: bool = True) -> ErrorCode:
+    return ErrorCode((await end(one, producer, is_commit)).error_code)
+
+
+async def send(
+    one: OneBroker,
+    producer: ProducerEpoch,
+    *values: bytes,
+    sequence: int = 0,
+    partition: int = 0,
+    transactional: bool = True,
+    transactional_id: str | None = ID,
+    version: int = PRODUCE_VERSION,
+) -> ErrorCode:
+    batch = build_batch(
+        [NewRecord(value=value) for value in values],
+        base_offset=Offset(0),
+        leader_epoch=Epoch(0),
+        timestamp_ms=SystemClock().wall_ms(),
+        transactional=transactional,
+        producer_id=producer.producer_id,
+        producer_epoch=producer.epoch,
+        base_sequence=sequence,
+    )
+    rows = [PartitionProduceData(index=partition, records=memoryview(bytearray(batch)))]
+    request = ProduceRequest(
+        transactional_id=transactional_id,
+        acks=-1,
+        timeout_ms=10_000,
+        topic_data=[TopicProduceData(name="t", partition_data=rows)],
+    )
+    answer: Any = produce(one.services, context_of(ApiKey.PRODUCE, version), request)
+    if not hasattr(answer, "responses"):
+        answer = await answer
+    return ErrorCode(answer.responses[0].partition_responses[0].error_code)
+
+
+async def fetched(one: OneBroker, offset: int = 0, partition: int = 0) -> tuple[list[bytes], Any]:
+    """The records that a client with isolation.level=read_committed gets."""
+    row = FetchPartition(partition=partition, fetch_offset=offset, partition_max_bytes=1 << 20)
+    request = FetchRequest(
+        replica_id=-1,
+        max_bytes=1 << 20,
+        isolation_level=1,
+        topics=[FetchTopic(topic="t", partitions=[row])],
+    )
+    handler: Any = APIS[ApiKey.FETCH].handle
+    answer = handler(one.services, context_of(ApiKey.FETCH, 11), request)
+    data = answer.responses[0].partitions[0]
+    assert data.error_code == 0
+    aborted = sorted(
+        (aborted_transaction.first_offset, aborted_transaction.producer_id)
+        for aborted_transaction in data.aborted_transactions
+    )
+    passed_over: set[int] = set()
+    values: list[bytes] = []
+    for header, batch in iter_batches(bytes(data.records)):
+        while aborted and aborted[0][0] <= header.last_offset:
+            passed_over.add(aborted.pop(0)[1])
+        if header.is_control:
+            passed_over.discard(header.producer_id)
+        elif not header.is_transactional or header.producer_id not in passed_over:
+            values += [
+                record.value or b"" for record in read_records(batch) if record.offset >= offset
+            ]
+    return values, data
+
+
+async def read_up_to(one: OneBroker, count: int) -> list[bytes]:
+    """The last stable offset, after the markers of ended transactions were written."""
+    async with asyncio.timeout(DEADLINE_S):
+        while len(found := (await fetched(one))[0]) < count:
+            await asyncio.sleep(0.001)
+    return found
+
+
+async def latest(one: OneBroker, isolation_level: int) -> int:
+    row = ListOffsetsPartition(partition_index=0, timestamp=-1)
+    request = ListOffsetsRequest(
+        replica_id=-1,
+        isolation_level=isolation_level,
+        topics=[ListOffsetsTopic(name="t", partitions=[row])],
+    )
+    handler: Any = APIS[ApiKey.LIST_OFFSETS].handle
+    answer = await handler(one.services, context_of(ApiKey.LIST_OFFSETS, 7), request)
+    return int(answer.topics[0].partitions[0].offset)
+
+
+async def test_committed_records_are_read_and_aborted_ones_are_not(one: OneBroker) -> None:
+    mine = await begin(one)
+    assert await add(one, mine, 0) is ALL
+    assert await send(one, mine, b"a", b"b") is ALL
+    assert (await fetched(one))[0] == []
+    assert (await latest(one, 1), await latest(one, 0)) == (0, 2)
+    assert await ended(one, mine) is ALL
+    assert await read_up_to(one, 2) == [b"a", b"b"]
+    assert await add(one, mine, 0) is ALL
+    assert await send(one, mine, b"c", sequence=2) is ALL
+    assert await ended(one, mine, is_commit=False) is ALL
+    assert await add(one, mine, 0) is ALL
+    assert await send(one, mine, b"d", sequence=3) is ALL
+    assert await ended(one, mine) is ALL
+    assert await read_up_to(one, 3) == [b"a", b"b", b"d"]
+    assert await latest(one, 1) == await latest(one, 0) == 7
+    values, data = await fetched(one, offset=3)
+    assert values == [b"d"]
+    assert [
+        aborted_transaction.first_offset for aborted_transaction in data.aborted_transactions
+    ] == [3]
+    assert (await fetched(one, offset=5))[1].aborted_transactions == []
+
+
+async def test_a_new_producer_fences_the_old_one_and_aborts_its_transaction(one: OneBroker) -> None:
+    old = await begin(one)
+    assert await add(one, old, 0) is ALL
+    assert await send(one, old, b"lost") is ALL
+    new = await begin(one)
+    assert new == (old.producer_id, old.epoch + 2), (
+        "one of the two epochs was used to fence the producer"
+    )
+    assert await send(one, old, b"late", sequence=1) is ErrorCode.INVALID_PRODUCER_EPOCH
+    assert await add(one, old, 0) is ErrorCode.PRODUCER_FENCED
+    assert await add(one, old, 0, version=1) is ErrorCode.INVALID_PRODUCER_EPOCH
+    assert await ended(one, old) is ErrorCode.PRODUCER_FENCED
+    assert (await end(one, old, version=1)).error_code == ErrorCode.INVALID_PRODUCER_EPOCH
+    assert await add(one, new, 0) is ALL
+    assert await send(one, new, b"new") is ALL
+    assert await ended(one, new) is ALL
+    assert await read_up_to(one, 1) == [b"new"]
+
+
+async def test_concurrently_added_partitions_are_all_added(one: OneBroker) -> None:
+    """Also while the last transaction is still being completed."""
+    mine = await begin(one)
+    coordinator = one.transactions.coordinator
+    for steps in range(60):
+        assert await add(one, mine, 0) is ALL
+        assert await ended(one, mine) is ALL
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        first = asyncio.create_task(add(one, mine, 0))
+        await asyncio.sleep(0)
+        assert await add(one, mine, 1) is ALL
+        assert await first is ALL
+        both = [TopicPartition("t", 0), TopicPartition("t", 1)]
+        verified = await coordinator.verify(ID, mine, both)
+        assert set(verified.values()) == {ErrorCode.NONE}, steps
+
+
+async def test_records_outside_of_the_transaction_are_refused(one: OneBroker) -> None:
+    wrong = ErrorCode.INVALID_TXN_STATE
+    mine = await begin(one)
+    assert await send(one, mine, b"x", version=10) is wrong
+    assert await send(one, mine, b"x") is ErrorCode.TRANSACTION_ABORTABLE
+    assert await add(one, mine, 0) is ALL
+    assert await send(one, mine, b"x", partition=1, version=10) is wrong
+    assert await send(one, mine, b"a") is ALL
+    assert await send(one, mine, b"x", sequence=1, transactional=False) is wrong
+    no_id = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    assert await send(one, mine, b"x", sequence=1, transactional_id=None) is no_id
+    assert await ended(one, mine) is ALL
+    await in_state(one, "CompleteCommit")
+    assert await send(one, mine, b"late", sequence=1, version=10) is wrong
+    assert await latest(one, 0) == 2
+
+
+async def test_brokers_can_stop_to_verify_transactions_while_they_run(one: OneBroker) -> None:
+    mine = await begin(one)
+    assert await send(one, mine, b"x", version=10) is ErrorCode.INVALID_TXN_STATE
+    key = "transaction.partition.verification.enable"
+    one.metadata.write(ConfigRecord(ResourceType.BROKER, "", key, "false"))
+    assert await send(one, mine, b"x", version=10) is ALL
+
+
+async def test_a_coordinator_that_may_be_replaced_refuses_nothing_for_good(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The next one may know of partitions that were added since (brokers' simulator, seed 26)."""
+    mine = await begin(one)
+    assert await send(one, mine, b"x") is ErrorCode.TRANSACTION_ABORTABLE
+
+    def may_be_replaced(partition: Partition, _: object) -> bool:
+        return partition.name.topic == TRANSACTIONS_TOPIC
+
+    monkeypatch.setattr(Partition, "_may_be_replaced", may_be_replaced)
+    assert await send(one, mine, b"x") is ErrorCode.NOT_ENOUGH_REPLICAS, "it must try again"
+
+
+async def test_a_verified_batch_is_refused_after_the_end_of_its_transaction(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise, it would begin a transaction that never ends."""
+    mine = await begin(one)
+    assert await add(one, mine, 0) is ALL
+    verify = one.transactions.verification.verify
+    partition = one.replicas.partition("t", 0)
+    assert partition is not None
+    verified = await verify(ID, mine, [partition.name], adds=False)
+    assert await ended(one, mine, is_commit=False) is ALL
+    await wait_until(lambda: partition.log.end_offset)
+    monkeypatch.setattr(one.transactions.verification, "verify", lambda *_, **__: _given(verified))
+    assert await send(one, mine, b"late") is ErrorCode.INVALID_TXN_STATE
+
+
+async def _given(value: Any) -> Any:
+    return value
+
+
+async def test_the_error_codes_of_end_txn(one: OneBroker) -> None:
+    mine = await begin(one)
+    assert await ended(one, mine) is ErrorCode.INVALID_TXN_STATE
+    assert await add(one, mine, 0, topic="nowhere") is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    assert await ended(one, mine, is_commit=False) is ErrorCode.INVALID_TXN_STATE
+    assert await add(one, mine, 0) is ALL
+    assert await ended(one, mine) is ALL
+    assert await ended(one, mine) is ALL, "a retry must succeed"
+    assert await ended(one, mine, is_commit=False) is ErrorCode.INVALID_TXN_STATE
+    stranger = ProducerEpoch(999, 0)
+    assert await ended(one, stranger) is ErrorCode.INVALID_PRODUCER_ID_MAPPING
+
+
+@pytest.mark.parametrize("version", versions(ApiKey.INIT_PRODUCER_ID))
+async def test_the_error_codes_of_init_producer_id(one: OneBroker, version: int) -> None:
+    for timeout_ms in (0, -1, 900_001):
+        request = InitProducerIdRequest(transactional_id=ID, transaction_timeout_ms=timeout_ms)
+        answer = await ask(one, ApiKey.INIT_PRODUCER_ID, request, version)
+        assert answer.error_code == ErrorCode.INVALID_TRANSACTION_TIMEOUT
+    first = await begin(one, version)
+    assert first.epoch == 0
+    assert await begin(one, version) == (first.producer_id, 1)
+    answer = await ask(one, ApiKey.INIT_PRODUCER_ID, InitProducerIdRequest(transactional_id=""))
+    assert answer.error_code == ErrorCode.INVALID_REQUEST
+    if version >= 3:
+        fields = {"producer_id": first.producer_id, "producer_epoch": 0}
+        request = InitProducerIdRequest(transactional_id=ID, transaction_timeout_ms=1, **fields)
+        answer = await ask(one, ApiKey.INIT_PRODUCER_ID, request, version)
+        # Epoch 1 has replaced epoch 0, as if the response to that had been lost.
+        fenced = ErrorCode.PRODUCER_FENCED if version >= 4 else ErrorCode.INVALID_PRODUCER_EPOCH
+        assert answer.error_code == fenced
+
+
+async def test_in_version_2_the_epoch_increases_with_each_transaction(one: OneBroker) -> None:
+    """Records add their partitions, and late ones cannot get into the next transaction
+    (KIP-890)."""
+    mine = await begin(one)
+    assert await send(one, mine, b"a", version=ADDS_VERSION) is ALL
+    answer = await end(one, mine, version=5)
+    assert (answer.error_code, answer.producer_epoch) == (0, mine.epoch + 1)
+    assert (await end(one, mine, version=5)).producer_epoch == mine.epoch + 1, (
+        "a retry must succeed"
+    )
+    new = ProducerEpoch(answer.producer_id, answer.producer_epoch)
+    assert await read_up_to(one, 1) == [b"a"]
+    late = await send(one, mine, b"late", sequence=1, version=ADDS_VERSION)
+    assert late is ErrorCode.INVALID_PRODUCER_EPOCH
+    assert await send(one, new, b"b", version=ADDS_VERSION) is ALL
+    assert (await end(one, new, version=5)).error_code == 0
+    assert await read_up_to(one, 2) == [b"a", b"b"]
+
+
+async def commit(
+    one: OneBroker,
+    producer: ProducerEpoch,
+    offset: int,
+    version: int = 3,
+    topic_id: UUID | None = None,
+    **more: Any,
+) -> ErrorCode:
+    topic_id = topic_id or one.replicas.image.topics.by_name["t"]
+    row = TxnOffsetCommitRequestPartition(partition_index=0, committed_offset=offset)
+    request = TxnOffsetCommitRequest(
+        transactional_id=ID,
+        group_id="g",
+        producer_id=producer.producer_id,
+        producer_epoch=producer.epoch,
+        topics=[TxnOffsetCommitRequestTopic(name="t", topic_id=topic_id, partitions=[row])],
+        **more,
+    )
+    answer = await ask(one, ApiKey.TXN_OFFSET_COMMIT, request, version)
+    return ErrorCode(answer.topics[0].partitions[0].error_code)
+
+
+async def committed(one: OneBroker, require_stable: bool = False) -> int | ErrorCode:
+    topics = [OffsetFetchRequestTopics(name="t", partition_indexes=[0])]
+    groups = [OffsetFetchRequestGroup(group_id="g", topics=topics)]
+    request = OffsetFetchRequest(groups=groups, require_stable=require_stable)
+    answer = await ask(one, ApiKey.OFFSET_FETCH, request, 9)
+    row = answer.groups[0].topics[0].partitions[0]
+    return ErrorCode(row.error_code) if row.error_code else int(row.committed_offset)
+
+
+async def add_offsets(one: OneBroker, producer: ProducerEpoch) -> None:
+    request = AddOffsetsToTxnRequest(
+        transactional_id=ID,
+        producer_id=producer.producer_id,
+        producer_epoch=producer.epoch,
+        group_id="g",
+    )
+    assert (await ask(one, ApiKey.ADD_OFFSETS_TO_TXN, request)).error_code == 0
+
+
+async def committed_as(one: OneBroker, offset: int) -> None:
+    async with asyncio.timeout(DEADLINE_S):
+        while await committed(one, require_stable=True) != offset:
+            await asyncio.sleep(0.001)
+
+
+@pytest.mark.parametrize("again", [False, True])
+async def test_offsets_are_committed_with_their_transaction(one: OneBroker, again: bool) -> None:
+    mine = await begin(one)
+    assert await commit(one, mine, 5) is ErrorCode.INVALID_TXN_STATE
+    assert await commit(one, mine, 5, version=4) is ErrorCode.TRANSACTION_ABORTABLE
+    await add_offsets(one, mine)
+    assert await commit(one, mine, 5) is ALL
+    assert (await committed(one), await committed(one, require_stable=True)) == (
+        -1,
+        ErrorCode.UNSTABLE_OFFSET_COMMIT,
+    )
+    if again:
+        one.groups.partitions.close()
+        one.groups.partitions.follow(one.replicas.image)
+        await loaded(one)
+        assert await committed(one, require_stable=True) is ErrorCode.UNSTABLE_OFFSET_COMMIT
+    assert await ended(one, mine) is ALL
+    await committed_as(one, 5)
+    await add_offsets(one, mine)
+    assert await commit(one, mine, 9) is ALL
+    assert await ended(one, mine, is_commit=False) is ALL
+    await committed_as(one, 5)
+    if again:
+        one.groups.partitions.close()
+        one.groups.partitions.follow(one.replicas.image)
+        await loaded(one)
+        assert await committed(one, require_stable=True) == 5
+    assert await commit(one, mine, 9, generation_id=3, member_id="m") is ErrorCode.UNKNOWN_MEMBER_ID
+
+
+async def test_offsets_can_be_committed_by_topic_id(one: OneBroker) -> None:
+    """See KIP-1319."""
+    mine = await begin(one)
+    assert await commit(one, mine, 5, version=6) is ALL
+    assert await commit(one, mine, 6, version=6, topic_id=uuid4()) is ErrorCode.UNKNOWN_TOPIC_ID
+    assert await ended(one, mine) is ALL
+    await committed_as(one, 5)
+
+
+@pytest.mark.parametrize(
+    ("version", "code"), [(5, ErrorCode.ILLEGAL_GENERATION), (6, ErrorCode.GROUP_ID_NOT_FOUND)]
+)
+async def test_offsets_of_an_unknown_member_are_refused(
+    one: OneBroker, version: int, code: ErrorCode
+) -> None:
+    mine = await begin(one)
+    assert await commit(one, mine, 5, version, generation_id=3, member_id="m") is code
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        ErrorCode.CONCURRENT_TRANSACTIONS,
+        ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+        ErrorCode.COORDINATOR_NOT_AVAILABLE,
+        ErrorCode.NOT_COORDINATOR,
+    ],
+)
+async def test_clients_try_again_while_the_transaction_coordinator_is_away(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch, code: ErrorCode
+) -> None:
+    """They do so after other errors of TxnOffsetCommit than of Produce."""
+
+    def refuse(*_: object) -> None:
+        raise ApiError(code, "away")
+
+    mine = await begin(one)
+    monkeypatch.setattr(one.transactions.coordinator, "add", refuse)
+    monkeypatch.setattr(one.transactions.coordinator, "verify", refuse)
+    for version in (3, 5):
+        assert await commit(one, mine, 5, version) is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    for version in (PRODUCE_VERSION, ADDS_VERSION):
+        assert await send(one, mine, b"a", version=version) is ErrorCode.NOT_ENOUGH_REPLICAS
+
+
+async def test_the_next_coordinator_completes_a_prepared_transaction(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mine = await begin(one)
+    assert await add(one, mine, 0) is ALL
+    assert await send(one, mine, b"a") is ALL
+    await next_coordinator(one)
+    assert await send(one, mine, b"b", sequence=1) is ALL
+    lost = asyncio.Event()
+    monkeypatch.setattr(one.transactions.markers, "append", lambda *_: lost.wait())
+    assert await ended(one, mine) is ALL
+    assert (await fetched(one))[0] == []
+    await next_coordinator(one)
+    assert await read_up_to(one, 2) == [b"a", b"b"]
+    assert await begin(one) == (mine.producer_id, mine.epoch + 1)
+
+
+async def test_a_transaction_that_takes_too_long_is_aborted(one: OneBroker) -> None:
+    mine = await begin(one, transaction_timeout_ms=5)
+    assert await add(one, mine, 0) is ALL
+    await send(one, mine, b"a")
+    running = asyncio.create_task(one.transactions.coordinator.run())
+    await in_state(one, "CompleteAbort")
+    running.cancel()
+    assert await ended(one, mine) is ErrorCode.PRODUCER_FENCED
+    assert (await fetched(one))[0] == []
+    assert await latest(one, 1) == await latest(one, 0)
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+@pytest.mark.parametrize("epoch", [0, EPOCH_MAX - 1])
+async def test_a_producer_goes_on_after_its_transaction_was_aborted(
+    one: OneBroker, is_late: bool, epoch: int
+) -> None:
+    """Because it took too long, or because the producer begins anew."""
+    mine = await in_epoch(one, epoch, timeout_ms=1 if is_late else 60_000)
+    assert await add(one, mine, 0) is ALL
+    if is_late:
+        running = asyncio.create_task(one.transactions.coordinator.run())
+        await in_state(one, "CompleteAbort")
+        running.cancel()
+    had = {"producer_id": mine.producer_id, "producer_epoch": mine.epoch}
+    new = await begin(one, **had)
+    assert new.epoch == (1 if epoch == 0 else 0)
+    assert (new.producer_id == mine.producer_id) == (epoch == 0)
+    assert await begin(one, **had) == new, "a retry must succeed"
+    await next_coordinator(one)
+    assert await begin(one, **had) == new, "a retry must succeed at the next coordinator, too"
+    assert await send(one, new, b"next", version=ADDS_VERSION) is ALL
+    assert (await end(one, new, version=5)).error_code == 0
+    assert await read_up_to(one, 1) == [b"next"]
+
+
+async def in_epoch(one: OneBroker, epoch: int, timeout_ms: int) -> ProducerEpoch:
+    """A producer that has this epoch already."""
+    mine = await begin(one, transaction_timeout_ms=timeout_ms)
+    partition = one.transactions.coordinator.partitions.of(ID)
+    entry = await partition.wait_until_changeable(ID)
+    assert entry.known is not None
+    await partition.execute(entry, entry.change(replace(entry.known, epoch=epoch)))
+    return ProducerEpoch(mine.producer_id, epoch)
+
+
+async def described(one: OneBroker, name: str = ID) -> Any:
+    request = DescribeTransactionsRequest(transactional_ids=[name])
+    return (await ask(one, ApiKey.DESCRIBE_TRANSACTIONS, request)).transaction_states[0]
+
+
+async def in_state(one: OneBroker, state: str) -> None:
+    async with asyncio.timeout(DEADLINE_S):
+        while (await described(one)).transaction_state != state:
+            await asyncio.sleep(0.001)
+
+
+async def listed(one: OneBroker, **filters: Any) -> tuple[Sequence[str], Sequence[str]]:
+    request = ListTransactionsRequest(**filters)
+    answer = await ask(one, ApiKey.LIST_TRANSACTIONS, request)
+    assert answer.error_code == 0
+    found = answer.transaction_states
+    names = [f"{row.transactional_id} {row.transaction_state}" for row in found]
+    return names, answer.unknown_state_filters
+
+
+async def test_transactions_are_described_and_listed(one: OneBroker) -> None:
+    assert (await described(one)).error_code == ErrorCode.TRANSACTIONAL_ID_NOT_FOUND
+    mine = await begin(one)
+    await begin(one, transactional_id="other")
+    assert await add(one, mine, 0, 1) is ALL
+    assert await send(one, mine, b"a", b"b", partition=1) is ALL
+    found = await described(one)
+    assert (found.error_code, found.transaction_state, found.producer_id, found.producer_epoch) == (
+        0, "Ongoing", *mine,
+    )  # fmt: skip
+    assert [(topic.topic, topic.partitions) for topic in found.topics] == [("t", [0, 1])]
+    assert found.transaction_start_time_ms > 0
+    both = ["other Empty", "payments Ongoing"]
+    assert await listed(one) == (both, [])
+    assert await listed(one, state_filters=["Ongoing", "Odd"]) == (both[1:], ["Odd"])
+    assert await listed(one, producer_id_filters=[mine.producer_id]) == (both[1:], [])
+    assert await listed(one, duration_filter=60_000) == ([], [])
+    assert await listed(one, transactional_id_pattern="o.*") == (both[:1], [])
+    bad = ListTransactionsRequest(transactional_id_pattern="(")
+    answer = await ask(one, ApiKey.LIST_TRANSACTIONS, bad)
+    assert answer.error_code == ErrorCode.INVALID_REGULAR_EXPRESSION
+    topics = [TopicRequest(name="t", partition_indexes=[1])]
+    answer = await ask(one, ApiKey.DESCRIBE_PRODUCERS, DescribeProducersRequest(topics=topics))
+    (producer,) = answer.topics[0].partitions[0].active_producers
+    assert (producer.producer_id, producer.last_sequence) == (mine.producer_id, 1)
+    assert (producer.current_txn_start_offset, producer.coordinator_epoch) == (0, -1)
+    assert producer.last_timestamp > 0
+
+
+async def test_clients_may_not_write_to_internal_topics(one: OneBroker) -> None:
+    mine = await begin(one)
+    assert await add(one, mine, 0, topic=OFFSETS_TOPIC) is ALL, (
+        "the topic with the group's offsets must be allowed"
+    )
+
+
+async def test_offsets_can_be_added_before_there_is_any_group(tmp_path: Path) -> None:
+    new = OneBroker(tmp_path)
+    async with new.serving():
+        await ask(new, ApiKey.FIND_COORDINATOR, FindCoordinatorRequest(key=ID, key_type=1), 1)
+        await loaded(new)
+        await add_offsets(new, await begin(new))

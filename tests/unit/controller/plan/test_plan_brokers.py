@@ -1,0 +1,260 @@
+"""Registration, fencing and shutdown of brokers, and the effect on their partitions."""
+
+from dataclasses import replace
+from uuid import UUID
+
+import pytest
+
+from controller.plan import brokers
+from controller.plan.brokers import NO_BROKER_EPOCH, Registration
+from controller.plan.decision import Decision
+from controller.plan.topics import usable_brokers
+from controller.plan.view import View
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NO_NODE, DirectoryId, NodeId, Offset
+from klamm.common.metadata.features import supported
+from klamm.common.metadata.records import (
+    BrokerRegistrationChangeRecord,
+    ConfigRecord,
+    RegisterBrokerRecord,
+    ResourceType,
+)
+from tests.unit.controller.plan.views import (
+    cluster,
+    nodes,
+    partition,
+    replayed,
+    standing,
+    with_topic,
+)
+
+TWO = NodeId(2)
+
+
+def asked(incarnation: int = 2, directory: int = 92, broker: int = 2) -> Registration:
+    return Registration(
+        broker_id=NodeId(broker),
+        incarnation_id=UUID(int=1_000 * broker + incarnation),
+        endpoints=(),
+        log_dirs=(DirectoryId(UUID(int=directory)),),
+        features=supported(),
+    )
+
+
+def register(view: View, registration: Registration, *, alive: bool) -> Decision[Offset]:
+    return brokers.register(view, registration, view.image.provenance.offset, session_alive=alive)
+
+
+def refused(view: View, registration: Registration, *, alive: bool) -> ErrorCode:
+    with pytest.raises(ApiError) as raised:
+        register(view, registration, alive=alive)
+    return raised.value.code
+
+
+def test_a_first_registration_is_fenced_and_its_epoch_is_its_offset() -> None:
+    view = cluster((1, 3))
+    decision = register(view, asked(), alive=False)
+    after = replayed(view, decision.records)
+    assert after.image.brokers[TWO].fenced
+    assert after.image.brokers[TWO].broker_epoch == decision.results == Offset(5)
+
+
+def test_a_retry_of_the_same_incarnation_changes_nothing() -> None:
+    view = cluster()
+    again = register(view, asked(incarnation=1), alive=True)
+    assert not again.records
+    assert again.results == view.image.brokers[TWO].broker_epoch
+
+
+def test_a_second_process_with_another_disk_is_a_duplicate_while_the_first_lives() -> None:
+    view = cluster()
+    assert refused(view, asked(directory=55), alive=True) is ErrorCode.DUPLICATE_BROKER_REGISTRATION
+    assert register(view, asked(directory=55), alive=False).records
+
+
+def test_the_same_disk_proves_that_the_former_process_is_gone() -> None:
+    assert register(cluster(), asked(), alive=True).records
+
+
+@pytest.mark.parametrize("change", [{"fenced": True}, {"in_controlled_shutdown": True}])
+def test_a_fenced_or_stopping_broker_can_be_replaced_at_once(change: dict[str, bool]) -> None:
+    view = cluster()
+    epoch = view.image.brokers[TWO].broker_epoch
+    record = BrokerRegistrationChangeRecord(broker_id=TWO, broker_epoch=epoch, **change)
+    assert register(replayed(view, [record]), asked(directory=55), alive=True).records
+
+
+def test_a_new_incarnation_is_removed_from_the_isrs() -> None:
+    view = with_topic(cluster(), ((2, 1, 3), (2, 1, 3), 2))
+    decision = register(view, asked(), alive=False)
+    after = replayed(view, decision.records)
+    assert standing(after) == (nodes(1, 3), 1)
+    assert after.image.brokers[TWO].broker_epoch == decision.results
+    assert isinstance(decision.records[-1], RegisterBrokerRecord)
+
+
+def test_a_directory_of_another_broker_is_refused() -> None:
+    assert refused(cluster(), asked(directory=91), alive=False) is ErrorCode.INVALID_REGISTRATION
+    twice = replace(asked(), log_dirs=asked().log_dirs * 2)
+    assert refused(cluster(), twice, alive=False) is ErrorCode.INVALID_REGISTRATION
+
+
+@pytest.mark.parametrize(
+    ("broker", "epoch_off", "code"),
+    [(9, 0, ErrorCode.BROKER_ID_NOT_REGISTERED), (2, 1, ErrorCode.STALE_BROKER_EPOCH)],
+)
+def test_epochs_are_checked(broker: int, epoch_off: int, code: ErrorCode) -> None:
+    view = cluster()
+    epoch = Offset(view.image.brokers[TWO].broker_epoch + epoch_off)
+    with pytest.raises(ApiError) as raised:
+        brokers.check_epoch(view, NodeId(broker), epoch)
+    assert raised.value.code is code
+
+
+@pytest.mark.parametrize(
+    ("before", "gone", "after"),
+    [
+        # The leader is fenced, and the first replica in sync leads.
+        (((1, 2, 3), (1, 2, 3), 1), (1,), ((2, 3), 2)),
+        (((1, 2, 3), (1, 3), 1), (1,), ((3,), 3)),
+        # A follower is fenced, and only the ISR shrinks.
+        (((1, 2, 3), (1, 2, 3), 1), (2,), ((1, 3), 1)),
+        # The broker neither leads nor is in sync, so nothing changes.
+        (((1, 2, 3), (1, 2), 1), (3,), ((1, 2), 1)),
+        # The last replica in sync.
+        (((1, 2, 3), (1,), 1), (1,), ((), NO_NODE)),
+        # Two brokers together.
+        (((1, 2, 3), (1, 2, 3), 1), (1, 2), ((3,), 3)),
+        # All brokers together.
+        (((1, 2, 3), (1, 2, 3), 2), (1, 2, 3), ((), NO_NODE)),
+    ],
+)
+def test_fencing_removes_a_broker_from_isrs_and_leadership(
+    before: tuple[tuple[int, ...], tuple[int, ...], int],
+    gone: tuple[int, ...],
+    after: tuple[tuple[int, ...], int],
+) -> None:
+    """See test_plan_election.py for eligible leader replicas."""
+    view = with_topic(cluster(), before)
+    fenced = replayed(view, brokers.fence(view, nodes(*gone)).records)
+    assert standing(fenced) == after
+    assert all(fenced.image.brokers[node].fenced for node in nodes(*gone))
+
+
+def test_the_leader_epoch_changes_only_with_the_leader() -> None:
+    """An ISR that shrinks keeps the leader epoch since metadata.version 3.6-IV0."""
+    view = with_topic(cluster(), ((1, 2, 3), (1, 2, 3), 1))
+    follower_gone = partition(replayed(view, brokers.fence(view, nodes(2)).records))
+    leader_gone = partition(replayed(view, brokers.fence(view, nodes(1)).records))
+    assert (follower_gone.leader_epoch, follower_gone.partition_epoch) == (0, 1)
+    assert (leader_gone.leader_epoch, leader_gone.partition_epoch) == (1, 1)
+
+
+def test_fencing_a_fenced_broker_writes_nothing() -> None:
+    assert not brokers.fence(cluster(fenced=(2,)), nodes(2)).records
+
+
+@pytest.mark.parametrize("fenced", [(), (1,)])
+def test_an_unregistered_broker_stays_a_replica(fenced: tuple[int, ...]) -> None:
+    """But neither leads nor is in any ISR. Kafka's testUnregisterBroker and testUnregister."""
+    view = cluster(fenced=fenced)
+    view = with_topic(view, ((1, 2, 3), (1, 2, 3), 1), ((1, 2), (1,), 1), ((2, 1), (2, 1), 2))
+    decision = brokers.unregister(view, NodeId(1))
+    assert decision.divisible, "the broker may have very many topics"
+    gone = replayed(view, decision.records)
+    assert sorted(gone.image.brokers) == [2, 3]
+    assert [standing(gone, number) for number in range(3)] == [
+        ((2, 3), 2),
+        ((), NO_NODE),
+        ((2,), 2),
+    ]
+    assert partition(gone, 1).elr == (1,)
+    assert [partition(gone, number).replicas for number in range(3)] == [(1, 2, 3), (1, 2), (2, 1)]
+
+
+def test_an_unregistered_broker_can_register_again_and_lead_partitions_that_only_it_has() -> None:
+    view = with_topic(cluster(), ((1, 2), (1,), 1))
+    view = replayed(view, brokers.unregister(view, NodeId(1)).records)
+    with pytest.raises(ApiError) as raised:
+        brokers.unregister(view, NodeId(1))
+    assert raised.value.code is ErrorCode.BROKER_ID_NOT_REGISTERED
+    view = replayed(view, register(view, asked(broker=1, directory=91), alive=True).records)
+    back = view.image.brokers[NodeId(1)]
+    view = replayed(view, brokers.unfence(view, back).records)
+    assert standing(view) == ((1,), 1)
+
+
+def test_a_broker_that_was_unregistered_is_not_eligible_when_it_registers_again() -> None:
+    """Its last epoch was forgotten, so it might have come with an old copy of its disk."""
+    view = with_topic(cluster(), ((1, 2), (1,), 1))
+    view = replayed(view, brokers.unregister(view, NodeId(1)).records)
+    view = replayed(view, register(view, asked(broker=1, directory=91), alive=False).records)
+    assert partition(view, 0).elr == ()
+
+
+def test_an_unfenced_broker_leads_partitions_without_leader() -> None:
+    view = with_topic(cluster(), ((1, 2), (1,), 1), ((2, 1), (2, 1), 2))
+    view = replayed(view, brokers.fence(view, nodes(1)).records)
+    assert standing(view, 0) == ((), NO_NODE)
+    view = replayed(view, brokers.unfence(view, view.image.brokers[NodeId(1)]).records)
+    assert standing(view, 0) == (nodes(1), 1)
+    assert standing(view, 1) == (nodes(2), 2)
+    assert view.image.brokers[NodeId(1)].active
+
+
+def test_a_controlled_shutdown_moves_leaders_and_keeps_the_last_replica_eligible() -> None:
+    view = with_topic(cluster(), ((1, 2), (1, 2), 1), ((1, 3), (1,), 1))
+    view = replayed(view, brokers.begin_shutdown(view, view.image.brokers[NodeId(1)]).records)
+    assert standing(view, 0) == (nodes(2), 2)
+    assert standing(view, 1) == ((), NO_NODE)
+    assert partition(view, 1).elr == nodes(1)
+    assert not view.leads(NodeId(1))
+    assert not view.image.brokers[NodeId(1)].active
+
+
+def test_a_broker_gets_new_replicas_again_once_it_has_stopped() -> None:
+    """Otherwise, no topic with three replicas could be created during a rolling restart."""
+    one, view = NodeId(1), cluster()
+    view = replayed(view, brokers.begin_shutdown(view, view.image.brokers[one]).records)
+    assert one not in [broker.broker_id for broker in usable_brokers(view)]
+    view = replayed(view, brokers.fence(view, (one,)).records)
+    assert [broker.broker_id for broker in usable_brokers(view) if broker.fenced] == [one]
+
+
+def test_a_stopping_broker_is_not_unfenced_again() -> None:
+    """A late heartbeat may arrive from before the shutdown. The broker would lead partitions, and
+    then stop."""
+    one = NodeId(1)
+    view = with_topic(cluster(), ((1, 3), (1,), 1))
+    view = replayed(view, brokers.begin_shutdown(view, view.image.brokers[one]).records)
+    view = replayed(view, brokers.fence(view, (one,)).records)
+    assert not brokers.unfence(view, view.image.brokers[one]).records
+    assert standing(view) == ((), NO_NODE)
+    again = register(view, asked(broker=1, directory=91), alive=True)
+    view = replayed(view, again.records)
+    view = replayed(view, brokers.unfence(view, view.image.brokers[one]).records)
+    assert standing(view) == (nodes(1), 1), "the broker's next process must lead"
+
+
+@pytest.mark.parametrize(
+    ("previous", "eligible"),
+    [
+        (0, nodes(2)),  # The broker epoch that the controllers know.
+        (-1, ()),  # An earlier epoch: records that were committed since then are missing.
+        (None, nodes(2)),  # Unknown, because the log directory is of an earlier version.
+    ],
+)
+def test_a_broker_with_an_old_copy_of_its_disk_is_not_eligible(
+    previous: int | None, eligible: tuple[NodeId, ...]
+) -> None:
+    view = with_topic(cluster(), ((2, 1), (2, 1), 2))
+    config = ConfigRecord(ResourceType.TOPIC, "orders", "min.insync.replicas", "2")
+    view = replayed(view, [config])
+    epoch = NO_BROKER_EPOCH
+    if previous is not None:
+        epoch = Offset(view.image.brokers[TWO].broker_epoch + previous)
+    for _ in range(2):  # The second time, it is eligible and not in sync.
+        decision = register(view, replace(asked(), previous_broker_epoch=epoch), alive=False)
+        after = replayed(view, decision.records)
+        assert (partition(after).isr, partition(after).elr) == (nodes(1), eligible)
+        view = replayed(view, brokers.fence(view, (TWO,)).records)

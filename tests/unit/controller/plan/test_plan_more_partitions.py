@@ -1,0 +1,66 @@
+"""CreatePartitions: each error code, and that existing partitions do not change."""
+
+from random import Random
+
+import pytest
+
+from controller.plan.more_partitions import OFFSETS_TOPIC, GrowResult, MorePartitions, grow
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import NodeId
+from tests.unit.controller.plan.views import TOPIC, cluster, nodes, replayed, with_topic
+
+DRAW = Random(0).randrange
+PARTITIONS = [((1, 2), (1, 2), 1), ((2, 3), (2, 3), 2)]
+
+
+def test_new_partitions_are_added_after_the_existing_ones() -> None:
+    view = with_topic(cluster(), *PARTITIONS)
+    before = view.image.topics.by_id[TOPIC]
+    more = len(before.partitions) + 3
+    asked = MorePartitions(name=before.name, num_partitions=more)
+    assert grow(view, (asked,), DRAW, validate_only=True).records == ()
+    decision = grow(view, (asked,), DRAW)
+    assert decision.results == (GrowResult(name=before.name),)
+    after = replayed(view, decision.records).image.topics.by_id[TOPIC]
+    assert after.partitions[: len(before.partitions)] == before.partitions
+    assert [partition.partition for partition in after.partitions] == list(range(more))
+    factor = len(before.partitions[0].replicas)
+    assert {len(partition.replicas) for partition in after.partitions} == {factor}
+
+
+@pytest.mark.parametrize(
+    ("name", "more", "assignments", "code"),
+    [
+        ("nope", 1, (), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
+        (None, 0, (), ErrorCode.INVALID_PARTITIONS),
+        (None, -1, (), ErrorCode.INVALID_PARTITIONS),
+        (None, 20_000, (), ErrorCode.POLICY_VIOLATION),
+        (None, 2, (nodes(1, 2),), ErrorCode.INVALID_REPLICA_ASSIGNMENT),
+        (None, 1, (nodes(1, 9),), ErrorCode.INVALID_REPLICA_ASSIGNMENT),
+    ],
+)
+def test_invalid_requests_are_refused(
+    name: str | None, more: int, assignments: tuple[tuple[NodeId, ...], ...], code: ErrorCode
+) -> None:
+    view = with_topic(cluster(), *PARTITIONS)
+    topic = view.image.topics.by_id[TOPIC]
+    asked = MorePartitions(
+        name=name or topic.name,
+        num_partitions=len(topic.partitions) + more,
+        assignments=assignments,
+    )
+    decision = grow(view, (asked,), DRAW)
+    assert ([result.error for result in decision.results], decision.records) == ([code], ())
+    assert decision.results[0].message
+
+
+def test_repeated_topics_and_the_topic_for_offsets_are_refused() -> None:
+    view = with_topic(cluster(), *PARTITIONS)
+    topic = view.image.topics.by_id[TOPIC]
+    twice = MorePartitions(name=topic.name, num_partitions=99)
+    codes = [result.error for result in grow(view, (twice, twice), DRAW).results]
+    assert codes == [ErrorCode.INVALID_REQUEST] * 2
+    offsets = with_topic(cluster(), *PARTITIONS, name=OFFSETS_TOPIC)
+    asked = MorePartitions(name=OFFSETS_TOPIC, num_partitions=99)
+    (result,) = grow(offsets, (asked,), DRAW).results
+    assert result.error is ErrorCode.INVALID_PARTITIONS

@@ -1,0 +1,152 @@
+"""Random changes of the voters, with crashes and network partitions."""
+
+from itertools import combinations, pairwise
+from uuid import UUID
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from controller.raft.effects import AcceptChange
+from controller.raft.voters import (
+    AddVoter,
+    RemoveVoter,
+    ReplicaKey,
+    Voter,
+    VoterSet,
+    share_majority,
+)
+from klamm.common.ids import DirectoryId, NodeId
+from klamm.common.metadata.records import Endpoint
+from tests.unit.controller.raft.world import RaftWorld
+
+SEEDS = 10
+ROUNDS = 25
+
+
+def disk(number: int) -> DirectoryId:
+    return DirectoryId(UUID(int=number))
+
+
+def member(node: int, directory: int | None = None) -> Voter:
+    return Voter(
+        node_id=NodeId(node),
+        directory_id=disk(node if directory is None else directory),
+        endpoint=Endpoint(name="CONTROLLER", host="here", port=node),
+    )
+
+
+def random_event(world: RaftWorld) -> None:
+    """Change a voter, or cause a fault."""
+    node = NodeId(world.rng.choice(list(world.disks)))
+    match world.rng.choice(["add", "add", "remove", "remove", "crash", "cut", "heal", "propose"]):
+        case "add":
+            world.change(AddVoter(voter=member(node), readmit=True))
+        case "remove":
+            world.change(RemoveVoter(key=ReplicaKey(node_id=node)))
+        case "crash" if node in world.states:
+            world.crash(node)
+        case "cut":
+            other = NodeId(world.rng.choice(list(world.disks)))
+            world.cut |= {(node, other), (other, node)}
+        case "heal":
+            world.cut.clear()
+        case _:
+            world.propose(world.rng.random())
+
+
+def check(world: RaftWorld) -> None:
+    for node, state in world.states.items():
+        replayed = tuple(voter for batch in world.disks[node].batches for voter in batch.voters)
+        assert state.voter_history[1:] == replayed, f"{node}: its voters are not those in its log"
+        sets = [voters for _, voters in state.voter_history]
+        for one, two in pairwise(sets):
+            assert share_majority(one, two), f"{node}: {one.ids} and {two.ids} share no majority"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", range(0, SEEDS, 10))
+def test_the_voters_are_those_in_the_log_after_any_changes(first: int) -> None:
+    """Commits continue when the faults end, whoever the voters are."""
+    changed = 0
+    for seed in range(first, first + 10):
+        world = RaftWorld(seed, 3, spares=2)
+        for _ in range(ROUNDS):
+            world.run(world.now_ms + world.rng.choice((5, 50, 400, 1_500)))
+            random_event(world)
+            check(world)
+            for node in world.disks:
+                if node not in world.states and world.rng.random() < 0.7:
+                    world.start(node)
+        world.cut.clear()
+        for node in world.disks:
+            if node not in world.states:
+                world.start(node)
+        world.run(world.now_ms + 5_000)
+        check(world)
+        committed = len(world.committed)
+        assert world.propose("after peace"), f"seed {seed}: nobody leads"
+        world.run(world.now_ms + 500)
+        assert len(world.committed) > committed, f"seed {seed}: nothing is committed"
+        leader = world.leader()
+        assert leader is not None
+        changed += len(world.states[leader].voter_history) - 2
+    assert changed >= 10, "too few changes were made"
+
+
+@given(st.sets(st.integers(0, 9), min_size=1, max_size=9), st.integers(0, 9))
+def test_sets_that_differ_by_one_voter_have_overlapping_majorities(
+    nodes: set[int], other: int
+) -> None:
+    one = VoterSet(tuple(map(member, sorted(nodes))))
+    if other in nodes:
+        if len(nodes) > 1:
+            assert share_majority(one, one.without_voter(NodeId(other)))
+    else:
+        assert share_majority(one, one.with_voter(member(other)))
+
+
+@given(
+    st.dictionaries(st.integers(0, 5), st.integers(0, 1), min_size=1),
+    st.dictionaries(st.integers(0, 5), st.integers(0, 1), min_size=1),
+)
+def test_overlapping_majorities_are_recognised(one: dict[int, int], two: dict[int, int]) -> None:
+    """Compared with all pairs of majorities of small sets."""
+
+    def majorities(nodes: dict[int, int]) -> list[set[tuple[int, int]]]:
+        return [
+            set(combination) for combination in combinations(nodes.items(), len(nodes) // 2 + 1)
+        ]
+
+    def voters(nodes: dict[int, int]) -> VoterSet:
+        return VoterSet(tuple(member(node, nodes[node]) for node in sorted(nodes)))
+
+    by_hand = all(a & b for a in majorities(one) for b in majorities(two))
+    assert share_majority(voters(one), voters(two)) is by_hand
+
+
+def test_replacing_a_disk_in_one_step_would_leave_disjoint_majorities() -> None:
+    """Therefore a disk is replaced by a removal and an addition."""
+    old = VoterSet(tuple(map(member, (1, 2, 3))))
+    new = VoterSet((member(1), member(2), member(3, 33)))
+    assert not share_majority(old, new)
+    assert share_majority(old, old.without_voter(NodeId(3)))
+    assert share_majority(old.without_voter(NodeId(3)), new)
+
+
+def test_one_voter_becomes_five_and_one_again() -> None:
+    world = RaftWorld(1, 1, spares=4)
+    world.run(300)
+    for node in (2, 3, 4, 5):
+        assert isinstance(world.change(AddVoter(voter=member(node))), AcceptChange)
+        world.propose(node)
+        world.run(world.now_ms + 100)
+    for node in (1, 2, 3, 4):
+        told = world.change(RemoveVoter(key=ReplicaKey(node_id=NodeId(node))))
+        assert isinstance(told, AcceptChange), told
+        world.run(world.now_ms + 1_000)
+        assert world.propose(node)
+    leader = world.leader()
+    assert leader == 5
+    assert world.states[leader].voters.ids == (5,)
+    check(world)

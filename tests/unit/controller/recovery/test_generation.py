@@ -1,0 +1,286 @@
+"""The log of one survivor begins a new generation, completely or not at all."""
+
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+from uuid import UUID
+
+import pytest
+
+from controller.quorum.control_records import snapshot_pieces
+from controller.quorum.disk.bounds import QUORUM_BOUNDS, read_bounds
+from controller.quorum.disk.known_voters import no_peers, peers_of
+from controller.quorum.disk.startup_recovery import METADATA_LOG
+from controller.quorum.disk.store import LogStore
+from controller.raft.effects import AppendRecords, AppendVoters, SaveQuorumState
+from controller.raft.voters import ReplicaKey, Voter, VoterSet
+from controller.recovery.compare import EPOCH_JUMP, common_end, compare
+from controller.recovery.epoch_bump import OFFSET_JUMP
+from controller.recovery.generation import begin_generation
+from controller.recovery.inspection import Survivor, inspect, records_from
+from klamm.common.clock import SystemClock
+from klamm.common.directory import META_PROPERTIES, MetaProperties
+from klamm.common.errors import StartError
+from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.checkpoint import write_atomically
+from klamm.common.log.files import Files
+from klamm.common.log.log import LogConfig
+from klamm.common.log.records import NewRecord
+from klamm.common.log.snapshot import format_name
+from klamm.common.metadata.codec import to_proto
+from klamm.common.metadata.image import EMPTY
+from klamm.common.metadata.records import NoOpRecord
+from tests.sim.disk import PowerCutError, SimFiles
+from tests.unit.controller.quorum.flushes import flushed
+
+CLUSTER = "a-cluster"
+NOTHING = to_proto(NoOpRecord()).SerializeToString()
+ROOT = Path("/")
+VOTERS = VoterSet(
+    tuple(
+        Voter(node_id=NodeId(node_id), directory_id=DirectoryId(UUID(int=node_id)))
+        for node_id in (1, 2, 3)
+    )
+)
+
+
+def path(node: int, root: Path = ROOT) -> Path:
+    return root / f"node-{node}"
+
+
+async def node(
+    files: Files,
+    id_: int,
+    epochs: tuple[tuple[int, int], ...],
+    cluster: str = CLUSTER,
+    root: Path = ROOT,
+    snapshot: OffsetAndEpoch | None = None,
+) -> Survivor:
+    """A directory whose log begins with Voters or a snapshot, and has this many records of each
+    epoch."""
+    where = path(id_, root)
+    meta = MetaProperties(
+        cluster_id=cluster, node_id=NodeId(id_), directory_id=DirectoryId(UUID(int=id_))
+    )
+    files.make_directory(where)
+    write_atomically(files, where / META_PROPERTIES, meta.encode())
+    if snapshot is not None:
+        await _install(files, where, snapshot)
+    peers = peers_of(NodeId(id_), configured=True)
+    store = LogStore.open(files, where, SystemClock(), LogConfig(), has_peers=peers)
+    first = Epoch(epochs[0][0])
+    await store.save(SaveQuorumState(epoch=first, voted_for=None, leader=NO_NODE))
+    end = Offset(0 if snapshot is None else snapshot.offset)
+    if snapshot is None:
+        store.append_control(AppendVoters(base_offset=end, epoch=first, voters=VOTERS))
+        end = Offset(1)
+    for epoch, count in epochs:
+        saved = SaveQuorumState(epoch=Epoch(epoch), voted_for=None, leader=NO_NODE)
+        await store.save(saved)
+        for _ in range(count):
+            records = (NewRecord(value=NOTHING),)
+            effect = AppendRecords(base_offset=end, epoch=Epoch(epoch), records=records)
+            store.append_records(effect)
+            end = Offset(end + 1)
+    await flushed(store)
+    store.close()
+    return inspect(files, where)
+
+
+async def _install(files: Files, where: Path, end: OffsetAndEpoch) -> None:
+    """A snapshot without a log. The next start begins a log at its end."""
+    store = LogStore.open(files, where, SystemClock(), LogConfig(), has_peers=no_peers)
+    await store.save(SaveQuorumState(epoch=end.epoch, voted_for=None, leader=NO_NODE))
+    part = store.snapshots.create(end)
+    image = replace(EMPTY, provenance=end)
+    for data, _ in snapshot_pieces(image, VOTERS, last_timestamp_ms=0, timestamp_ms=0):
+        part.append(data)
+    part.finish()
+    store.close()
+
+
+async def test_the_best_log_is_chosen_and_the_divergence_of_others_is_shown() -> None:
+    files = SimFiles()
+    one = await node(files, 1, ((1, 3), (2, 9)))
+    two = await node(files, 2, ((1, 4), (3, 1)))
+    compared = compare((one, two), None)
+    assert compared.chosen is two, "a later epoch must count more than a longer log"
+    assert (one.end_offset, two.end_offset) == (13, 6)
+    assert common_end(two, one) == 4
+    assert compared.common_ends == {1: 4}
+    assert len(records_from(files, one, Offset(4), 100)) == 9
+    assert compared.new_epoch == 3 + EPOCH_JUMP
+    assert compared.has_majority, "with two of three voters, no recovery is needed"
+
+
+async def test_directories_of_different_clusters_are_refused() -> None:
+    files = SimFiles()
+    one = await node(files, 1, ((1, 3),))
+    two = await node(files, 2, ((2, 3),))
+    other = await node(files, 3, ((2, 3),), cluster="another")
+    with pytest.raises(StartError, match="belong to different clusters: a-cluster, another"):
+        compare((one, other), None)
+    with pytest.raises(StartError, match="Two directories belong to one node"):
+        compare((one, one), None)
+    with pytest.raises(
+        StartError, match=r"node 1 ends at offset 4 in epoch 1, and the log of node 2 at 4 in"
+    ):
+        compare((one, two), 1)
+    with pytest.raises(StartError, match="None of the directories belongs to node 7"):
+        compare((one, two), 7)
+
+
+SNAPSHOT = OffsetAndEpoch(epoch=Epoch(1), offset=Offset(40))
+
+
+async def test_a_log_that_begins_at_a_snapshot_can_be_chosen() -> None:
+    files = SimFiles()
+    one = await node(files, 1, ((1, 39), (2, 3)))
+    two = await node(files, 2, ((2, 5),), snapshot=SNAPSHOT)
+    older = await node(files, 3, ((1, 20),))
+    assert (two.start, two.end_offset, two.voters) == (40, 45, VOTERS)
+    compared = compare((one, two, older), None)
+    assert compared.chosen is two
+    assert compared.common_ends == {1: 43, 3: 21}
+    assert compare((older, replace(one, path=one.path)), None).common_ends == {3: 21}
+    alone = compare((two,), None)
+    assert not alone.has_majority
+    await begin_generation(files, alone, SystemClock(), "somebody")
+    store = LogStore.open(files, path(2), SystemClock(), LogConfig(), has_peers=no_peers)
+    loaded = store.load()
+    store.close()
+    end = OffsetAndEpoch(epoch=Epoch(2), offset=Offset(45 + OFFSET_JUMP))
+    assert (loaded.log.start_offset, loaded.log.end_offset) == (end.offset, end.offset)
+    assert loaded.voters[-1][1] == alone.new_voters
+    assert [snapshot.snapshot_id for snapshot in loaded.snapshots] == [end]
+
+
+async def test_a_snapshot_without_a_log_counts_as_one_that_ends_there() -> None:
+    files = SimFiles()
+    one = await node(files, 1, ((1, 30),))
+    two = await node(files, 2, ((1, 0),), snapshot=SNAPSHOT)
+    assert (two.start, two.end_offset, two.last_epoch) == (40, 40, 1)
+    compared = compare((one, two), None)
+    assert compared.chosen is two
+    assert compared.common_ends == {1: 31}
+
+
+async def test_damaged_records_are_reported_and_do_not_count() -> None:
+    files = SimFiles()
+    before = await node(files, 1, ((1, 5),))
+    batch = before.batches[3]
+    file = files.open(batch.segment)
+    data = bytearray(file.read_at(0, file.size))
+    data[batch.position + batch.size_bytes - 1] ^= 1
+    file.truncate(0)
+    file.append(bytes(data))
+    file.close()
+    after = inspect(files, path(1))
+    assert after.end_offset == 3
+    assert not after.can_vote
+    assert not after.intact
+    assert any(f"byte {batch.position}" in notice for notice in after.notices)
+    compared = compare((after,), None)
+    with pytest.raises(StartError):
+        await begin_generation(files, compared, SystemClock(), "somebody")
+
+
+@pytest.mark.parametrize("at", ["length", "body"])
+@pytest.mark.parametrize("which", [2, -1])
+async def test_an_incomplete_end_is_recognised_as_at_a_start(which: int, at: str) -> None:
+    """Otherwise, a log could be chosen with which no node can start."""
+    files = SimFiles()
+    before = await node(files, 1, ((1, 5),))
+    batch = before.batches[which]
+    file = files.open(batch.segment)
+    data = bytearray(file.read_at(0, file.size))
+    file.close()
+    data[batch.position + (9 if at == "length" else batch.size_bytes - 1)] ^= 0x40
+    files.replace_content(batch.segment, bytes(data))
+    bounds = read_bounds(files, path(1))
+    assert bounds is not None
+    lower = replace(bounds, end_offset=Offset(5)).encode()  # The last record was incomplete.
+    write_atomically(files, path(1) / QUORUM_BOUNDS, lower)
+    after = inspect(files, path(1))
+    assert after.end_offset == batch.base_offset
+    assert after.intact is after.can_vote is (which == -1)
+    said = "torn tail" if which == -1 else "ignored everything after damage"
+    assert any(said in notice for notice in after.notices)
+    if which == -1:
+        await begin_generation(files, compare((after,), None), SystemClock(), "somebody")
+        return
+    with pytest.raises(StartError):
+        await begin_generation(files, compare((after,), None), SystemClock(), "somebody")
+
+
+async def test_a_log_shorter_than_its_bounds_counts_as_damaged() -> None:
+    files = SimFiles()
+    before = await node(files, 1, ((1, 5),))
+    last = before.batches[-1]
+    file = files.open(last.segment)
+    file.truncate(last.position)
+    file.close()
+    after = inspect(files, path(1))
+    assert not after.intact
+    assert any("ends at 5, and was durable up to 6" in notice for notice in after.notices)
+
+
+async def test_an_undamaged_log_is_chosen_before_a_longer_damaged_one() -> None:
+    """No node can start with the damaged one."""
+    files = SimFiles()
+    short = await node(files, 1, ((1, 5),))
+    await node(files, 2, ((2, 5),), snapshot=SNAPSHOT)
+    snapshot = path(2) / METADATA_LOG / format_name(SNAPSHOT)
+    files.replace_content(snapshot, bytes(100))
+    damaged = inspect(files, path(2))
+    assert (damaged.start, damaged.end_offset) == (40, 45)
+    assert any(
+        "there is no intact snapshot of the state before that" in notice
+        for notice in damaged.notices
+    )
+    assert compare((short, damaged), None).chosen is short
+    with pytest.raises(StartError, match="log of node 2 is damaged; node 1's is intact"):
+        compare((short, damaged), 2)
+    compared = compare((damaged,), None)
+    assert compared.chosen is damaged
+    with pytest.raises(StartError):
+        await begin_generation(files, compared, SystemClock(), "somebody")
+    assert files.exists(snapshot), "the snapshot must not be moved, because no other voter has it"
+    assert not inspect(files, path(2)).intact
+
+
+async def test_a_crash_leaves_the_old_or_the_new_generation() -> None:
+    operation, olds, news = 0, 0, 0
+    while True:
+        files = SimFiles()
+        compared = compare((await node(files, 3, ((1, 4), (2, 2))),), None)
+        assert not compared.has_majority
+        files.crash_at_operation = files.operations + operation
+        try:
+            await begin_generation(files, compared, SystemClock(), "somebody")
+            ended = True
+        except PowerCutError:
+            ended = False
+        files.crash(Random(operation))
+        store = LogStore.open(files, path(3), SystemClock(), LogConfig(), has_peers=no_peers)
+        loaded = store.load()
+        store.close()
+        if loaded.log.end_offset == 7:
+            assert loaded.voters[-1][1] == VOTERS
+            olds += 1
+        else:
+            assert loaded.log.start_offset == loaded.log.end_offset == 7 + OFFSET_JUMP
+            assert loaded.voters[-1][1] == compared.new_voters
+            assert loaded.saved.epoch == compared.new_epoch == 2 + EPOCH_JUMP
+            news += 1
+        if ended:
+            break
+        operation += 1
+    assert olds > 3
+    assert news > 0
+    assert compared.new_voters.ids == (3,)
+    gone = {replica.node_id: replica for replica in compared.new_voters.removed}
+    assert gone[NodeId(1)] == ReplicaKey(
+        node_id=NodeId(1), directory_id=VOTERS.voters[0].directory_id
+    )
+    assert set(gone) == {1, 2}

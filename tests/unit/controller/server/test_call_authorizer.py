@@ -1,0 +1,221 @@
+"""Who may call which method of a controller, and which user is recorded as the author of a
+change."""
+
+from typing import Any, cast
+from uuid import UUID
+
+import pytest
+
+from controller.server.call_authorizer import METHODS, CallAuthorizer
+from klamm.common.config.security import AuthorizerConfig
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Offset, TopicId, format_uuid
+from klamm.common.metadata.access import (
+    AccessControlEntry,
+    AclOperation,
+    AclResourceType,
+    PatternType,
+    Permission,
+)
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import TopicRecord
+from klamm.common.persistent_map import Map
+from klamm.common.security.acls import Authorizer
+from klamm.common.security.principals import PrincipalRules
+from klamm.common.security.tokens import Token, TokenError, TokenVerifier
+from klamm.local_cluster.processes.certificate_authority import Authority
+from klamm.v1 import admin_pb2, controller_pb2, metadata_pb2, quorum_pb2
+from tests.clock import FakeClock
+
+AUTHORITY = Authority.new("tests")
+ADMIN, ALICE, NODE = (
+    AUTHORITY.issue(f"CN={name}").certificate for name in ("admin", "alice", "broker-1")
+)
+ORDERS = TopicId(UUID(int=1))
+CLOCK = FakeClock()
+
+
+class Context:
+    """The context of a call with this client certificate."""
+
+    def __init__(self, certificate: bytes | None, *metadata: tuple[str, str]) -> None:
+        self._shown = {} if certificate is None else {"x509_pem_cert": [certificate]}
+        self._metadata = metadata
+
+    def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
+        return self._metadata
+
+    def auth_context(self) -> dict[str, list[bytes]]:
+        return self._shown
+
+    def peer(self) -> str:
+        return "ipv6:%5B::1%5D:4711"
+
+
+def allow(
+    user: str, operation: AclOperation, name: str, kind: AclResourceType = AclResourceType.TOPIC
+) -> AccessControlEntry:
+    return AccessControlEntry(
+        resource_type=kind,
+        resource_name=name,
+        pattern_type=PatternType.LITERAL,
+        principal=f"User:CN={user}",
+        host="::1",
+        operation=operation,
+        permission=Permission.ALLOW,
+    )
+
+
+ACLS = [
+    allow("alice", AclOperation.CREATE, "orders"),
+    allow("alice", AclOperation.DELETE, "orders"),
+    allow("alice", AclOperation.DESCRIBE, "*"),
+    allow("alice", AclOperation.DESCRIBE, "secret")._replace(permission=Permission.DENY),
+    allow("broker-1", AclOperation.CLUSTER_ACTION, "kafka-cluster", AclResourceType.CLUSTER),
+]
+
+
+def authorizer(*, authorizes: bool = True, tokens: TokenVerifier | None = None) -> CallAuthorizer:
+    delta = MetadataDelta(MetadataImage())
+    delta.replay(TopicRecord(name="orders", topic_id=ORDERS), Offset(1))
+    image = delta.apply(MetadataImage().provenance)
+    config = AuthorizerConfig(super_users=frozenset({"User:CN=admin"}), allows_without_acls=False)
+    authorizer = Authorizer(config, lambda: Map(dict.fromkeys(ACLS)))
+    rules = PrincipalRules("DEFAULT")
+    return CallAuthorizer(rules, tokens, authorizer if authorizes else None, lambda: image, CLOCK)
+
+
+async def verdict(who: bytes | None, method: str, request: Any) -> str:
+    """Why the call is refused; empty if it is allowed."""
+    # The authorizer may change the request.
+    fresh = type(request).FromString(request.SerializeToString())
+    try:
+        await authorizer().check(f"/klamm.v1.{method}", cast("Any", Context(who)), fresh)
+    except ApiError as error:
+        return error.message
+    return ""
+
+
+def test_all_methods_have_required_rights() -> None:
+    files = (admin_pb2, controller_pb2, metadata_pb2, quorum_pb2)
+    services = [service for file in files for service in file.DESCRIPTOR.services_by_name.values()]
+    there_are = {
+        f"{service.name}/{method.name}" for service in services for method in service.methods
+    }
+    assert there_are == set(METHODS)
+
+
+def topics(*names: str) -> admin_pb2.CreateTopicsRequest:
+    return admin_pb2.CreateTopicsRequest(topics=[admin_pb2.NewTopic(name=name) for name in names])
+
+
+VOTE = quorum_pb2.VoteRequest()
+BROKER = controller_pb2.RegisterBrokerRequest()
+GONE = admin_pb2.DeleteTopicsRequest(topics=[admin_pb2.TopicReference(topic_id=ORDERS.bytes)])
+
+
+@pytest.mark.parametrize(
+    ("who", "method", "request_", "said"),
+    [
+        (NODE, "QuorumService/Vote", VOTE, ""),
+        (ADMIN, "QuorumService/Vote", VOTE, ""),
+        (ALICE, "QuorumService/Vote", VOTE, "User:CN=alice may not CLUSTER_ACTION the cluster"),
+        (None, "QuorumService/Vote", VOTE, "User:ANONYMOUS may not"),
+        (ALICE, "AdminService/CreateTopics", topics("orders"), ""),
+        (
+            ALICE,
+            "AdminService/CreateTopics",
+            topics("orders", "payments"),
+            "may not CREATE the topic payments: no ACL allows it to ::1",
+        ),
+        (ALICE, "AdminService/DeleteTopics", GONE, ""),
+        (
+            NODE,
+            "AdminService/DeleteTopics",
+            GONE,
+            f"may not DELETE the topic {format_uuid(ORDERS)}:",
+        ),
+        (
+            ALICE,
+            "MetadataService/DescribeTopics",
+            metadata_pb2.DescribeTopicsRequest(names=["orders"]),
+            "may not DESCRIBE_CONFIGS the topic orders",
+        ),
+        (NODE, "MetadataService/DescribeTopics", metadata_pb2.DescribeTopicsRequest(), ""),
+        (ALICE, "MetadataService/ListTopics", metadata_pb2.ListTopicsRequest(), "topic *"),
+        (NODE, "MetadataService/ListTopics", metadata_pb2.ListTopicsRequest(), ""),
+        (NODE, "MetadataService/DescribeCluster", metadata_pb2.DescribeClusterRequest(), ""),
+        (ALICE, "MetadataService/Backup", metadata_pb2.BackupRequest(), "may not"),
+        (None, "MetadataService/FindController", metadata_pb2.FindControllerRequest(), ""),
+    ],
+)
+async def test_which_calls_are_allowed(
+    who: bytes | None, method: str, request_: Any, said: str
+) -> None:
+    answer = await verdict(who, method, request_)
+    assert said in answer
+    assert bool(said) == bool(answer)
+
+
+@pytest.mark.parametrize(
+    ("who", "authorizes", "claimed", "written"),
+    [
+        (NODE, True, "User:bob", "User:bob"),
+        (ADMIN, True, "", "User:CN=admin"),
+        (ALICE, True, "User:bob", "User:CN=alice"),
+        (ALICE, False, "", "User:CN=alice"),
+        (None, False, "User:bob", "User:ANONYMOUS"),
+        (None, False, "", "User:ANONYMOUS"),
+    ],
+)
+async def test_only_nodes_can_name_another_user(
+    who: bytes | None, authorizes: bool, claimed: str, written: str
+) -> None:
+    request = topics("orders")
+    request.principal = claimed
+    method = "/klamm.v1.AdminService/CreateTopics"
+    await authorizer(authorizes=authorizes).check(method, cast("Any", Context(who)), request)
+    assert request.principal == written
+
+
+async def test_without_an_authorizer_brokers_can_name_another_user() -> None:
+    """But only on the connection over which they have registered."""
+    open_to_all, broker = authorizer(authorizes=False), cast("Any", Context(None))
+    await open_to_all.check("/klamm.v1.ControllerService/RegisterBroker", broker, BROKER)
+    request = topics("orders")
+    request.principal = "User:bob"
+    await open_to_all.check("/klamm.v1.AdminService/CreateTopics", broker, request)
+    assert request.principal == "User:bob"
+
+
+class Tokens:
+    """Accepts one token."""
+
+    async def verify(self, token: str) -> Token:
+        if token != "of-alice":
+            raise TokenError("Signature verification failed")
+        return Token("CN=alice", CLOCK.wall_ms() + 90_000)
+
+
+@pytest.mark.parametrize("certificate", [None, NODE, ADMIN])
+async def test_the_user_comes_from_the_token_instead_of_the_certificate(
+    certificate: bytes | None,
+) -> None:
+    secured = authorizer(tokens=cast("TokenVerifier", Tokens()))
+    bearer = cast("Any", Context(certificate, ("authorization", "Bearer of-alice")))
+    request = topics("orders")
+    proved_s = await secured.check("/klamm.v1.AdminService/CreateTopics", bearer, request)
+    assert proved_s == 90
+    assert request.principal == "User:CN=alice"
+    with pytest.raises(ApiError, match="User:CN=alice may not CLUSTER_ACTION"):
+        await secured.check("/klamm.v1.QuorumService/Vote", bearer, VOTE)
+
+
+@pytest.mark.parametrize("value", ["Bearer of-somebody", "Basic of-alice", "", "Bearer"])
+async def test_an_invalid_token_is_refused_even_with_a_certificate(value: str) -> None:
+    secured = authorizer(tokens=cast("TokenVerifier", Tokens()))
+    context = cast("Any", Context(ADMIN, ("authorization", value)))
+    with pytest.raises(ApiError, match="is not accepted") as caught:
+        await secured.check("/klamm.v1.QuorumService/Vote", context, VOTE)
+    assert caught.value.code is ErrorCode.SASL_AUTHENTICATION_FAILED

@@ -1,0 +1,379 @@
+"""Queries over real gRPC connections: consistency levels, pages, and the log as a stream of
+events."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import replace
+
+import grpc.aio
+import pytest
+
+from controller.server.metadata_service import NAME, MetadataService
+from klamm.common.clock import SystemClock
+from klamm.common.config.topic import TopicConfig
+from klamm.common.config.topic_keys import TOPIC_KEYS
+from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.records import ResourceType
+from klamm.common.persistent_map import Map
+from klamm.common.rpc.status import BadRequestError, CompactedError, from_call
+from klamm.v1 import metadata_pb2 as pb
+from klamm.v1 import records_pb2
+from klamm.v1.metadata_pb2_grpc import (
+    MetadataServiceStub,
+    add_MetadataServiceServicer_to_server,
+)
+from tests.unit.controller.fake_quorum import FakeQuorum
+from tests.unit.controller.server.fakes import FakeMetadata, an_image, serving
+
+LOCAL = pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL)
+
+
+class ServedMetadata:
+    def __init__(self, channel: grpc.aio.Channel, quorum: FakeQuorum, data: FakeMetadata) -> None:
+        self.quorum = quorum
+        self.data = data
+        self.stub = MetadataServiceStub(channel)
+
+
+@pytest.fixture
+async def world() -> AsyncIterator[ServedMetadata]:
+    quorum, data = FakeQuorum(), FakeMetadata()
+    defaults = TopicConfig.effective({"segment.bytes": "2000000"})
+    service = MetadataService(quorum, data, SystemClock(), defaults)
+    async with serving(
+        NAME, lambda server: add_MetadataServiceServicer_to_server(service, server)
+    ) as channel:
+        yield ServedMetadata(channel, quorum, data)
+
+
+async def refused(call: object) -> KlammError:
+    with pytest.raises(grpc.aio.AioRpcError) as caught:
+        await call  # type: ignore[misc]
+    return from_call(caught.value)
+
+
+async def test_responses_have_the_offset_and_the_responding_controller(
+    world: ServedMetadata,
+) -> None:
+    world.quorum.elect(2)
+    world.data.set_image(an_image(17, topics=("a", "b"), brokers=3))
+    answer = await world.stub.DescribeCluster(pb.DescribeClusterRequest(consistency=LOCAL))
+    header = answer.header
+    assert (header.offset, header.epoch, header.leader_id) == (17, 1, 2)
+    assert (header.responder_id, header.cluster_id) == (1, "abc")
+    assert [controller.active for controller in answer.controllers] == [False, True, False]
+    assert (answer.topic_count, answer.partition_count) == (2, 4)
+    assert (answer.offline_partition_count, answer.under_replicated_partition_count) == (2, 2)
+    assert [broker.state for broker in answer.brokers] == [
+        pb.BROKER_STATE_ACTIVE,
+        pb.BROKER_STATE_FENCED,
+        pb.BROKER_STATE_ACTIVE,
+    ]
+    assert [broker.leader_count for broker in answer.brokers] == [2, 0, 0]
+    assert [broker.replica_count for broker in answer.brokers] == [4, 4, 0]
+
+
+# ── Freshness ─────────────────────────────────────────────────────────────────────────────────────
+
+
+async def test_linearizable_reads_are_the_default_and_wait_for_the_leaders_offset(
+    world: ServedMetadata,
+) -> None:
+    world.quorum.index = Offset(20)
+    world.data.set_image(an_image(17))
+    call = asyncio.ensure_future(world.stub.DescribeCluster(pb.DescribeClusterRequest()))
+    await world.stub.ListBrokers(pb.ListBrokersRequest(consistency=LOCAL))
+    assert not call.done()
+    world.data.set_image(an_image(20))
+    assert (await call).header.offset == 20
+
+
+async def test_linearizable_reads_fail_without_a_leader(world: ServedMetadata) -> None:
+    request = pb.DescribeClusterRequest()
+    assert isinstance(await refused(world.stub.DescribeCluster(request)), UnreachableError)
+
+
+async def test_bounded_reads_wait_for_their_offset_until_the_timeout(world: ServedMetadata) -> None:
+    world.data.set_image(an_image(17))
+    asked = pb.Consistency(level=pb.CONSISTENCY_LEVEL_BOUNDED, min_offset=18, timeout_ms=20)
+    error = await refused(world.stub.ListTopics(pb.ListTopicsRequest(consistency=asked)))
+    assert isinstance(error, UnreachableError)
+    assert "up to offset 17, and not up to 18 within 20 ms" in str(error)
+    asked.min_offset = 17
+    answer = await world.stub.ListTopics(pb.ListTopicsRequest(consistency=asked))
+    assert answer.header.offset == 17
+
+
+async def test_an_offset_after_the_end_is_refused_at_once(world: ServedMetadata) -> None:
+    world.data.set_image(an_image(17))
+    world.quorum.index = Offset(18)
+    asked = pb.Consistency(level=pb.CONSISTENCY_LEVEL_EXACT, offset=19)
+    error = await refused(world.stub.ListTopics(pb.ListTopicsRequest(consistency=asked)))
+    assert isinstance(error, BadRequestError)
+    assert error.violations == {"consistency.offset": "at most 18, is 19"}
+    asked.offset = 17
+    answer = await world.stub.ListTopics(pb.ListTopicsRequest(consistency=asked))
+    assert answer.header.offset == 17
+
+
+@pytest.mark.parametrize(
+    ("consistency", "field"),
+    [
+        (pb.Consistency(level=9), "consistency.level"),  # type: ignore[arg-type]
+        (pb.Consistency(min_offset=-1), "consistency.min_offset"),
+        (pb.Consistency(timeout_ms=60_001), "consistency.timeout_ms"),
+    ],
+)
+async def test_invalid_consistency_settings_are_refused(
+    world: ServedMetadata, consistency: pb.Consistency, field: str
+) -> None:
+    request = pb.DescribeClusterRequest(consistency=consistency)
+    error = await refused(world.stub.DescribeCluster(request))
+    assert isinstance(error, BadRequestError)
+    assert list(error.violations) == [field]
+
+
+# ── Pages ─────────────────────────────────────────────────────────────────────────────────────────
+
+NAMES = ("a", "aa", "ab", "b", "ba", "c")
+
+
+@pytest.mark.parametrize("size", [1, 2, 3, 5, 6, 7])
+@pytest.mark.parametrize("prefix", ["", "a", "ab", "b", "bb", "z"])
+async def test_each_topic_is_on_one_page_in_order(
+    world: ServedMetadata, size: int, prefix: str
+) -> None:
+    world.data.set_image(an_image(1, topics=NAMES))
+    found: list[str] = []
+    token = ""
+    while True:
+        answer = await world.stub.ListTopics(
+            pb.ListTopicsRequest(
+                consistency=LOCAL, page_size=size, page_token=token, name_prefix=prefix
+            )
+        )
+        assert len(answer.topics) <= size
+        found += [topic.name for topic in answer.topics]
+        token = answer.next_page_token
+        if not token:
+            break
+    assert found == [name for name in NAMES if name.startswith(prefix)]
+
+
+@pytest.mark.parametrize("size", [1, 2, 3, 4])
+async def test_brokers_are_listed_page_by_page(world: ServedMetadata, size: int) -> None:
+    world.data.set_image(an_image(1, brokers=3))
+    found: list[int] = []
+    token = ""
+    while True:
+        answer = await world.stub.ListBrokers(
+            pb.ListBrokersRequest(consistency=LOCAL, page_size=size, page_token=token)
+        )
+        found += [broker.broker_id for broker in answer.brokers]
+        token = answer.next_page_token
+        if not token:
+            break
+    assert found == [1, 2, 3]
+
+
+async def test_topics_are_described_by_name(world: ServedMetadata) -> None:
+    world.data.set_image(an_image(1, topics=NAMES))
+    answer = await world.stub.DescribeTopics(
+        pb.DescribeTopicsRequest(consistency=LOCAL, names=["b", "nope", "a", "b"])
+    )
+    assert [topic.name for topic in answer.topics] == ["a", "b"]
+    assert answer.unknown_names == ["nope"]
+    assert [partition.leader_id for partition in answer.topics[0].partitions] == [1, -1]
+
+
+async def test_responses_are_smaller_than_the_limit_of_clients(world: ServedMetadata) -> None:
+    """It is 4 MiB. The next page has the rest."""
+    names = tuple(f"long-{number:03}" for number in range(100))
+    image = an_image(1, topics=names)
+    configs = Map({"follower.replication.throttled.replicas": "x" * 100_000})
+    by_topic = {(ResourceType.TOPIC, name): configs for name in names}
+    world.data.set_image(replace(image, configs=image.configs.update(by_topic)))
+    found, token, pages = list[str](), "", 0
+    while token or not pages:
+        answer = await world.stub.DescribeTopics(
+            pb.DescribeTopicsRequest(consistency=LOCAL, page_token=token)
+        )
+        assert answer.ByteSize() < 4 * 1024 * 1024
+        found += [topic.name for topic in answer.topics]
+        token, pages = answer.next_page_token, pages + 1
+    assert (tuple(found), pages) == (names, 4)
+
+
+async def test_page_sizes_and_names_are_limited(world: ServedMetadata) -> None:
+    for call in (
+        world.stub.ListTopics(pb.ListTopicsRequest(page_token="~~~garbage~~~")),
+        world.stub.DescribeTopics(pb.DescribeTopicsRequest(page_token="a")),
+        world.stub.ListBrokers(pb.ListBrokersRequest(page_token="one")),
+        world.stub.DescribeTopics(pb.DescribeTopicsRequest(names=["a"] * 1_001)),
+        world.stub.FindController(pb.FindControllerRequest(max_wait_ms=60_001)),
+    ):
+        assert isinstance(await refused(call), BadRequestError)
+
+
+# ── FindController ────────────────────────────────────────────────────────────────────────────────
+
+
+async def test_find_controller_waits_for_a_later_leader(world: ServedMetadata) -> None:
+    world.quorum.elect(1)
+    world.quorum.index = Offset(0)
+    call = asyncio.ensure_future(
+        world.stub.FindController(pb.FindControllerRequest(after_epoch=1, max_wait_ms=60_000))
+    )
+    known = await world.stub.FindController(pb.FindControllerRequest(after_epoch=-1))
+    assert known.header.leader_id == 1
+    assert not call.done()
+    world.quorum.elect(3)
+    answer = await call
+    assert answer.header.leader_id == 3
+    assert {controller.grpc for controller in answer.controllers} == {
+        "c1:9093",
+        "c2:9093",
+        "c3:9093",
+    }
+
+
+@pytest.mark.parametrize("leader", [1, 2], ids=["this controller", "another one"])
+async def test_find_controller_names_no_leader_that_a_majority_does_not_confirm(
+    world: ServedMetadata, leader: int
+) -> None:
+    search = pb.FindControllerRequest(after_epoch=-1, max_wait_ms=1_000)
+    world.quorum.elect(leader)
+    assert (await world.stub.FindController(search)).header.leader_id == -1
+    world.quorum.index = Offset(0)
+    assert (await world.stub.FindController(search)).header.leader_id == leader
+
+
+# ── Watch ─────────────────────────────────────────────────────────────────────────────────────────
+
+
+def a_batch(base: int, *names: str, control: bool = False) -> bytes:
+    headers = (("principal", b"User:a"), ("request", b"CreateTopics"), ("request-id", b"7"))
+    values = [
+        records_pb2.MetadataRecord(topic=records_pb2.TopicRecord(name=name)) for name in names
+    ]
+    records = [
+        NewRecord(value=value.SerializeToString(), headers=headers if first == 0 else ())
+        for first, value in enumerate(values)
+    ]
+    if control:
+        change = records_pb2.LeaderChangeRecord(leader_id=2)
+        voters = records_pb2.VotersRecord(voters=[records_pb2.Voter(voter_id=7)])
+        records = [
+            NewRecord(key=b"\0\0\0\2", value=change.SerializeToString()),
+            NewRecord(key=b"\0\0\0\6", value=voters.SerializeToString()),
+        ]
+    return build_batch(
+        records, base_offset=Offset(base), leader_epoch=Epoch(4), timestamp_ms=99, control=control
+    )
+
+
+@pytest.mark.parametrize(
+    ("wanted", "offsets"),
+    [
+        ({"topics": ["b"]}, [3]),
+        ({"kinds": ["leader_change"]}, [0]),
+        ({"kinds": ["voters"]}, [1]),
+        ({"kinds": ["leader_change", "topic"]}, [0, 2, 3]),
+        ({"kinds": ["topic"], "topics": ["a", "c"]}, [2]),
+    ],
+)
+async def test_a_watch_can_be_limited_to_kinds_and_topics(
+    world: ServedMetadata, wanted: dict[str, list[str]], offsets: list[int]
+) -> None:
+    world.quorum.commit(a_batch(0, control=True))
+    world.quorum.commit(a_batch(2, "a", "b"))
+    call = world.stub.Watch(pb.WatchRequest(from_offset=0, progress_interval_ms=10, **wanted))
+    found: list[int] = []
+    while True:
+        answer = await call.read()
+        assert isinstance(answer, pb.WatchResponse)
+        found += [event.offset for event in answer.events]
+        if answer.header.offset == 4 and not answer.events:
+            break
+    assert found == offsets
+    with pytest.raises(grpc.aio.AioRpcError, match="'partitions' is not one of"):
+        await world.stub.Watch(pb.WatchRequest(kinds=["partitions"])).read()
+
+
+async def test_a_watch_sends_each_committed_record_once(world: ServedMetadata) -> None:
+    world.quorum.commit(a_batch(0, control=True))
+    world.quorum.commit(a_batch(2, "a", "b"))
+    call = world.stub.Watch(pb.WatchRequest(from_offset=0))
+    first = await call.read()
+    assert isinstance(first, pb.WatchResponse)
+    assert [event.offset for event in first.events] == [0, 1, 2, 3]
+    assert first.header.offset == 4
+    assert first.events[0].leader_change.leader_id == 2
+    assert [voter.voter_id for voter in first.events[1].voters.voters] == [7]
+    event = first.events[2]
+    assert (event.record.topic.name, event.epoch, event.timestamp_ms) == ("a", 4, 99)
+    assert (event.principal, event.request, event.request_id) == ("User:a", "CreateTopics", "7")
+    assert first.events[3].principal == ""
+    world.quorum.commit(a_batch(4, "c"))
+    second = await call.read()
+    assert isinstance(second, pb.WatchResponse)
+    assert [event.record.topic.name for event in second.events] == ["c"]
+    call.cancel()
+
+
+async def test_a_watch_may_begin_inside_a_batch(world: ServedMetadata) -> None:
+    world.quorum.commit(a_batch(0, "a", "b", "c"))
+    call = world.stub.Watch(pb.WatchRequest(from_offset=1))
+    first = await call.read()
+    assert isinstance(first, pb.WatchResponse)
+    assert [event.record.topic.name for event in first.events] == ["b", "c"]
+    call.cancel()
+
+
+async def test_an_idle_watch_sends_progress(world: ServedMetadata) -> None:
+    world.quorum.commit(a_batch(0, "a"))
+    call = world.stub.Watch(pb.WatchRequest(from_offset=-1, progress_interval_ms=10))
+    for _ in range(2):
+        progress = await call.read()
+        assert isinstance(progress, pb.WatchResponse)
+        assert (list(progress.events), progress.header.offset) == ([], 1)
+    world.quorum.commit(a_batch(1, "b"))
+    names: list[str] = []
+    while not names:
+        answer = await call.read()
+        assert isinstance(answer, pb.WatchResponse)
+        names = [event.record.topic.name for event in answer.events]
+    assert names == ["b"]
+    call.cancel()
+
+
+async def test_a_watch_before_the_log_start_is_refused_with_the_first_offset(
+    world: ServedMetadata,
+) -> None:
+    world.quorum.commit(a_batch(5, "a"))
+    world.quorum.log_start_offset = Offset(5)
+    with pytest.raises(grpc.aio.AioRpcError) as caught:
+        await world.stub.Watch(pb.WatchRequest(from_offset=2)).read()
+    error = from_call(caught.value)
+    assert isinstance(error, CompactedError)
+    assert error.first_offset == 5
+
+
+async def test_effective_configs_have_the_source_of_each_value(world: ServedMetadata) -> None:
+    image, own = an_image(17, topics=("a",)), Map({"retention.ms": "60000"})
+    world.data.set_image(replace(image, configs=Map({(ResourceType.TOPIC, "a"): own})))
+    plain = pb.DescribeTopicsRequest(consistency=LOCAL)
+    assert not (await world.stub.DescribeTopics(plain)).topics[0].effective_configs
+    plain.with_effective_configs = True
+    (topic,) = (await world.stub.DescribeTopics(plain)).topics
+    told = {
+        effective_config.name: (effective_config.value, effective_config.source)
+        for effective_config in topic.effective_configs
+    }
+    assert list(told) == sorted(set(TOPIC_KEYS) - {"internal.segment.bytes"})
+    assert told["retention.ms"] == ("60000", pb.CONFIG_SOURCE_TOPIC)
+    assert told["segment.bytes"] == ("2000000", pb.CONFIG_SOURCE_NODE)
+    assert told["cleanup.policy"] == ("delete", pb.CONFIG_SOURCE_DEFAULT)

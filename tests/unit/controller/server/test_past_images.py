@@ -1,0 +1,92 @@
+"""The metadata as it was at an earlier offset, from the log and from snapshots."""
+
+import asyncio
+from pathlib import Path
+from uuid import UUID
+
+import pytest
+
+from controller.quorum.control_records import snapshot_pieces
+from controller.raft.state import HeldSnapshot
+from controller.server.past_images import PastImages
+from klamm.common.errors import UnreachableError
+from klamm.common.ids import Epoch, Offset, TopicId
+from klamm.common.log.files import SystemFiles
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.snapshot import SnapshotFiles
+from klamm.common.metadata.codec import encode
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.records import Cause, TopicRecord
+from klamm.common.rpc.status import CompactedError
+from tests.unit.controller.fake_quorum import FakeQuorum
+
+
+class TrimmedQuorum(FakeQuorum):
+    snapshot_files = SnapshotFiles(SystemFiles(), Path())
+
+
+CAUSE = Cause(principal="User:alice", request="CreateTopics")
+
+
+def created(base: int, *numbers: int) -> bytes:
+    """A batch that creates these topics."""
+    records = [
+        TopicRecord(topic_id=TopicId(UUID(int=number + 1)), name=f"t{number}") for number in numbers
+    ]
+    return build_batch(
+        encode(tuple(records), CAUSE),
+        base_offset=Offset(base),
+        leader_epoch=Epoch(1),
+        timestamp_ms=1,
+    )
+
+
+def names(image: MetadataImage) -> list[str]:
+    return sorted(image.topics.by_name)
+
+
+async def test_the_log_is_replayed_up_to_the_offset() -> None:
+    quorum = FakeQuorum()
+    quorum.commit(created(0, 0), created(1, 1, 2), created(3, 3))
+    past = PastImages(quorum)
+    seen = {offset: names(await past.at(Offset(offset))) for offset in (3, 0, 1, 2, 4)}
+    assert seen == {
+        0: [],
+        1: ["t0"],
+        2: ["t0"],  # Within a change.
+        3: ["t0", "t1", "t2"],
+        4: ["t0", "t1", "t2", "t3"],
+    }
+
+
+async def test_the_newest_snapshot_before_the_offset_is_used(tmp_path: Path) -> None:
+    quorum = FakeQuorum()
+    quorum.commit(created(0, *range(300)))
+    image = await PastImages(quorum).at(Offset(300))
+    files = SnapshotFiles(SystemFiles(), tmp_path)
+    part = files.create(image.provenance)
+    for piece, _ in snapshot_pieces(image, quorum.voters, last_timestamp_ms=1, timestamp_ms=1):
+        part.append(piece)
+    part.finish()
+
+    after = TrimmedQuorum()
+    after.commit(created(300, 300), created(301, 301))
+    after.log_start_offset = Offset(300)
+    after.snapshots = (HeldSnapshot(snapshot_id=image.provenance, size_bytes=1),)
+    after.snapshot_files = files
+    past = PastImages(after)
+    assert names(await past.at(Offset(300))) == names(image)
+    assert len(names(await past.at(Offset(301)))) == 301
+    with pytest.raises(CompactedError, match="begins at offset 300"):
+        await past.at(Offset(299))
+    files.delete(image.provenance)
+    with pytest.raises(UnreachableError, match="has no footer"):
+        await past.at(Offset(302))
+
+
+async def test_pages_of_one_list_replay_the_log_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    quorum = FakeQuorum()
+    quorum.commit(created(0, 0), created(1, 1))
+    past = PastImages(quorum)
+    first, second = await asyncio.gather(past.at(Offset(1)), past.at(Offset(1)))
+    assert first is second

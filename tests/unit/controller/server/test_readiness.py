@@ -1,0 +1,99 @@
+"""Whether a controller is ready, and which of its services can be used."""
+
+from controller.server.readiness import ADMIN, CONTROLLER, METADATA, NODE, QUORUM, Readiness
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
+from tests.unit.controller.fake_quorum import FakeQuorum
+from tests.unit.controller.server.fakes import FakeMetadata, an_image
+
+
+class Health:
+    def __init__(self) -> None:
+        self.said: dict[str, bool] = {}
+        self.times = 0
+
+    async def set_serving(self, service: str, *, serving: bool) -> None:
+        self.said[service] = serving
+        self.times += 1
+
+
+async def test_each_service_is_healthy_when_it_can_be_used() -> None:
+    quorum, data, health = FakeQuorum(), FakeMetadata(), Health()
+    serving = Readiness(quorum, data, health)
+
+    await serving._update()
+    assert health.said == {
+        NODE: False,
+        QUORUM: True,
+        METADATA: False,
+        ADMIN: False,
+        CONTROLLER: False,
+    }
+    assert len(serving.not_ready()) == 3
+
+    # There is a leader, but this controller is behind.
+    quorum.elect(2)
+    quorum.high_watermark = Offset(10)
+    await serving._update()
+    assert not health.said[METADATA]
+    assert serving.not_ready() == ["the metadata has not caught up: applied 0 of 10"]
+
+    data.set_image(an_image(10))
+    await serving._update()
+    assert health.said == {
+        NODE: True,
+        QUORUM: True,
+        METADATA: True,
+        ADMIN: False,
+        CONTROLLER: False,
+    }
+    assert serving.not_ready() == []
+
+    # Only the leader accepts changes.
+    quorum.elect(quorum.node_id)
+    await serving._update()
+    assert health.said == {NODE: True, QUORUM: True, METADATA: True, ADMIN: True, CONTROLLER: True}
+
+    # Without a leader, reads succeed, but changes do not.
+    quorum.leader = NO_NODE
+    await serving._update()
+    assert health.said == {
+        NODE: False,
+        QUORUM: True,
+        METADATA: True,
+        ADMIN: False,
+        CONTROLLER: False,
+    }
+    assert serving.not_ready()[0] == "no active controller is known in epoch 2"
+
+
+async def test_without_a_majority_the_missing_voters_are_named() -> None:
+    quorum = FakeQuorum()
+    serving = Readiness(quorum, FakeMetadata(), Health())
+    quorum.unreachable = quorum.peers[1:]
+    why = "2 of 3 voters are needed, and controller 1 cannot reach 2 at c2:9093, 3 at c3:9093"
+    assert why in str(serving.not_ready())
+    quorum.unreachable = quorum.peers[2:]
+    assert "has not elected a leader yet" in str(serving.not_ready())
+    quorum.elect(3)  # With a leader, missing voters are no reason any more.
+    assert "are needed" not in str(serving.not_ready())
+
+
+async def test_a_removed_voter_in_a_later_epoch_says_why_it_is_not_ready() -> None:
+    """It does not know that it was removed, and has lost its vote file. Once, it waited without a
+    message."""
+    quorum = FakeQuorum()
+    serving = Readiness(quorum, FakeMetadata(), Health())
+    quorum.earlier_leader = (NodeId(2), Epoch(7))
+    why = "the others follow controller 2 in epoch 7, and do not accept this one as a voter"
+    assert any(name.startswith(why) for name in serving.not_ready())
+    quorum.elect(3)
+    assert not any(name.startswith(why) for name in serving.not_ready())
+
+
+async def test_unchanged_health_is_not_reported_again() -> None:
+    quorum, data, health = FakeQuorum(), FakeMetadata(), Health()
+    serving = Readiness(quorum, data, health)
+    await serving._update()
+    said = health.times
+    await serving._update()
+    assert health.times == said

@@ -1,0 +1,337 @@
+"""The metadata log in words: each decision, what led to it, and what it has changed."""
+
+from collections.abc import Iterator
+from itertools import count
+
+import pytest
+
+from klamm.admin_client.history import LINES_MAX, Decision, History
+from klamm.common.errors import ApiError
+from klamm.common.ids import Offset
+from klamm.v1 import metadata_pb2 as pb
+from klamm.v1 import records_pb2 as records
+
+ID = bytes(range(16))
+AUDIT = bytes(reversed(range(16)))
+
+
+def nodes(*ids: int) -> records.BrokerList:
+    return records.BrokerList(broker_ids=ids)
+
+
+def record(**one: object) -> records.MetadataRecord:
+    return records.MetadataRecord(**one)  # type: ignore[arg-type]
+
+
+def created(name: str, topic_id: bytes, *leaders: int) -> list[records.MetadataRecord]:
+    partitions = [
+        records.NewPartition(partition=number, leader=leader, isr=[1, 2, 3], replicas=[leader])
+        for number, leader in enumerate(leaders)
+    ]
+    return [
+        record(topic=records.TopicRecord(topic_id=topic_id, name=name)),
+        record(partition=records.PartitionRecord(topic_id=topic_id, partitions=partitions)),
+    ]
+
+
+def changed(*changes: records.PartitionChange, topic: bytes = ID) -> records.MetadataRecord:
+    return record(partition_change=records.PartitionChangeRecord(topic_id=topic, changes=changes))
+
+
+def broker(node_id: int, **change: bool) -> records.MetadataRecord:
+    return record(
+        broker_registration_change=records.BrokerRegistrationChangeRecord(
+            broker_id=node_id, **change
+        )
+    )
+
+
+def started(node_id: int) -> records.MetadataRecord:
+    return record(register_broker=records.RegisterBrokerRecord(broker_id=node_id))
+
+
+def config(key: str, value: str | None, **of: object) -> records.MetadataRecord:
+    resource = of or {"resource_type": 2, "resource_name": "orders"}
+    made = records.ConfigRecord(key=key, **resource)  # type: ignore[arg-type]
+    if value is not None:
+        made.value = value
+    return record(config=made)
+
+
+def log(
+    *decisions: tuple[str, str, list[records.MetadataRecord]], begin: int = 0
+) -> Iterator[pb.WatchEvent]:
+    """The events of decisions, each with its principal, its request and its records."""
+    offsets = count(begin)
+    for principal, request, written in decisions:
+        for number, record in enumerate(written):
+            offset = next(offsets)
+            event = pb.WatchEvent(offset=offset, timestamp_ms=1_000 * offset, record=record)
+            if number == 0:
+                event.principal, event.request = principal, request
+            yield event
+
+
+def told(history: History, *decisions: tuple[str, str, list[records.MetadataRecord]]) -> Decision:
+    """The last of these decisions."""
+    return list(history.decisions(log(*decisions)))[-1]
+
+
+ORDERS = ("User:alice", "CreateTopics", created("orders", ID, 2, 1))
+FENCED = (
+    "Controller:7",
+    "FenceBroker",
+    [
+        changed(records.PartitionChange(partition=0, leader=1, isr=nodes(1, 3))),
+        broker(2, fenced=True),
+    ],
+)
+JOINED = changed(records.PartitionChange(partition=0, isr=nodes(1, 2, 3)))
+
+DECISIONS = [
+    (ORDERS, "alice created orders", ["orders: partitions 2"]),
+    (
+        FENCED,
+        "broker 2 lost the connection",
+        ["broker 2: state fenced", "orders-0: leader 2 -> 1, ISR 1,2,3 -> 1,3"],
+    ),
+    (
+        ("Controller:7", "FenceSilentBroker", [broker(2, fenced=True), broker(3, fenced=True)]),
+        "broker 2 and broker 3 sent no heartbeats",
+        ["broker 2: state fenced", "broker 3: state fenced"],
+    ),
+    (("Broker:2", "FenceBroker", [broker(2, fenced=True)]), "broker 2 was not ready", None),
+    (("Broker:2", "RegisterBroker", [started(2)]), "broker 2 registered", None),
+    (("Broker:2", "UnfenceBroker", [broker(2, fenced=False)]), "broker 2 was ready", None),
+    (
+        ("Broker:2", "ControlledShutdown", [broker(2, in_controlled_shutdown=True)]),
+        "broker 2 was told to stop",
+        ["broker 2: state stopping"],
+    ),
+    (
+        (
+            "Broker:1",
+            "AlterPartition",
+            [changed(records.PartitionChange(partition=1, isr=nodes(1)))],
+        ),
+        "broker 2 and broker 3 fell behind",
+        ["orders-1: ISR 1,2,3 -> 1"],
+    ),
+    (
+        (
+            "Broker:1",
+            "AlterPartition",
+            [changed(records.PartitionChange(partition=1, replicas=nodes(4, 1), isr=nodes(1, 4)))],
+        ),
+        "all new replicas were in sync",
+        ["orders-1: ISR 1,2,3 -> 1,4, replicas 1 -> 4,1"],
+    ),
+    (
+        (
+            "User:ANONYMOUS",
+            "ElectLeaders",
+            [changed(records.PartitionChange(partition=0, leader=3, unclean=True))],
+        ),
+        "a client elected leaders; records may be lost",
+        ["orders-0: leader 2 -> 3"],
+    ),
+    (
+        ("User:alice", "IncrementalAlterConfigs", [config("retention.ms", "60000")]),
+        "alice altered the configs of orders",
+        ["orders: retention.ms 60000"],
+    ),
+    (
+        (
+            "User:alice",
+            "IncrementalAlterConfigs",
+            [config("log.retention.ms", "1", resource_type=4, resource_name="")],
+        ),
+        "alice altered the configs of all brokers",
+        ["all brokers: log.retention.ms 1"],
+    ),
+    (
+        ("User:alice", "DeleteTopics", [record(remove_topic={"topic_id": ID})]),
+        "alice deleted orders",
+        ["orders: partitions 2 -> 0"],
+    ),
+    (
+        (
+            "User:alice",
+            "AlterAcls",
+            [
+                record(
+                    access_control_entry=records.AccessControlEntryRecord(
+                        principal="User:bob",
+                        operation=3,
+                        resource_type=2,
+                        resource_name="*",
+                        permission=3,
+                    )
+                )
+            ],
+        ),
+        "alice altered ACLs",
+        ["User:bob: READ TOPIC * ALLOW"],
+    ),
+    (
+        (
+            "User:alice",
+            "AlterUserScramCredentials",
+            [record(user_scram_credential={"user": "bob", "mechanism": 1, "iterations": 4096})],
+        ),
+        "alice altered the password of user bob",
+        ["user bob: SCRAM_SHA_256 password set"],
+    ),
+    (
+        (
+            "User:alice",
+            "AlterClientQuotas",
+            [
+                record(
+                    client_quota=records.ClientQuotaRecord(
+                        entity=[records.QuotaEntityPart(type="user", name="")],
+                        key="request_percentage",
+                        value=50,
+                    )
+                )
+            ],
+        ),
+        "alice altered quotas",
+        ["user default: request_percentage 50"],
+    ),
+    (
+        ("Controller:x", "Later", [record(feature_level={"name": "f", "level": 2})]),
+        "x sent Later",
+        ["features: f 2"],
+    ),
+]
+
+
+@pytest.mark.parametrize(
+    ("decision", "what", "lines"), DECISIONS, ids=[row[1] for row in DECISIONS]
+)
+def test_the_sentence_for_each_decision(
+    decision: tuple[str, str, list[records.MetadataRecord]], what: str, lines: list[str] | None
+) -> None:
+    history = History()
+    if decision is not ORDERS:
+        told(history, ORDERS)
+    made = told(history, decision)
+    assert made.what == what
+    if lines is not None:
+        assert made.lines() == lines
+
+
+def test_the_controllers_records_are_decisions_too() -> None:
+    leader = records.LeaderChangeRecord(leader_id=2)
+    voters = records.VotersRecord(voters=[records.Voter(voter_id=1), records.Voter(voter_id=2)])
+    events = [
+        pb.WatchEvent(leader_change=leader),
+        pb.WatchEvent(voters=voters),
+        pb.WatchEvent(record=record(no_op=records.NoOpRecord()), principal="Controller:2"),
+        pb.WatchEvent(voters=voters),  # Only an address has changed.
+        pb.WatchEvent(),  # An unknown control record.
+    ]
+    found = list(History("controller-{}".format).decisions(events))
+    assert [(decision.what, decision.who, decision.lines()) for decision in found] == [
+        (
+            "controller-2 became the active controller",
+            "",
+            ["quorum: leader controller-2"],
+        ),
+        ("the voters changed", "", ["quorum: voters 1,2"]),
+    ]
+
+
+def test_each_decision_names_the_one_that_led_to_it() -> None:
+    back = changed(records.PartitionChange(partition=0, leader=2))
+    found = list(
+        History().decisions(
+            log(
+                ORDERS,
+                FENCED,
+                ("Broker:2", "RegisterBroker", [started(2)]),
+                ("Broker:2", "UnfenceBroker", [broker(2, fenced=False)]),
+                ("Broker:1", "AlterPartition", [JOINED]),
+                ("Controller:7", "ElectLeaders", [back]),
+            )
+        )
+    )
+    chain = [(decision.what, decision.after and decision.after.what) for decision in found]
+    assert chain == [
+        ("alice created orders", None),
+        ("broker 2 lost the connection", None),
+        ("broker 2 registered", "broker 2 lost the connection"),
+        ("broker 2 was ready", "broker 2 registered"),
+        ("broker 2 caught up", "broker 2 was ready"),
+        ("the preferred replica was in sync again", "broker 2 caught up"),
+    ]
+
+
+def test_each_value_has_the_decision_that_set_it() -> None:
+    history = History()
+    told(history, ORDERS, ("User:bob", "IncrementalAlterConfigs", [config("retention.ms", "1")]))
+    told(history, FENCED)
+
+    def reasons(partition: int | None) -> dict[str, tuple[str, str]]:
+        facts = history.explain("orders", partition)
+        return {
+            f"{fact.key} {fact.field}": (fact.value, fact.decision.what if fact.decision else "")
+            for fact in facts
+        }
+
+    assert reasons(0) == {
+        "orders-0 leader": ("1", "broker 2 lost the connection"),
+        "orders-0 ISR": ("1,3", "broker 2 lost the connection"),
+        "orders-0 replicas": ("2", "alice created orders"),
+        "orders partitions": ("2", "alice created orders"),
+        "orders retention.ms": ("1", "bob altered the configs of orders"),
+    }
+    assert len(reasons(None)) == 8
+    for topic, partition in (("orders", 2), ("bills", None)):
+        with pytest.raises(ApiError, match="there is no"):
+            history.explain(topic, partition)
+    told(history, ("User:bob", "DeleteTopics", [record(remove_topic={"topic_id": ID})]))
+    told(history, ORDERS)
+    assert "orders retention.ms" not in reasons(0)
+
+
+def test_a_log_that_begins_later_has_values_without_a_decision() -> None:
+    history = History()
+    topic = pb.Topic(
+        topic_id=ID,
+        name="orders",
+        configs={"retention.ms": "1"},
+        partitions=[pb.Partition(partition=0, leader_id=2, isr=[2, 1], replicas=[2, 1])],
+    )
+    history.begin(Offset(500), [topic])
+    assert [fact.decision for fact in history.explain("orders")] == [None] * 5
+    assert told(history, FENCED).lines()[1] == "orders-0: leader 2 -> 1, ISR 2,1 -> 1,3"
+
+
+def test_internal_topics_are_omitted() -> None:
+    history = History()
+    internal = told(history, ("Broker:1", "CreateTopics", created("__offsets", AUDIT, 1)))
+    assert internal.is_internal
+    assert internal.lines() == []
+    assert internal.lines(internal=True) == ["__offsets: partitions 1"]
+    change = changed(records.PartitionChange(partition=0, leader=3), topic=AUDIT)
+    both = told(history, ("Controller:1", "FenceBroker", [change, broker(1, fenced=True)]))
+    assert not both.is_internal
+    assert both.lines() == ["broker 1: state fenced"]
+
+
+def test_a_decision_in_two_responses_keeps_its_cause() -> None:
+    history = History()
+    events = list(log(ORDERS, FENCED))
+    parts = [*history.decisions(events[:3]), *history.decisions(events[3:])]
+    assert [part.request for part in parts] == ["CreateTopics", "FenceBroker", "FenceBroker"]
+
+
+def test_long_lists_are_shortened() -> None:
+    history = History()
+    told(history, ("User:alice", "CreateTopics", created("orders", ID, *[1] * 30)))
+    moves = [records.PartitionChange(partition=number, leader=2) for number in range(30)]
+    lines = told(history, ("User:alice", "ElectLeaders", [changed(*moves)])).lines()
+    assert len(lines) == LINES_MAX + 1
+    assert lines[-1] == "… and 10 more"

@@ -1,0 +1,132 @@
+"""`klamm events` and `klamm why`."""
+
+import json
+from datetime import datetime, timedelta
+from pathlib import Path
+
+import pytest
+import typer
+
+from klamm.cli.app import run
+from klamm.cli.history import begin_of
+from klamm.common.ids import Offset
+from klamm.v1 import metadata_pb2 as pb
+from klamm.v1 import records_pb2 as records
+from tests.unit.klamm.cli.fake_controllers import HEADER, FakeControllers
+
+ID = bytes(range(16))
+NOW = datetime.fromisoformat("2026-12-24T18:03:00").astimezone()
+TOPIC = pb.Topic(
+    topic_id=ID,
+    name="orders",
+    configs={"retention.ms": "1"},
+    partitions=[pb.Partition(partition=0, leader_id=2, isr=[2, 1], replicas=[2, 1])],
+)
+FENCED = records.BrokerRegistrationChangeRecord(broker_id=2, fenced=True)
+MOVED = records.PartitionChange(partition=0, leader=1, isr=records.BrokerList(broker_ids=[1]))
+EVENTS = [
+    pb.WatchEvent(
+        offset=HEADER.offset,
+        timestamp_ms=1_000,
+        leader_change=records.LeaderChangeRecord(leader_id=3),
+    ),
+    pb.WatchEvent(
+        offset=HEADER.offset + 1,
+        timestamp_ms=1_052,
+        principal="Controller:3",
+        request="FenceBroker",
+        record=records.MetadataRecord(
+            partition_change=records.PartitionChangeRecord(topic_id=ID, changes=[MOVED])
+        ),
+    ),
+    pb.WatchEvent(
+        offset=HEADER.offset + 2,
+        timestamp_ms=1_052,
+        record=records.MetadataRecord(broker_registration_change=FENCED),
+    ),
+]
+
+
+@pytest.fixture
+def controllers() -> FakeControllers:
+    """Their log begins after the topic was created."""
+    return FakeControllers(topics=[TOPIC], events=EVENTS, begins_at=Offset(41))
+
+
+def test_events_have_the_time_since_the_one_before(
+    controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(["events", "--controller", "c:1"], controllers.network()) == 0
+    out, notes = capsys.readouterr()
+    lines = [line.partition("  ")[2].strip() for line in out.splitlines()]
+    assert lines == [
+        "controller-3 became the active controller",
+        "quorum: leader controller-3",
+        "+52 ms  broker 2 lost the connection (FenceBroker by controller-3)",
+        "broker 2: state fenced",
+        "orders-0: leader 2 -> 1, ISR 2,1 -> 1",
+    ]
+    (page,) = (line for line in notes.splitlines() if line.startswith("What happens"))
+    assert Path(page.partition(": ")[2]).is_file()
+    assert "begins at offset 41" in notes
+
+
+def test_only_events_since_a_time_are_shown(
+    controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
+) -> None:
+    words = ["events", "--since", "1970-01-01T00:00:01.010+00:00", "-o", "json"]
+    assert run([*words, "--controller", "c:1"], controllers.network()) == 0
+    (line,) = capsys.readouterr().out.splitlines()
+    assert json.loads(line) == {
+        "offset": 43,
+        "at_ms": 1_052,
+        "what": "broker 2 lost the connection",
+        "changes": ["broker 2: state fenced", "orders-0: leader 2 -> 1, ISR 2,1 -> 1"],
+        "who": "controller-3",
+        "request": "FenceBroker",
+        "after": None,
+        "link": "docs/explanation/failover.md#a-broker-dies",
+    }
+
+
+def test_why_has_the_decision_behind_each_value(
+    controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
+) -> None:
+    words = ["why", "orders", "0", "--controller", "c:1"]
+    assert run([*words, "-o", "json"], controllers.network()) == 0
+    facts = {fact["field"]: fact for fact in json.loads(capsys.readouterr().out)}
+    assert {field: fact["value"] for field, fact in facts.items()} == {
+        "leader": "1",
+        "ISR": "1",
+        "replicas": "2,1",
+        "partitions": "1",
+        "retention.ms": "1",
+    }
+    assert facts["leader"]["decision"]["what"] == "broker 2 lost the connection"
+    assert facts["replicas"]["decision"] is None
+    assert run(words, controllers.network()) == 0
+    out, notes = capsys.readouterr()
+    assert "set before the first record that is still in the log" in out
+    assert "begins at offset 41" in notes
+    assert run(["why", "orders", "1", "--controller", "c:1"], controllers.network()) == 1
+    assert "there is no orders-1 (UNKNOWN_TOPIC_OR_PARTITION)" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("since", "ago"),
+    [
+        ("10m", timedelta(minutes=10)),
+        ("2d", timedelta(days=2)),
+        ("18:00", timedelta(minutes=3)),
+        ("18:04", timedelta(hours=23, minutes=59)),
+        ("2026-12-24T17:03", timedelta(hours=1)),
+    ],
+)
+def test_the_beginning_may_be_a_duration_or_a_time(since: str, ago: timedelta) -> None:
+    assert NOW - begin_of(since, NOW) == ago
+
+
+@pytest.mark.parametrize("since", ["", "10", "10x", "25:00", "yesterday", "999999999d"])
+def test_other_beginnings_are_refused(since: str) -> None:
+    with pytest.raises(typer.BadParameter, match="10m, 18:03 or 2026-12-31T18:03"):
+        begin_of(since, NOW)

@@ -1,0 +1,263 @@
+"""If no controller responds, the error says what is known about the reason, and what to do."""
+
+import asyncio
+import os
+import socket
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from klamm.admin_client.controllers import Controllers
+from klamm.admin_client.reachable import check_access, check_controllers, check_listening
+from klamm.cli.app import run
+from klamm.cli.network import Network
+from klamm.common.config.security import PLAIN_TEXT, LinkSecurity, Login
+from klamm.common.errors import UnreachableError
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.metadata import MetadataResponse
+from klamm.local_cluster.processes import cluster_file
+from klamm.local_cluster.processes.layout import new_layout
+from klamm.v1 import records_pb2 as records
+from klamm.v1.quorum_pb2 import DescribeQuorumResponse
+from tests.deadline import DEADLINE_S
+from tests.unit.broker.listener.live import listening
+from tests.unit.klamm.cli.fake_controllers import FakeControllers
+
+
+@pytest.fixture(autouse=True)
+def state_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("KLAMM_STATE_DIR", str(tmp_path))
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    """A local cluster of three controllers, of which the first is down."""
+    where = tmp_path / "cluster"
+    where.mkdir()
+    layout = new_layout(
+        directory=where, cluster_id="c", controllers=3, ports=tuple(range(9092, 9104)), overrides={}
+    )
+    names = [controller.name for controller in (*layout.controllers, *layout.brokers)]
+    pids = dict.fromkeys(names, os.getpid()) | {"controller-1": None}
+    cluster_file.write(layout, pids)
+    return where
+
+
+def network(*, up: int, leader: int = -1) -> Network:
+    """Three voters, of which `up` return their own state. All other requests fail."""
+    asked: list[str] = []
+
+    def connect(addresses: Sequence[str]) -> FakeControllers:
+        if len(addresses) > 1:
+            return FakeControllers(down=True)
+        asked.extend(addresses)
+        node_id = 100 + len(asked)
+        voters = [records.Voter(voter_id=node_id) for node_id in (101, 102, 103)]
+        return FakeControllers(
+            down=len(asked) > up,
+            responder_id=node_id,
+            quorum=DescribeQuorumResponse(
+                leader_id=leader,
+                leader_epoch=4,
+                voters=voters,
+                responder_id=node_id
+                if leader < 0
+                else leader,  # Standbys forward the question to the leader.
+            ),
+        )
+
+    return Network(connect=connect, find_controllers=lambda servers, timeout_s: ())
+
+
+def said(capsys: pytest.CaptureFixture[str], it: Network, *words: str) -> str:
+    assert run([*words, "--timeout", "0.2"], it) == 3
+    return capsys.readouterr().err
+
+
+def test_missing_voters_are_named(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    told = said(capsys, network(up=1), "brokers", "list", "--dir", str(directory))
+    assert told == (
+        "klamm: The quorum has no leader: of its 3 voters 1 (controller-1) responded, and 2 are "
+        "needed. "
+        f"Down: controller-1. Start them: `klamm start controller-1 --dir {directory}`. "
+        "If too many controllers are lost permanently, see `klamm quorum recover --help`.\n"
+    )
+
+
+def test_missing_voters_are_counted_outside_of_local_clusters(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    told = said(capsys, network(up=1), "brokers", "list", "--controller", "a:1,b:2,c:3")
+    assert (
+        "of its 3 voters 1 (101) responded, and 2 are needed. Start the other controllers again."
+        in told
+    )
+
+
+def test_a_controller_that_knows_no_leader(capsys: pytest.CaptureFixture[str]) -> None:
+    told = said(capsys, network(up=1), "brokers", "list", "--controller", "a:1,b:2")
+    assert "The quorum has no leader: of its 3 voters 1 (101) responded" in told
+
+
+def test_a_leader_that_does_not_respond_is_named(capsys: pytest.CaptureFixture[str]) -> None:
+    told = said(capsys, network(up=3, leader=2), "brokers", "list", "--controller", "a:1,b:2,c:3")
+    assert "The leader, controller-2, did not respond within 0.2 s" in told
+    assert "--timeout" in told
+
+
+def test_a_leader_whose_address_is_unknown_outside_of_its_network(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    told = said(capsys, network(up=2, leader=3), "brokers", "list", "--controller", "a:1,b:2")
+    assert "The leader, controller-3, cannot be reached at the address" in told
+    assert "set --controller to the addresses of all controllers" in told
+
+
+def test_no_controller_responds(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    told = said(capsys, network(up=0), "brokers", "list", "--controller", "a:1,b:2")
+    assert "No controller responded within 0.2 s; tried a:1, b:2. Check that these are" in told
+    told = said(capsys, network(up=0), "brokers", "list", "--dir", str(directory))
+    assert "`klamm start controller-1" in told
+
+
+def test_the_command_does_not_wait_for_a_stopped_cluster(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    layout = new_layout(
+        directory=directory, cluster_id="c", controllers=2, ports=(1, 2, 3, 4, 5, 6), overrides={}
+    )
+    cluster_file.write(layout, {})
+    asked: list[Sequence[str]] = []
+
+    def connect(addresses: Sequence[str]) -> FakeControllers:
+        asked.append(addresses)
+        return FakeControllers(down=True)
+
+    it = Network(connect=connect, find_controllers=lambda servers, timeout_s: ())
+    told = said(capsys, it, "brokers", "list", "--dir", str(directory))
+    assert told == (
+        f"klamm: The cluster in {directory} is down. Start it with `klamm up --dir {directory}`.\n"
+    )
+    assert all(len(addresses) == 1 for addresses in asked), "only the connections must be checked"
+
+
+def test_the_command_does_not_wait_for_a_stopped_majority(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    layout = new_layout(
+        directory=directory, cluster_id="c", controllers=3, ports=tuple(range(1, 13)), overrides={}
+    )
+    cluster_file.write(layout, {"controller-3": os.getpid()})
+    asked: list[Sequence[str]] = []
+    one_left = network(up=1)
+
+    def connect(addresses: Sequence[str]) -> Controllers:
+        asked.append(addresses)
+        return one_left.connect(addresses)
+
+    it = Network(connect=connect, find_controllers=lambda servers, timeout_s: ())
+    told = said(capsys, it, "brokers", "list", "--dir", str(directory))
+    assert (
+        "of its 3 voters 1 (controller-1) responded, and 2 are needed. Down: controller-1, " in told
+    )
+    assert all(len(addresses) == 1 for addresses in asked), "only the connections must be checked"
+
+
+def test_the_command_that_starts_stopped_controllers_is_named(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """`klamm up` would refuse, because brokers are running."""
+    layout = new_layout(
+        directory=directory, cluster_id="c", controllers=2, ports=(1, 2, 3, 4, 5, 6), overrides={}
+    )
+    cluster_file.write(layout, {"broker-1": os.getpid()})
+    told = said(capsys, network(up=0), "brokers", "list", "--dir", str(directory))
+    assert "Down: controller-1, controller-2. Start them: `klamm start controller-1" in told
+    assert "klamm up" not in told
+
+
+def test_status_shows_the_processes_without_a_leader(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(["status", "--dir", str(directory), "--timeout", "0.2"], network(up=2)) == 3
+    out, err = capsys.readouterr()
+    assert "The quorum has no leader" in err
+    rows = [line.split() for line in out.splitlines()]
+    assert rows[0] == ["NODE", "PROCESS", "ADDRESS", "PID"]
+    assert ["controller-1", "down"] in [row[:2] for row in rows]
+    assert ["controller-2", "running"] in [row[:2] for row in rows]
+
+
+def test_the_shell_completes_names_of_nodes(
+    directory: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    typed = f"klamm kill --dir {directory} contr"
+    monkeypatch.setenv("_KLAMM_COMPLETE", "complete_bash")
+    monkeypatch.setenv("COMP_WORDS", typed)
+    monkeypatch.setenv("COMP_CWORD", "4")
+    assert run([]) == 0
+    assert capsys.readouterr().out.split() == ["controller-1", "controller-2", "controller-3"]
+
+
+@pytest.mark.slow
+def test_no_controller_is_added_to_a_quorum_without_a_leader(
+    directory: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No process is started either."""
+    monkeypatch.setattr("klamm.local_cluster.lifecycle.change_controllers", None)
+    monkeypatch.setattr("klamm.local_cluster.lifecycle.is_supervised", lambda directory: True)
+    leaderless = FakeControllers(quorum=DescribeQuorumResponse(leader_id=-1))
+    told = said(capsys, leaderless.network(), "quorum", "add", "--dir", str(directory))
+    assert "The quorum has no leader" in told
+
+
+@pytest.mark.slow
+async def test_an_address_without_a_server_is_reported_at_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("klamm.admin_client.reachable.TIMEOUT_S", DEADLINE_S)
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", 0))  # The port is reserved, but without a server.
+        port = taken.getsockname()[1]
+        with pytest.raises(UnreachableError) as caught:
+            await check_listening([f"127.0.0.1:{port}", "nobody.invalid:9092"])
+    assert str(caught.value) == (
+        f"Nothing listens on 127.0.0.1:{port}; The host of nobody.invalid:9092 is unknown."
+    )
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        await check_listening([f"127.0.0.1:{port}", f"127.0.0.1:{server.getsockname()[1]}"])
+
+
+async def test_the_error_after_a_refused_connection_names_what_is_missing() -> None:
+    async def close(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.close()
+
+    server = await asyncio.start_server(close, "127.0.0.1", 0)
+    address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    login = LinkSecurity(login=Login(mechanism="PLAIN", user="alice", password="secret"))
+    with pytest.raises(UnreachableError, match=r"set --command-config FILE"):
+        await check_access(PLAIN_TEXT, [address])
+    with pytest.raises(UnreachableError, match=r"uses security\.protocol=SASL_PLAINTEXT"):
+        await check_access(login, [address])
+    server.close()
+    await check_access(PLAIN_TEXT, [address])  # The broker is down, and may come back.
+
+
+async def test_the_addresses_of_brokers_and_controllers_are_distinguished() -> None:
+    """A broker sees a too large request, and a controller one that is no HTTP/2."""
+
+    async def controller(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"\0\0\0\4\0\0\0\0\0")
+        if not (await reader.read(24)).startswith(b"PRI"):
+            writer.close()
+
+    server = await asyncio.start_server(controller, "127.0.0.1", 0)
+    address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    await check_controllers([address])
+    with pytest.raises(UnreachableError, match="is the address of a controller"):
+        await check_access(PLAIN_TEXT, [address])
+    server.close()
+    async with listening({ApiKey.METADATA: lambda *_: MetadataResponse()}) as broker:
+        with pytest.raises(UnreachableError, match="is the address of a broker"):
+            await check_controllers([f"127.0.0.1:{broker.ports['PLAINTEXT']}"])

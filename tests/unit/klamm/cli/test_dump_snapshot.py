@@ -1,0 +1,40 @@
+"""`klamm metadata dump` shows the content of a snapshot."""
+
+import json
+import random
+from pathlib import Path
+
+from typer.testing import CliRunner
+
+from klamm.cli.app import app
+from klamm.common.log.snapshot import format_name
+from klamm.common.metadata.snapshot import records
+from tests.unit.klamm.common.metadata.histories import history
+from tests.unit.klamm.common.metadata.test_metadata_snapshot import snapshot_of
+
+
+def test_all_records_header_and_footer_are_shown(tmp_path: Path) -> None:
+    _, image = history(random.Random(2), 40)
+    path = tmp_path / format_name(image.provenance)
+    path.write_bytes(snapshot_of(image))
+    shown = CliRunner().invoke(app, ["metadata", "dump", "--log-dir", str(path)])
+    assert shown.exit_code == 0, shown.output
+    lines = [json.loads(line) for line in shown.output.splitlines()]
+    assert lines[0]["snapshot_header"] == {"version": 0, "last_contained_log_timestamp_ms": 77}
+    assert [voter["voter_id"] for voter in lines[1]["voters"]["voters"]] == [1]
+    assert "snapshot_footer" in lines[-1]
+    assert len(lines) == 3 + len(list(records(image)))
+    assert [line["offset"] for line in lines] == list(range(len(lines)))
+    table = CliRunner().invoke(app, ["metadata", "dump", "--log-dir", str(path), "-o", "table"])
+    assert "snapshot_header" in table.output, table.output
+
+
+def test_a_damaged_snapshot_is_reported(tmp_path: Path) -> None:
+    _, image = history(random.Random(2), 10)
+    path = tmp_path / format_name(image.provenance)
+    data = bytearray(snapshot_of(image))
+    data[200] ^= 1
+    path.write_bytes(data)
+    shown = CliRunner().invoke(app, ["metadata", "dump", "--log-dir", str(path)])
+    assert shown.exit_code != 0
+    assert not isinstance(shown.exception, AssertionError)

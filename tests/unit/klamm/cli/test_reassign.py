@@ -1,0 +1,144 @@
+"""`klamm reassign`, with one broker in this process.
+
+The others exist only in the metadata, so that a reassignment ends when the test says so.
+"""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+
+import pytest
+
+from klamm.cli import reassign
+from klamm.cli.app import run
+from klamm.common.ids import NodeId
+from klamm.common.metadata.image import PartitionImage
+from klamm.common.metadata.records import NewPartition, PartitionChange, PartitionChangeRecord
+from tests.deadline import DEADLINE_S
+from tests.unit.broker.api.one_broker import ME, OneBroker
+from tests.unit.broker.api.test_reassignments_admin import create, nodes
+
+Command = Callable[[str], Awaitable[tuple[int, str, str]]]
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reassign, "POLL_S", (0.0, 0.001))
+    monkeypatch.setattr(reassign, "PROPAGATION_S", 0.01)
+
+
+@pytest.fixture
+async def broker(tmp_path: Path) -> AsyncIterator[OneBroker]:
+    async with OneBroker(tmp_path, listeners="PLAINTEXT://127.0.0.1:0").serving() as one:
+        for node_id in nodes(2, 3, 4):
+            one.register(node_id, ("PLAINTEXT", 9092))
+        for name in ("orders", "pay"):
+            rows = (NewPartition(number, nodes(1, 2), nodes(1, 2), ME) for number in (0, 1))
+            create(one, name, *rows)
+        yield one
+
+
+@pytest.fixture
+def go(broker: OneBroker, capsys: pytest.CaptureFixture[str]) -> Command:
+    """Run `klamm reassign`. Returns its exit status, output and errors."""
+
+    async def command(line: str) -> tuple[int, str, str]:
+        words = ["reassign", *line.split(), "--bootstrap-server", broker.address]
+        status = await asyncio.to_thread(run, words)
+        return status, *capsys.readouterr()
+
+    return command
+
+
+def partitions(broker: OneBroker, topic: str) -> list[PartitionImage]:
+    found = broker.metadata.image.topics.named(topic)
+    assert found is not None
+    return list(found.partitions)
+
+
+def target(partition: PartitionImage) -> tuple[NodeId, ...]:
+    """The replicas after the reassignment."""
+    return tuple(replica for replica in partition.replicas if replica not in partition.removing)
+
+
+async def finish(broker: OneBroker, topic: str, replicas: tuple[NodeId, ...] = ()) -> None:
+    """End the reassignment of all partitions as soon as they have one: with its replicas, or with
+    others."""
+    async with asyncio.timeout(DEADLINE_S):
+        while not all(partition.moves for partition in partitions(broker, topic)):
+            await asyncio.sleep(0)
+    found = broker.metadata.image.topics.named(topic)
+    assert found is not None
+    changes = []
+    for row in found.partitions:
+        there = replicas or target(row)
+        changes.append(
+            PartitionChange(row.partition, there, there[0], there, adding=(), removing=())
+        )
+    broker.metadata.write(PartitionChangeRecord(topic_id=found.topic_id, changes=tuple(changes)))
+
+
+async def test_the_command_waits_for_the_end(broker: OneBroker, go: Command) -> None:
+    (status, said, told), _ = await asyncio.gather(go("orders --to 3,4"), finish(broker, "orders"))
+    assert status == 0, told
+    assert [partition.replicas for partition in partitions(broker, "orders")] == [(3, 4), (4, 3)]
+    assert said.split()[:6] == ["TOPIC", "PARTITION", "FROM", "TO", "orders", "0"]
+    assert told == "2 of 2 moves are complete.\n"
+    assert await go("orders --to 3,4") == (0, "", "There is nothing to move.\n")
+
+
+async def test_a_partition_gets_exactly_these_replicas(broker: OneBroker, go: Command) -> None:
+    assert (await go("orders:1 pay:0 --to 4,2,1 --no-wait"))[0] == 0
+    assert [target(row) for row in partitions(broker, "orders")] == [(1, 2), (4, 2, 1)]
+    assert [target(row) for row in partitions(broker, "pay")] == [(4, 2, 1), (1, 2)]
+
+
+async def test_a_broker_is_emptied(broker: OneBroker, go: Command) -> None:
+    status, said, _ = await go("--away-from 2 --dry-run -o json")
+    moves = json.loads(said)
+    assert status == 0
+    assert [move["to"] for move in moves] == [[1, 3], [1, 4], [1, 3], [1, 4]]
+    assert moves[0] == {"topic": "orders", "partition": 0, "from": [1, 2], "to": [1, 3]}
+    assert not any(partition.moves for partition in partitions(broker, "orders"))
+
+
+async def test_reassignments_are_listed_and_cancelled(broker: OneBroker, go: Command) -> None:
+    assert await go("--list") == (0, "", "There are no reassignments.\n")
+    assert (await go("orders:0 -r 3 --no-wait"))[0] == 0
+    (row,) = json.loads((await go("--list -o json"))[1])
+    assert (row["topic"], row["adding_replicas"], row["removing_replicas"]) == ("orders", [3], [])
+    status, said, _ = await go("--cancel")
+    assert (status, said.split()[-4:]) == (0, ["orders", "0", "1,2", "1,2"])
+    assert partitions(broker, "orders")[0].replicas == (1, 2)
+
+
+async def test_a_reassignment_continues_after_the_timeout(go: Command) -> None:
+    status, _, told = await go("orders --to 1,3 --wait-timeout 0.1")
+    assert status == 1
+    assert "2 of 2 moves are incomplete after 0.1 s; broker 3 has 2 partitions to copy." in told
+    assert "They continue" in told
+    assert await go("orders --to 1,3 --no-wait") == (0, "", "2 moves are in progress already.\n")
+
+
+async def test_partitions_that_another_user_reassigns(broker: OneBroker, go: Command) -> None:
+    elsewhere = finish(broker, "orders", nodes(1, 4))
+    (status, _, told), _ = await asyncio.gather(go("orders --to 1,3"), elsewhere)
+    assert status == 1
+    assert "orders-0 is on [1, 4]: another user has moved it." in told
+
+
+async def test_invalid_arguments_are_refused(broker: OneBroker, go: Command) -> None:
+    for line, status, why in (
+        ("", 2, "set --to"),
+        ("--to 1 --list", 2, "set --to"),
+        ("--to one", 2, "ids of brokers"),
+        ("--to 1,1", 2, "twice"),
+        ("orders:x --to 1", 2, "TOPIC:PARTITION"),
+        ("none --to 1", 1, "no topic none"),
+        ("orders:2 --to 1", 1, "partitions 0 to 1, but not 2"),
+        ("orders:1 --to 5", 1, "Broker 5 is not available"),
+    ):
+        code, _, told = await go(line)
+        assert (code, why in " ".join(told.split())) == (status, True), told
+    assert not any(partition.moves for partition in partitions(broker, "orders"))

@@ -1,0 +1,176 @@
+"""The HTTP endpoint for health and metrics, over real connections."""
+
+import asyncio
+import json
+import socket
+import ssl
+from collections.abc import AsyncIterator
+
+import pytest
+
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.errors import StartError
+from klamm.common.security import tls
+from klamm.common.telemetry import http
+from klamm.common.telemetry.http import HealthServer, Pages
+from klamm.local_cluster.processes.certificate_authority import Authority
+from tests.deadline import DEADLINE_S
+
+
+class Node:
+    """What the node reports."""
+
+    def __init__(self) -> None:
+        self.not_alive: list[str] = []
+        self.not_ready: list[str] = []
+
+
+@pytest.fixture
+def node() -> Node:
+    return Node()
+
+
+@pytest.fixture
+async def port(node: Node) -> AsyncIterator[int]:
+    server = HealthServer(
+        Pages(
+            not_alive=lambda: node.not_alive,
+            not_ready=lambda: node.not_ready,
+            metrics=lambda: lambda: b"up 1\n",
+            metrics_content_type="text/plain",
+        )
+    )
+    yield await server.start("127.0.0.1", 0)
+    await server.close()
+
+
+async def exchange(port: int, request: bytes) -> tuple[int, dict[str, str], bytes]:
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    writer.write(request)
+    head, _, body = (await reader.read()).partition(b"\r\n\r\n")
+    writer.close()
+    line, *headers = head.decode().split("\r\n")
+    return int(line.split()[1]), dict(header.split(": ", 1) for header in headers), body
+
+
+async def get(port: int, target: str, headers: str = "") -> tuple[int, bytes]:
+    status, _, body = await exchange(port, f"GET {target} HTTP/1.1\r\n{headers}\r\n".encode())
+    return status, body
+
+
+async def test_readiness_with_reasons(port: int, node: Node) -> None:
+    assert await get(port, "/readyz") == (200, b"ok\n")
+    node.not_ready = ["fenced", "no active controller is known"]
+    assert await get(port, "/readyz") == (503, b"fenced\nno active controller is known\n")
+    assert await get(port, "/livez") == (200, b"ok\n")
+    node.not_alive = ["the log cannot be written"]
+    assert await get(port, "/livez") == (503, b"the log cannot be written\n")
+
+
+async def test_readiness_as_json(port: int, node: Node) -> None:
+    node.not_ready = ["fenced"]
+    for target, headers in (
+        ("/readyz?format=json", ""),
+        ("/readyz", "Accept: application/json\r\n"),
+    ):
+        status, body = await get(port, target, headers)
+        assert (status, json.loads(body)) == (503, {"ok": False, "reasons": ["fenced"]})
+
+
+async def test_metrics(port: int) -> None:
+    assert await get(port, "/metrics") == (200, b"up 1\n")
+
+
+async def test_responses_to_head_have_no_body(port: int) -> None:
+    status, headers, body = await exchange(port, b"HEAD /metrics HTTP/1.1\r\n\r\n")
+    assert (status, headers["Content-Length"], body) == (200, "5", b"")
+
+
+@pytest.mark.parametrize(
+    ("request_", "status"),
+    [
+        (b"GET /nowhere HTTP/1.1\r\n\r\n", 404),
+        (b"POST /metrics HTTP/1.1\r\n\r\n", 405),
+        (b"\x16\x03\x01 hello\r\n\r\n", 400),
+        (b"GET /metrics\r\n\r\n", 400),
+        (b"GET / HTTP/1.1\r\nX: " + b"y" * http.REQUEST_BYTES_MAX + b"\r\n\r\n", 431),
+    ],
+)
+async def test_invalid_requests_are_refused(port: int, request_: bytes, status: int) -> None:
+    assert (await exchange(port, request_))[0] == status
+
+
+async def test_the_number_of_connections_is_limited(
+    port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(http, "REQUEST_TIMEOUT_S", 10 * DEADLINE_S)
+    held = [await asyncio.open_connection("127.0.0.1", port) for _ in range(http.CONNECTIONS_MAX)]
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    async with asyncio.timeout(DEADLINE_S):
+        assert await reader.read() == b""
+    for open_writer in (writer, *(held_writer for _, held_writer in held)):
+        open_writer.close()
+
+
+async def test_a_client_can_disconnect_early(port: int) -> None:
+    _, writer = await asyncio.open_connection("127.0.0.1", port)
+    writer.write(b"GET /met")
+    writer.close()
+    assert (await get(port, "/livez"))[0] == 200
+
+
+async def test_a_port_in_use_is_reported() -> None:
+    with socket.socket() as other:
+        other.bind(("127.0.0.1", 0))
+        other.listen()
+        taken = other.getsockname()[1]
+        pages = Pages(
+            not_alive=list, not_ready=list, metrics=lambda: bytes, metrics_content_type="text/plain"
+        )
+        with pytest.raises(StartError, match=f"klamm.http.port={taken}: cannot listen"):
+            await HealthServer(pages).start("127.0.0.1", taken)
+
+
+def test_a_request_when_the_node_ends_leaves_no_traceback(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def main() -> None:
+        pages = Pages(
+            not_alive=list, not_ready=list, metrics=lambda: bytes, metrics_content_type="text/plain"
+        )
+        server = HealthServer(pages)
+        port = await server.start("127.0.0.1", 0)
+        _, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(b"GET /readyz")
+        async with asyncio.timeout(DEADLINE_S):
+            while server._open == 0:
+                await asyncio.sleep(0)
+
+    asyncio.run(main())
+    assert [record for record in caplog.records if record.levelname == "ERROR"] == []
+
+
+async def test_tls() -> None:
+    """With `klamm.http.tls`, which requires no client certificate."""
+    authority = Authority.new("tests")
+    issued = authority.issue("CN=broker-1", ["localhost"])
+    config = BrokerConfig.for_tests(
+        klamm_http_tls="true",
+        ssl_keystore_key=issued.key.decode(),
+        ssl_keystore_certificate_chain=issued.certificate.decode(),
+    ).http_tls
+    assert config is not None
+    pages = Pages(
+        not_alive=tuple, not_ready=tuple, metrics=lambda: lambda: b"", metrics_content_type=""
+    )
+    server = HealthServer(pages)
+    port = await server.start("127.0.0.1", 0, tls.server_context(config, tls.load(config)))
+    trusting = ssl.create_default_context(cadata=authority.pem.certificate.decode())
+    try:
+        async with asyncio.timeout(DEADLINE_S):
+            reader, writer = await asyncio.open_connection("localhost", port, ssl=trusting)
+            writer.write(b"GET /readyz HTTP/1.1\r\n\r\n")
+            assert (await reader.read()).endswith(b"\r\n\r\nok\n")
+            writer.close()
+    finally:
+        await server.close()

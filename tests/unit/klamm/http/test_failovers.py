@@ -1,0 +1,182 @@
+"""The time line of the page: which marks there are, and how they are grouped into failovers."""
+
+import pytest
+
+from klamm.admin_client.changes import NodeEvent
+from klamm.admin_client.history import History
+from klamm.http import failovers
+from klamm.http.failovers import GAP_MS, STEPS_MAX, WAITING_GAP_MS, Kind, Lane, Mark
+from klamm.v1 import metadata_pb2 as pb
+from klamm.v1 import records_pb2 as records
+from tests.unit.klamm.admin_client.test_history import ID, broker, changed, created, started, told
+
+
+def leaders(leader: int, *partitions: int) -> records.MetadataRecord:
+    return changed(*(records.PartitionChange(partition=n, leader=leader) for n in partitions))
+
+
+@pytest.mark.parametrize(
+    ("principal", "name", "written", "expected"),
+    [
+        (
+            "Controller:7",
+            "FenceBroker",
+            [leaders(1, 0), leaders(3, 1, 2, 3), broker(2, fenced=True)],
+            [
+                ("broker-2", Kind.FENCING, "fenced: connection lost"),
+                ("broker-1", Kind.LEADERS, "takes over orders-0"),
+                ("broker-3", Kind.LEADERS, "takes over 3 partitions"),
+            ],
+        ),
+        (
+            "Controller:7",
+            "FenceSilentBroker",
+            [leaders(-1, 0, 1), broker(2, fenced=True)],
+            [
+                ("broker-2", Kind.FENCING, "fenced: no heartbeats"),
+                ("broker-2", Kind.OFFLINE, "no leader for orders-0, orders-1"),
+            ],
+        ),
+        (
+            "Broker:2",
+            "FenceBroker",
+            [broker(2, fenced=True)],
+            [("broker-2", Kind.FENCING, "fenced")],
+        ),
+        ("Broker:2", "RegisterBroker", [started(2)], [("broker-2", Kind.START, "registered")]),
+        (
+            "Broker:2",
+            "UnfenceBroker",
+            [broker(2, fenced=False)],
+            [("broker-2", Kind.UNFENCING, "unfenced")],
+        ),
+        ("User:alice", "CreateTopics", created("audit", bytes(16), 1), []),
+    ],
+)
+def test_the_marks_of_a_decision(
+    principal: str,
+    name: str,
+    written: list[records.MetadataRecord],
+    expected: list[tuple[str, Kind, str]],
+) -> None:
+    orders = "User:alice", "CreateTopics", created("orders", ID, 2, 2, 2, 2)
+    decision = told(History(), orders, (principal, name, written))
+    assert list(failovers.of_decision(decision)) == [Mark(2_000, *mark) for mark in expected]
+
+
+@pytest.mark.parametrize(
+    ("leader_by_offset", "kind", "text"),
+    [
+        ({0: 3}, Kind.FIRST_ELECTION, "elected"),
+        ({90: 3}, Kind.ELECTION, "elected"),  # The log before it is compacted.
+        ({0: 3, 90: 3}, Kind.ELECTION, "elected"),
+        ({0: 1, 90: 3}, Kind.ELECTION, "elected in place of controller-1"),
+    ],
+)
+def test_the_mark_of_an_election(leader_by_offset: dict[int, int], kind: Kind, text: str) -> None:
+    *_, decision = History().decisions(
+        pb.WatchEvent(offset=offset, leader_change=records.LeaderChangeRecord(leader_id=leader))
+        for offset, leader in leader_by_offset.items()
+    )
+    assert list(failovers.of_decision(decision)) == [Mark(0, "controller-3", kind, text)]
+
+
+@pytest.mark.parametrize(
+    ("what", "kind", "text"),
+    [
+        ("was killed", Kind.FAILURE, "killed"),
+        ("was paused", Kind.FAILURE, "paused"),
+        ("ended", Kind.FAILURE, "ended"),
+        ("started", Kind.START, "started"),
+        ("was resumed", Kind.START, "resumed"),
+    ],
+)
+def test_the_mark_of_a_process(what: str, kind: Kind, text: str) -> None:
+    assert failovers.of_process(NodeEvent(5, "broker-1", what)) == Mark(5, "broker-1", kind, text)
+
+
+def after_start(story: str) -> list[Mark]:
+    """The start of a cluster, whose active controller is controller-1, and then the marks of a text
+    such as "100 broker-1 failure, 750 broker-1 fencing"."""
+    start = "-9 broker-1 start, -8 controller-1 first-election, -7 broker-1 unfencing"
+    parts = [part.split() for part in f"{start}, {story}".split(",") if part.strip()]
+    return [Mark(int(at_ms), node, Kind(kind), kind) for at_ms, node, kind in parts]
+
+
+STORIES = {
+    "the start is no failover": ("", []),
+    "a broker fails": (
+        "100 broker-1 failure, 750 broker-1 fencing, 750 broker-2 leaders",
+        [(100, [0, 650], {"broker-1": 650})],
+    ),
+    "marks come in any order": (
+        "160 controller-2 election, 100 controller-1 failure",
+        [(100, [0, 60], {"controller-1": 60})],
+    ),
+    "the log alone has no time of a failure": (
+        "100 controller-2 election, 800 broker-1 fencing",
+        [(100, [0, 700], {})],
+    ),
+    "the next failure begins a failover": (
+        "0 controller-1 failure, 60 controller-2 election, 90 broker-1 failure",
+        [(0, [0, 60], {"controller-1": 60}), (90, [0], {})],
+    ),
+    "failures overlap, and the fencing takes a session timeout": (
+        (
+            "0 broker-1 failure, 2 controller-1 failure, 8 controller-2 election, "
+            "9008 broker-1 fencing"
+        ),
+        [(0, [0, 2, 8, 9008], {"controller-1": 6, "broker-1": 9008})],
+    ),
+    "an election does not replace a standby": (
+        "0 controller-3 failure, 500 controller-2 election",
+        [(0, [0, 500], {})],
+    ),
+    "a short pause is not the cause of a later fencing": (
+        "0 broker-1 failure, 100 broker-1 start, 9000 broker-1 fencing",
+        [(0, [0, 100], {}), (9000, [0], {})],
+    ),
+    "a broker ends after its controlled shutdown": (
+        "0 broker-1 fencing, 200 broker-1 failure",
+        [(0, [0, 200], {})],
+    ),
+    "a gap begins a failover": (
+        f"0 broker-1 fencing, {GAP_MS + 1} broker-1 unfencing",
+        [(0, [0], {}), (GAP_MS + 1, [0], {})],
+    ),
+    "a very long gap does so while a node is not replaced": (
+        f"0 controller-1 failure, {WAITING_GAP_MS + 1} controller-2 election",
+        [(0, [0], {}), (WAITING_GAP_MS + 1, [0], {"controller-1": WAITING_GAP_MS + 1})],
+    ),
+}
+
+
+@pytest.mark.parametrize(("story", "expected"), STORIES.values(), ids=STORIES)
+def test_marks_are_grouped(story: str, expected: list[object]) -> None:
+    assert [
+        (failover.at_ms, [step.after_ms for step in failover.steps], failover.replaced_ms)
+        for failover in failovers.group(after_start(story))
+    ] == expected
+
+
+def test_lanes_have_the_state_of_nodes_after_each_step() -> None:
+    story = (
+        "0 broker-1 failure, 1 controller-1 failure, 2 controller-2 election, 3 broker-1 fencing, "
+        "4 broker-1 start, 4 controller-1 start, 5 broker-1 unfencing"
+    )
+    (failover,) = failovers.group(after_start(story))
+    assert [step.lanes for step in failover.steps] == [
+        {"controller-1": Lane.ACTIVE, "broker-1": Lane.FAILED},
+        {"controller-1": Lane.FAILED, "broker-1": Lane.FAILED},
+        {"controller-1": Lane.OUT, "controller-2": Lane.ACTIVE, "broker-1": Lane.FAILED},
+        {"controller-1": Lane.OUT, "controller-2": Lane.ACTIVE, "broker-1": Lane.OUT},
+        {"controller-2": Lane.ACTIVE, "broker-1": Lane.OUT},
+        {"controller-2": Lane.ACTIVE},
+    ]
+
+
+def test_a_long_history_keeps_its_latest_steps_with_their_times() -> None:
+    moves = ", ".join(f"{10_000 + ms} broker-2 leaders" for ms in range(1, STEPS_MAX + 1))
+    story = f"0 controller-2 election, 10000 broker-1 fencing, {moves}"
+    (failover,) = failovers.group(after_start(story))
+    assert [step.after_ms for step in failover.steps] == list(range(1, STEPS_MAX + 1))

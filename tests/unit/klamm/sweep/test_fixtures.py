@@ -1,0 +1,185 @@
+"""Which cluster a test gets from `kafka`, `kafka_module` and `kafka_session`. The clusters in here
+have no nodes; docs/how-to/test-with-pytest.md runs the fixtures with real ones."""
+
+import socket
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from klamm.local_cluster.processes.layout import HOST
+from klamm.pytest_fixtures import _port
+
+HEAD = """
+import pytest
+from klamm.sweep.fixture_names import CLUSTER
+
+@pytest.fixture(scope="session")
+def shop(kafka_session):
+    kafka_session.topics.add("orders")
+"""
+
+Pytest = Callable[..., str]
+
+
+class FakeCluster:
+    def __init__(self, asked: dict[str, Any]) -> None:
+        self.asked, self.is_running, self.has_fault = asked, True, False
+        self.topics: set[str] = set()
+        self.harness = SimpleNamespace(faults=[], applications=[])
+
+    def heal(self) -> None:
+        self.has_fault = False
+
+    def reset(self) -> None:
+        assert self.is_running
+        self.topics.clear()
+
+    def close(self) -> None:
+        self.is_running = False
+
+
+@pytest.fixture
+def started(monkeypatch: pytest.MonkeyPatch) -> list[FakeCluster]:
+    """The clusters that the fixtures have started."""
+    clusters: list[FakeCluster] = []
+
+    def start(config: pytest.Config, **asked: Any) -> FakeCluster:
+        assert not _port(config) or not any(cluster.is_running for cluster in clusters)
+        clusters.append(FakeCluster(asked))
+        return clusters[-1]
+
+    monkeypatch.setattr("klamm.pytest_fixtures._start_cluster", start)
+    monkeypatch.setattr("klamm.pytest_fixtures.pytest_runtest_makereport", None)
+    return clusters
+
+
+@pytest.fixture
+def run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> Pytest:
+    """Runs modules of tests with options. Returns the output."""
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+
+    def run(*modules: str, options: str = "") -> str:
+        for number, tests in enumerate(modules):
+            (tmp_path / f"test_{tmp_path.name}_{number}.py").write_text(HEAD + tests)
+        own = (
+            "-p",
+            "klamm.pytest_plugin",
+            "--import-mode=importlib",
+            "--capture=sys",
+            "--assert=plain",
+        )
+        pytest.main([*own, "--rootdir", str(tmp_path), *options.split(), str(tmp_path)])
+        return capsys.readouterr().out
+
+    return run
+
+
+def test_the_sessions_topics_outlive_tests(run: Pytest, started: list[FakeCluster]) -> None:
+    tests = """
+def test_first(kafka, shop, request):
+    assert kafka.topics == {"orders"} and request.node.stash[CLUSTER] is kafka
+    kafka.has_fault = True
+
+def test_plain(kafka):
+    assert not kafka.topics
+
+def test_later(shop, request):
+    cluster = request.node.stash[CLUSTER]
+    assert cluster.topics == {"orders"} and not cluster.has_fault
+"""
+    assert " 3 passed in" in run(tests)
+    assert [cluster.is_running for cluster in started] == [False, False]
+
+
+def test_modules_use_one_cluster_in_turn(run: Pytest, started: list[FakeCluster]) -> None:
+    tests = """
+def test_first(kafka_module):
+    assert not kafka_module.topics
+    kafka_module.topics.add("bills")
+
+def test_second(kafka, kafka_module):
+    assert kafka is kafka_module and kafka.topics == {"bills"}
+"""
+    assert " 5 passed in" in run(tests, tests, "def test_plain(kafka): assert not kafka.topics")
+    assert len(started) == 1
+
+
+@pytest.mark.usefixtures("started")
+def test_a_module_that_uses_both_has_the_sessions_cluster(run: Pytest) -> None:
+    tests = """
+def test_first(kafka_module):
+    kafka_module.topics.add("bills")
+
+def test_both(kafka_module, shop):
+    assert kafka_module.topics == {"bills", "orders"}
+"""
+    assert " 2 passed in" in run(tests)
+
+
+@pytest.mark.usefixtures("started")
+def test_a_marker_is_followed_or_refused(run: Pytest) -> None:
+    tests = """
+pytestmark = pytest.mark.klamm(brokers=1)
+
+def test_module(kafka_module, kafka):
+    assert kafka.asked == {"brokers": 1}
+
+@pytest.mark.klamm(brokers=2)
+def test_other(kafka_module):
+    pass
+"""
+    told = run(tests)
+    assert " 1 failed, 1 passed in" in told
+    assert "asks for another cluster" in told
+
+
+@pytest.mark.usefixtures("started")
+def test_one_cluster_at_a_time_has_the_port(run: Pytest) -> None:
+    tests = """
+def test_plain(kafka): pass
+
+@pytest.mark.klamm(brokers=1)
+def test_own(kafka): pass
+
+def test_session(kafka, shop): pass
+
+def test_plain_again(kafka): pass
+"""
+    told = run(tests, options="-o klamm_port=9092")
+    assert " 3 passed, 1 error in" in told
+    assert "Only one cluster can have port 9092, and kafka_session holds it." in told
+
+
+def test_a_port_that_is_in_use_is_named(run: Pytest) -> None:
+    with socket.create_server((HOST, 0)) as other:
+        port = other.getsockname()[1]
+        told = run("def test_it(kafka): pass", options=f"--klamm-port {port}")
+    assert f"Port {port} is in use; with --klamm-port {port}" in told
+    assert "ports.py" not in told
+
+
+@pytest.mark.parametrize(
+    ("arguments", "port", "said"),
+    [
+        ("", "9092", "add: -o usefixtures=kafka_session"),
+        ("kafka", "localhost:9092", "must be a number from 0 to 65535"),
+    ],
+)
+def test_a_port_without_an_effect_is_reported(
+    run: Pytest, arguments: str, port: str, said: str
+) -> None:
+    assert said in run(f"def test_it({arguments}): pass", options=f"--klamm-port {port}")
+
+
+def test_workers_cannot_share_a_port(run: Pytest) -> None:
+    tests = """
+def test_it(request):
+    request.config.workerinput = {"workercount": 2}
+    request.getfixturevalue("kafka")
+"""
+    assert "Run these tests with -n 0" in run(tests, options="--klamm-port 9092")

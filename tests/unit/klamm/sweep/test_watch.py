@@ -1,0 +1,24 @@
+"""What is said after a failed test that has left the cluster without a controller."""
+
+from pathlib import Path
+
+import pytest
+
+from klamm.local_cluster.harness import loop_in_thread
+from klamm.local_cluster.processes.cluster import LocalCluster
+from klamm.sweep.watch import examine_data
+from klamm.testing import Cluster
+
+
+def test_without_a_controller_the_report_says_so(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("klamm.local_cluster.timeline.TIMEOUT_S", 0.05)
+    never_started = LocalCluster.open(tmp_path, base_port=0, command=lambda *_: ["false"])
+    with loop_in_thread() as loop:
+        kafka = Cluster.attach(never_started, loop)
+        try:
+            assert kafka.timeline().endswith("later events are unknown: no controller responds")
+            assert examine_data(kafka) == ["Not checked: the data, since no controller responds."]
+        finally:
+            kafka.harness.run(kafka.harness.close())
