@@ -7,6 +7,7 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
+from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from klamm.local_cluster.processes import credentials
@@ -90,11 +91,24 @@ class Harness:
         Raises:
             TimeoutError: The operation took longer than `timeout_s`, and was cancelled.
         """
-        running = asyncio.run_coroutine_threadsafe(work, self.loop)
+        # Not a future of `concurrent`: Ctrl-C can leave its lock held, which blocks the event loop.
+        ended: SimpleQueue[asyncio.Task[Result]] = SimpleQueue()
+        tasks: list[asyncio.Task[Result]] = []
+
+        def start() -> None:
+            tasks.append(self.loop.create_task(work))
+            tasks[0].add_done_callback(ended.put)
+
         try:
-            return running.result(timeout_s)
-        finally:
-            running.cancel()  # An interrupted reset would delete the topics of the next test.
+            self.loop.call_soon_threadsafe(start)
+            done = ended.get(timeout=timeout_s)
+        except BaseException as error:
+            # An interrupted reset would delete the topics of the next test.
+            self.loop.call_soon_threadsafe(lambda: tasks and tasks[0].cancel())
+            if isinstance(error, Empty):
+                raise TimeoutError from None
+            raise
+        return done.result()
 
     async def call(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run an operation from any event loop, and await its result.
@@ -146,8 +160,6 @@ def loop_in_thread() -> Iterator[asyncio.AbstractEventLoop]:
     try:
         yield loop
     finally:
-        # Ctrl-C can leave a lock of a future held, which blocks the loop for good. The nodes then
-        # end with this process.
         try:
             waiting = asyncio.run_coroutine_threadsafe(_wait_for_cancelled_tasks(), loop)
             with suppress(TimeoutError):
