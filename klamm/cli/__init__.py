@@ -11,7 +11,7 @@
         ├─ console    serves klamm.http
         ├─ sweep      runs klamm.sweep with a command
         ├─ config     reference
-        └─ tour       a demonstration
+        └─ tour       a demonstration, with tour_script and tour_traffic
 
     container    finds the cluster of a container, for `docker exec`
     network      interfaces for network access, which tests replace

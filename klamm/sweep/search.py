@@ -180,4 +180,7 @@ def _why_no_trials(report: Report, usual: Sequence[Run]) -> str:
         return "none of the chosen faults is possible with its requests; the full list has others"
     if not usual[0].requests:
         return "it has sent nothing to the cluster"
-    return "the code under test has not produced, fetched, committed or changed topics"
+    return (
+        "the code under test has not produced, fetched, committed or changed topics with a client "
+        "of its own; the fixture's calls get no faults"
+    )
