@@ -19,9 +19,9 @@ import uuid
 import pytest
 from confluent_kafka import Producer
 
-from klamm.sweep import cluster, search
+from klamm.sweep import search, watch
 
-search.RUN_S = cluster.SWEEP_READ_S = 300.0  # No run here is meant to reach a time limit.
+search.RUN_S = watch.SWEEP_READ_S = 300.0  # No run here is meant to reach a time limit.
 
 
 def order(kafka, what, topic="orders", **config):

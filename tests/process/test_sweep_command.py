@@ -21,9 +21,9 @@ pytestmark = pytest.mark.process
 
 PATIENT = """
 import runpy
-from klamm.sweep import cluster, search
+from klamm.sweep import search, watch
 
-search.RUN_S = cluster.SWEEP_READ_S = 300.0  # No run with a fault is meant to reach a time limit.
+search.RUN_S = watch.SWEEP_READ_S = 300.0  # No run with a fault is meant to reach a time limit.
 runpy.run_module("klamm.cli", run_name="__main__")
 """
 SWEEP = (sys.executable, "-m", "klamm.cli", "sweep")
