@@ -7,11 +7,15 @@ from klamm.testing import Cluster
 
 
 async def serve(kafka: Cluster, count: int) -> list[str]:
-    """Run the stream until there are `count` results."""
+    """Run the stream until there are `count` results, and their orders are committed. If it were
+    stopped between a result and its commit, it would repeat that result after the next start."""
+
+    def wait() -> None:
+        kafka.until(lambda: len(kafka.records(ENRICHED)) >= count, f"{count} results")
+        kafka.wait_for_group("enriched")
+
     stream = asyncio.create_task(main(kafka.bootstrap_servers))
-    done = asyncio.to_thread(
-        kafka.until, lambda: len(kafka.records(ENRICHED)) >= count, f"{count} results"
-    )
+    done = asyncio.to_thread(wait)
     await asyncio.wait([stream, asyncio.ensure_future(done)], return_when=asyncio.FIRST_COMPLETED)
     stream.cancel()
     with suppress(asyncio.CancelledError):
