@@ -5,7 +5,9 @@
     admin_service       changes by operators and by clients of brokers
     controller_service  requests of brokers: registration, sessions, AlterPartition, producer ids
     liveness_service    the stream on whose connection a broker is pinged
-    metadata_service    queries: topics, brokers, ACLs …; with `watch`, `backup` and `listings`
+    metadata_service    queries: topics, brokers, ACLs …; with `backup` and `listings`
+    partition_watch     streams partitions and their changes
+    watch               streams the records of the log
 
     grpc_server         serves the services on a port
     standard_services   health checks and reflection

@@ -111,6 +111,12 @@ def _describe_topics(request: metadata.DescribeTopicsRequest, _: MetadataImage) 
     ]
 
 
+def _watch_partitions(
+    request: metadata.WatchPartitionsRequest, _: MetadataImage
+) -> Iterable[Action]:
+    return [_topic(AclOperation.DESCRIBE, name) for name in request.topics or (ANYTHING,)]
+
+
 def _topic(operation: AclOperation, name: str) -> Action:
     return Action(operation, AclResourceType.TOPIC, name)
 
@@ -154,6 +160,7 @@ METHODS: Mapping[str, tuple[Action, ...] | ActionsOf] = {
     "MetadataService/ListConfigs": (Action(AclOperation.DESCRIBE_CONFIGS),),
     "MetadataService/ListTopics": (_topic(AclOperation.DESCRIBE, ANYTHING),),
     "MetadataService/DescribeTopics": _describe_topics,
+    "MetadataService/WatchPartitions": _watch_partitions,
     # These return the whole metadata, including SCRAM credentials.
     "MetadataService/Watch": (CLUSTER_ACTION,),
     "MetadataService/Backup": (CLUSTER_ACTION,),

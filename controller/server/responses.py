@@ -124,7 +124,7 @@ def topic(image: MetadataImage, of: TopicImage) -> pb.Topic:
     return pb.Topic(
         topic_id=of.topic_id.bytes,
         name=of.name,
-        partitions=[_partition(of.name, partition) for partition in of.partitions],
+        partitions=[partition(of.name, each) for each in of.partitions],
         configs=dict(image.config(ResourceType.TOPIC, of.name)),
     )
 
@@ -151,7 +151,7 @@ def effective_configs(own: Mapping[str, str], defaults: TopicConfig) -> list[pb.
     return found
 
 
-def _partition(topic_name: str, of: PartitionImage) -> pb.Partition:
+def partition(topic_name: str, of: PartitionImage) -> pb.Partition:
     return pb.Partition(
         partition=of.partition,
         leader_id=of.leader,

@@ -51,6 +51,7 @@ class Controllers(Protocol):
         progress_interval_ms: int,
         timeout_ms: int,
         kinds: Sequence[str] = (),
+        allow_stale: bool = False,
     ) -> AsyncIterator["metadata.WatchResponse"]: ...
 
     def backup(self, timeout_ms: int) -> AsyncIterator["metadata.BackupResponse"]: ...

@@ -277,6 +277,7 @@ async def read(
                 progress_interval_ms=FOLLOW_INTERVAL_MS if follow else READ_INTERVAL_MS,
                 timeout_ms=timeout_ms,
                 kinds=sorted(kinds),
+                allow_stale=True,  # Without a majority, there are still events of nodes to show.
             ):
                 at = Offset(answer.header.offset)
                 found = list(history.decisions(answer.events))

@@ -117,6 +117,38 @@ CONFIG_SOURCE_DEFAULT: ConfigSource.ValueType  # 3
 """The default, because no value is set."""
 Global___ConfigSource: _TypeAlias = ConfigSource  # noqa: Y015
 
+class _PartitionEventType:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _PartitionEventTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_PartitionEventType.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    PARTITION_EVENT_TYPE_UNSPECIFIED: _PartitionEventType.ValueType  # 0
+    """Unknown."""
+    PARTITION_EVENT_TYPE_PRESENT: _PartitionEventType.ValueType  # 1
+    """It existed when the watch began."""
+    PARTITION_EVENT_TYPE_CREATED: _PartitionEventType.ValueType  # 2
+    """It was created, with its topic or later."""
+    PARTITION_EVENT_TYPE_CHANGED: _PartitionEventType.ValueType  # 3
+    """Its leader, ISR or replicas have changed. Its partition_epoch is one higher than before."""
+    PARTITION_EVENT_TYPE_DELETED: _PartitionEventType.ValueType  # 4
+    """Its topic was deleted."""
+
+class PartitionEventType(_PartitionEventType, metaclass=_PartitionEventTypeEnumTypeWrapper):
+    """Why a partition is sent."""
+
+PARTITION_EVENT_TYPE_UNSPECIFIED: PartitionEventType.ValueType  # 0
+"""Unknown."""
+PARTITION_EVENT_TYPE_PRESENT: PartitionEventType.ValueType  # 1
+"""It existed when the watch began."""
+PARTITION_EVENT_TYPE_CREATED: PartitionEventType.ValueType  # 2
+"""It was created, with its topic or later."""
+PARTITION_EVENT_TYPE_CHANGED: PartitionEventType.ValueType  # 3
+"""Its leader, ISR or replicas have changed. Its partition_epoch is one higher than before."""
+PARTITION_EVENT_TYPE_DELETED: PartitionEventType.ValueType  # 4
+"""Its topic was deleted."""
+Global___PartitionEventType: _TypeAlias = PartitionEventType  # noqa: Y015
+
 @_typing.final
 class Consistency(_message.Message):
     """How up to date a response must be, and how long to wait for that."""
@@ -1245,6 +1277,115 @@ class DescribeTopicsResponse(_message.Message):
 Global___DescribeTopicsResponse: _TypeAlias = DescribeTopicsResponse  # noqa: Y015
 
 @_typing.final
+class WatchPartitionsRequest(_message.Message):
+    """Asks for partitions and their changes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPICS_FIELD_NUMBER: _builtins.int
+    RESUME_TOKEN_FIELD_NUMBER: _builtins.int
+    resume_token: _builtins.str
+    """Empty to begin with the present state. Otherwise the resume_token of the last response that was
+    received for the same topics, from any controller: the watch continues with the next event. If
+    the log no longer reaches back that far, the call fails with OUT_OF_RANGE, reason COMPACTED.
+    """
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names of the topics, which need not exist yet; at most 1,000. Empty for all topics."""
+
+    def __init__(
+        self,
+        *,
+        topics: _abc.Iterable[_builtins.str] | None = ...,
+        resume_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["resume_token", b"resume_token", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchPartitionsRequest: _TypeAlias = WatchPartitionsRequest  # noqa: Y015
+
+@_typing.final
+class WatchPartitionsResponse(_message.Message):
+    """Events, or only a sign that the controller works."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    SYNCED_FIELD_NUMBER: _builtins.int
+    RESUME_TOKEN_FIELD_NUMBER: _builtins.int
+    synced: _builtins.bool
+    """True if the present state is complete with this response, or was complete before."""
+    resume_token: _builtins.str
+    """Where the watch continues after this response. Its format may change."""
+    @_builtins.property
+    def header(self) -> Global___ResponseHeader:
+        """All changes before header.offset have been sent, if `synced` is true."""
+
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionEvent]:
+        """The present state, sorted by topic and partition; later the changes, in the order of the log."""
+
+    def __init__(
+        self,
+        *,
+        header: Global___ResponseHeader | None = ...,
+        events: _abc.Iterable[Global___PartitionEvent] | None = ...,
+        synced: _builtins.bool = ...,
+        resume_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "header", b"header", "resume_token", b"resume_token", "synced", b"synced"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchPartitionsResponse: _TypeAlias = WatchPartitionsResponse  # noqa: Y015
+
+@_typing.final
+class PartitionEvent(_message.Message):
+    """The state of one partition."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TYPE_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    type: Global___PartitionEventType.ValueType
+    """Why it is sent."""
+    topic: _builtins.str
+    """The name of its topic."""
+    topic_id: _builtins.bytes
+    """The id of its topic; 16 bytes."""
+    offset: _builtins.int
+    """Offset of the record that made the change; for PRESENT, the end offset of the state."""
+    @_builtins.property
+    def partition(self) -> Global___Partition:
+        """The whole partition as it is afterwards; for DELETED, as it was last."""
+
+    def __init__(
+        self,
+        *,
+        type: Global___PartitionEventType.ValueType = ...,
+        topic: _builtins.str = ...,
+        topic_id: _builtins.bytes = ...,
+        partition: Global___Partition | None = ...,
+        offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset", "partition", b"partition", "topic", b"topic", "topic_id", b"topic_id", "type", b"type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PartitionEvent: _TypeAlias = PartitionEvent  # noqa: Y015
+
+@_typing.final
 class WatchRequest(_message.Message):
     """Asks for committed records as events."""
 
@@ -1253,22 +1394,20 @@ class WatchRequest(_message.Message):
     FROM_OFFSET_FIELD_NUMBER: _builtins.int
     PROGRESS_INTERVAL_MS_FIELD_NUMBER: _builtins.int
     KINDS_FIELD_NUMBER: _builtins.int
-    TOPICS_FIELD_NUMBER: _builtins.int
+    ALLOW_STALE_FIELD_NUMBER: _builtins.int
     from_offset: _builtins.int
     """The first offset to return; -1 for the present end of the log. If the log begins later, the
     call fails with OUT_OF_RANGE, reason COMPACTED, and names the first available offset.
     """
     progress_interval_ms: _builtins.int
     """Send an empty response whenever nothing else was sent for this long; 0 means never."""
+    allow_stale: _builtins.bool
+    """Go on while this controller is not part of a majority. Records may then be late by any time."""
     @_builtins.property
     def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Only events of these types: "leader_change", or a field of MetadataRecord, e.g.
         "partition_change". Empty for all.
         """
-
-    @_builtins.property
-    def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Only events about topics with these names, which need not exist yet. Empty for all events."""
 
     def __init__(
         self,
@@ -1276,11 +1415,11 @@ class WatchRequest(_message.Message):
         from_offset: _builtins.int = ...,
         progress_interval_ms: _builtins.int = ...,
         kinds: _abc.Iterable[_builtins.str] | None = ...,
-        topics: _abc.Iterable[_builtins.str] | None = ...,
+        allow_stale: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_offset", b"from_offset", "kinds", b"kinds", "progress_interval_ms", b"progress_interval_ms", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_stale", b"allow_stale", "from_offset", b"from_offset", "kinds", b"kinds", "progress_interval_ms", b"progress_interval_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

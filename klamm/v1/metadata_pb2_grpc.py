@@ -71,6 +71,11 @@ class MetadataServiceStub(object):
                 request_serializer=klamm_dot_v1_dot_metadata__pb2.ListConfigsRequest.SerializeToString,
                 response_deserializer=klamm_dot_v1_dot_metadata__pb2.ListConfigsResponse.FromString,
                 )
+        self.WatchPartitions = channel.unary_stream(
+                '/klamm.v1.MetadataService/WatchPartitions',
+                request_serializer=klamm_dot_v1_dot_metadata__pb2.WatchPartitionsRequest.SerializeToString,
+                response_deserializer=klamm_dot_v1_dot_metadata__pb2.WatchPartitionsResponse.FromString,
+                )
         self.Watch = channel.unary_stream(
                 '/klamm.v1.MetadataService/Watch',
                 request_serializer=klamm_dot_v1_dot_metadata__pb2.WatchRequest.SerializeToString,
@@ -167,8 +172,18 @@ class MetadataServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def WatchPartitions(self, request, context):
+        """Streams the present state of partitions, and then each change, until the caller cancels. There
+        is a response at least every 3 s. The call fails with UNAVAILABLE if this controller is not part
+        of a majority; continue at another one with `resume_token`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Watch(self, request, context):
-        """Streams committed records as typed events, from an offset on, until the caller cancels.
+        """Streams the records of the metadata log, from an offset on, until the caller cancels. The call
+        fails with UNAVAILABLE if this controller is not part of a majority.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -239,6 +254,11 @@ def add_MetadataServiceServicer_to_server(servicer, server):
                     servicer.ListConfigs,
                     request_deserializer=klamm_dot_v1_dot_metadata__pb2.ListConfigsRequest.FromString,
                     response_serializer=klamm_dot_v1_dot_metadata__pb2.ListConfigsResponse.SerializeToString,
+            ),
+            'WatchPartitions': grpc.unary_stream_rpc_method_handler(
+                    servicer.WatchPartitions,
+                    request_deserializer=klamm_dot_v1_dot_metadata__pb2.WatchPartitionsRequest.FromString,
+                    response_serializer=klamm_dot_v1_dot_metadata__pb2.WatchPartitionsResponse.SerializeToString,
             ),
             'Watch': grpc.unary_stream_rpc_method_handler(
                     servicer.Watch,
@@ -446,6 +466,23 @@ class MetadataService(object):
         return grpc.experimental.unary_unary(request, target, '/klamm.v1.MetadataService/ListConfigs',
             klamm_dot_v1_dot_metadata__pb2.ListConfigsRequest.SerializeToString,
             klamm_dot_v1_dot_metadata__pb2.ListConfigsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def WatchPartitions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(request, target, '/klamm.v1.MetadataService/WatchPartitions',
+            klamm_dot_v1_dot_metadata__pb2.WatchPartitionsRequest.SerializeToString,
+            klamm_dot_v1_dot_metadata__pb2.WatchPartitionsResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

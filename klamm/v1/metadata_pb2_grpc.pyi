@@ -60,8 +60,15 @@ class MetadataServiceStub:
     """Returns users that have SCRAM credentials."""
     ListConfigs: _grpc.UnaryUnaryMultiCallable[_metadata_pb2.ListConfigsRequest, _metadata_pb2.ListConfigsResponse]
     """Returns the configs that are set on brokers and groups."""
+    WatchPartitions: _grpc.UnaryStreamMultiCallable[_metadata_pb2.WatchPartitionsRequest, _metadata_pb2.WatchPartitionsResponse]
+    """Streams the present state of partitions, and then each change, until the caller cancels. There
+    is a response at least every 3 s. The call fails with UNAVAILABLE if this controller is not part
+    of a majority; continue at another one with `resume_token`.
+    """
     Watch: _grpc.UnaryStreamMultiCallable[_metadata_pb2.WatchRequest, _metadata_pb2.WatchResponse]
-    """Streams committed records as typed events, from an offset on, until the caller cancels."""
+    """Streams the records of the metadata log, from an offset on, until the caller cancels. The call
+    fails with UNAVAILABLE if this controller is not part of a majority.
+    """
     Backup: _grpc.UnaryStreamMultiCallable[_metadata_pb2.BackupRequest, _metadata_pb2.BackupResponse]
     """Streams a backup: a snapshot file with all metadata, which also records its origin. By default,
     it includes everything that was committed when the call began.
@@ -99,8 +106,15 @@ class MetadataServiceAsyncStub(MetadataServiceStub):
     """Returns users that have SCRAM credentials."""
     ListConfigs: _aio.UnaryUnaryMultiCallable[_metadata_pb2.ListConfigsRequest, _metadata_pb2.ListConfigsResponse]  # type: ignore[assignment]
     """Returns the configs that are set on brokers and groups."""
+    WatchPartitions: _aio.UnaryStreamMultiCallable[_metadata_pb2.WatchPartitionsRequest, _metadata_pb2.WatchPartitionsResponse]  # type: ignore[assignment]
+    """Streams the present state of partitions, and then each change, until the caller cancels. There
+    is a response at least every 3 s. The call fails with UNAVAILABLE if this controller is not part
+    of a majority; continue at another one with `resume_token`.
+    """
     Watch: _aio.UnaryStreamMultiCallable[_metadata_pb2.WatchRequest, _metadata_pb2.WatchResponse]  # type: ignore[assignment]
-    """Streams committed records as typed events, from an offset on, until the caller cancels."""
+    """Streams the records of the metadata log, from an offset on, until the caller cancels. The call
+    fails with UNAVAILABLE if this controller is not part of a majority.
+    """
     Backup: _aio.UnaryStreamMultiCallable[_metadata_pb2.BackupRequest, _metadata_pb2.BackupResponse]  # type: ignore[assignment]
     """Streams a backup: a snapshot file with all metadata, which also records its origin. By default,
     it includes everything that was committed when the call began.
@@ -203,12 +217,25 @@ class MetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         """Returns the configs that are set on brokers and groups."""
 
     @_abc_1.abstractmethod
+    def WatchPartitions(
+        self,
+        request: _metadata_pb2.WatchPartitionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_metadata_pb2.WatchPartitionsResponse], _abc.AsyncIterator[_metadata_pb2.WatchPartitionsResponse]]:
+        """Streams the present state of partitions, and then each change, until the caller cancels. There
+        is a response at least every 3 s. The call fails with UNAVAILABLE if this controller is not part
+        of a majority; continue at another one with `resume_token`.
+        """
+
+    @_abc_1.abstractmethod
     def Watch(
         self,
         request: _metadata_pb2.WatchRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_metadata_pb2.WatchResponse], _abc.AsyncIterator[_metadata_pb2.WatchResponse]]:
-        """Streams committed records as typed events, from an offset on, until the caller cancels."""
+        """Streams the records of the metadata log, from an offset on, until the caller cancels. The call
+        fails with UNAVAILABLE if this controller is not part of a majority.
+        """
 
     @_abc_1.abstractmethod
     def Backup(

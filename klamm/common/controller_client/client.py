@@ -12,11 +12,12 @@ Long because there is a method for each call, which says whether it may be repea
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 import grpc.aio
+from google.protobuf.message import Message
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_random
 
 from klamm.common.clock import Clock, SystemClock
@@ -32,8 +33,8 @@ from klamm.common.errors import (
     OverloadedError,
     UnreachableError,
 )
-from klamm.common.ids import Epoch, NodeId, Offset
-from klamm.common.rpc.status import ConnectionLostError, from_call
+from klamm.common.ids import Epoch, NodeId
+from klamm.common.rpc.status import CompactedError, ConnectionLostError, from_call
 from klamm.common.rpc.stream import MessageStream
 from klamm.common.rpc.transport import Transport
 from klamm.v1 import admin_pb2 as admin
@@ -59,6 +60,10 @@ SLOW_QUERY_MS = 400
 BACKUP_SILENCE_MS_MAX = 10_000
 """The longest pause between the chunks of a backup, before another controller is asked."""
 
+WATCH_SILENCE_MS_MAX = 3_000
+"""The same for a watch. Its controller responds twice a second, except while it waits up to 2 s
+for an election."""
+
 REPLACED_GRACE_MS = 200
 """After a new leader is known, a call to the former one may still complete within this time."""
 
@@ -75,7 +80,7 @@ the new leader already waits until there is one."""
 SessionStream = MessageStream[control.SessionRequest, control.SessionResponse]
 
 if TYPE_CHECKING:
-    BackupCall = grpc.aio.UnaryStreamCall[metadata.BackupRequest, metadata.BackupResponse]
+    Stream = grpc.aio.UnaryStreamCall[Any, Response]
 
 
 class ControllerClient:
@@ -95,6 +100,12 @@ class ControllerClient:
         """
         self.controllers = Controllers(addresses, transport or Transport())
         self._clock = clock if clock is not None else SystemClock()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
     async def close(self) -> None:
         await self.controllers.close()
@@ -379,40 +390,62 @@ class ControllerClient:
             timeout_ms,
         )
 
-    async def watch(
+    def watch_partitions(
+        self, topics: Sequence[str] = (), resume_token: str = "", timeout_ms: int = TIMEOUT_MS
+    ) -> AsyncGenerator[metadata.WatchPartitionsResponse, None]:
+        """The partitions as they are now, and then each change, until closed.
+
+        If the controller fails, freezes or loses its majority, the watch continues at another one,
+        without a gap or a repetition. While nothing changes, responses have no events.
+
+        Args:
+            topics: Names of topics, which need not exist yet. Empty for all topics.
+            resume_token: From the last response of an earlier watch of the same topics, to continue
+                after it.
+            timeout_ms: How long to try other controllers.
+
+        Raises:
+            UnreachableError: No controller with a majority has responded for `timeout_ms`.
+            CompactedError: The changes that were not received yet are no longer in the log. Begin
+                a new watch.
+        """
+        if isinstance(topics, str):
+            raise TypeError(f"topics must be a list of names, such as [{topics!r}]")
+
+        def call(
+            node: Node, last: metadata.WatchPartitionsResponse | None
+        ) -> "Stream[metadata.WatchPartitionsResponse]":
+            token = resume_token if last is None else last.resume_token
+            request = metadata.WatchPartitionsRequest(topics=topics, resume_token=token)
+            return node.metadata.WatchPartitions(request)
+
+        return self._follow(call, WATCH_SILENCE_MS_MAX, timeout_ms)
+
+    def watch(
         self,
-        from_offset: Offset,
+        from_offset: int,
         progress_interval_ms: int = 1_000,
         timeout_ms: int = TIMEOUT_MS,
         kinds: Sequence[str] = (),
-    ) -> AsyncIterator[metadata.WatchResponse]:
-        """Committed records from `from_offset` on (-1: from now on), each once, until closed; only
-        those of these kinds, if there are any.
+        allow_stale: bool = False,
+    ) -> AsyncGenerator[metadata.WatchResponse, None]:
+        """The records of the metadata log from `from_offset` on (-1: from now on), each once, until
+        closed. The arguments are those of WatchRequest; the rest is as in `watch_partitions`."""
+        # Without progress, a frozen controller could not be told from one that has no records.
+        interval_ms = progress_interval_ms or 1_000
 
-        If the controller fails, the watch continues at another one.
-
-        Raises:
-            UnreachableError: No controller has responded for `timeout_ms`.
-        """
-        deadline_ms = self._clock.monotonic_ms() + timeout_ms
-        while True:
-            node = self.controllers.any()
+        def call(
+            node: Node, last: metadata.WatchResponse | None
+        ) -> "Stream[metadata.WatchResponse]":
             request = metadata.WatchRequest(
-                from_offset=from_offset, progress_interval_ms=progress_interval_ms, kinds=kinds
+                from_offset=from_offset if last is None else last.header.offset,
+                progress_interval_ms=interval_ms,
+                kinds=kinds,
+                allow_stale=allow_stale,
             )
-            try:
-                async for response in node.metadata.Watch(request):
-                    yield response
-                    from_offset = Offset(response.header.offset)
-                    deadline_ms = self._clock.monotonic_ms() + timeout_ms
-            except grpc.aio.AioRpcError as error:
-                failure = from_call(error)
-                if not _is_retriable(failure):
-                    raise failure from None
-            if self._clock.monotonic_ms() >= deadline_ms:
-                raise UnreachableError(f"no controller has sent metadata for {timeout_ms} ms")
-            self.controllers.try_another()
-            await asyncio.sleep(RETRY_PAUSE_MS[1] / 1_000)
+            return node.metadata.Watch(request)
+
+        return self._follow(call, interval_ms + WATCH_SILENCE_MS_MAX, timeout_ms)
 
     async def backup(self, timeout_ms: int = TIMEOUT_MS) -> AsyncIterator[metadata.BackupResponse]:
         """The chunks of a backup that has all records committed before the call.
@@ -429,7 +462,7 @@ class ControllerClient:
             try:
                 last = False
                 while not last:
-                    response = await _chunk(call)
+                    response = await _next(call, BACKUP_SILENCE_MS_MAX)
                     yield response
                     last = response.last
                     deadline_ms = self._clock.monotonic_ms() + timeout_ms
@@ -445,6 +478,48 @@ class ControllerClient:
             await asyncio.sleep(RETRY_PAUSE_MS[1] / 1_000)
 
     # ── Retries ───────────────────────────────────────────────────────────────────────────────
+
+    async def _follow(
+        self,
+        start: Callable[[Node, Response | None], "Stream[Response]"],
+        silence_ms_max: int,
+        timeout_ms: int,
+    ) -> AsyncGenerator[Response, None]:
+        """The responses of a watch, from one controller after the other.
+
+        Args:
+            start: Makes the call that continues after a response; None before the first one.
+        """
+        last: Response | None = None
+        failures, deadline_ms = 0, self._clock.monotonic_ms() + timeout_ms
+        while True:
+            node = self.controllers.any()
+            call = start(node, last)
+            try:
+                while True:
+                    last = await _next(call, silence_ms_max)
+                    self.controllers.mark_reachable(node.address)
+                    yield last
+                    failures, deadline_ms = 0, self._clock.monotonic_ms() + timeout_ms
+            except KlammError as error:
+                failures += 1
+                if isinstance(error, CompactedError):  # Another controller may have a longer log.
+                    if failures >= len(self.controllers.addresses):
+                        raise
+                elif not _is_retriable(error):
+                    raise
+                if isinstance(error, UnreachableError):
+                    self.controllers.mark_unreachable(node.address)
+                    self.controllers.check_tls_errors()
+                if self._clock.monotonic_ms() >= deadline_ms:
+                    why = await self.controllers.ask_why_no_leader() or error
+                    raise UnreachableError(
+                        f"no controller has sent metadata for {timeout_ms} ms: {why}"
+                    ) from error
+            finally:
+                call.cancel()
+            self.controllers.avoid(node)
+            await asyncio.sleep(RETRY_PAUSE_MS[1] / 1_000)
 
     async def _change(
         self,
@@ -582,18 +657,18 @@ _first_pause_s = wait_random(*(ms / 1_000 for ms in FIRST_PAUSE_MS))
 _usual_pause_s = wait_random(*(ms / 1_000 for ms in RETRY_PAUSE_MS))
 
 
-async def _chunk(call: "BackupCall") -> metadata.BackupResponse:
-    """The next chunk. Raises: KlammError: The stream ended, failed, or was silent for too long."""
+async def _next(call: "Stream[Response]", silence_ms_max: int) -> Response:
+    """The next response. Raises: KlammError: The stream ended, failed, or was silent too long."""
     try:
-        async with asyncio.timeout(BACKUP_SILENCE_MS_MAX / 1_000):
+        async with asyncio.timeout(silence_ms_max / 1_000):
             response = await call.read()
     except TimeoutError:
-        raise ConnectionLostError(f"no response for {BACKUP_SILENCE_MS_MAX} ms") from None
+        raise ConnectionLostError(f"no response for {silence_ms_max} ms") from None
     except grpc.aio.AioRpcError as error:
         raise from_call(error) from None
-    if not isinstance(response, metadata.BackupResponse):
-        raise ConnectionLostError("the stream ended before its last chunk")
-    return response
+    if not isinstance(response, Message):
+        raise ConnectionLostError("the stream ended too early")
+    return cast("Response", response)
 
 
 def _is_retriable(error: BaseException) -> bool:

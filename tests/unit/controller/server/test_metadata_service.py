@@ -276,21 +276,20 @@ def a_batch(base: int, *names: str, control: bool = False) -> bytes:
 
 
 @pytest.mark.parametrize(
-    ("wanted", "offsets"),
+    ("kinds", "offsets"),
     [
-        ({"topics": ["b"]}, [3]),
-        ({"kinds": ["leader_change"]}, [0]),
-        ({"kinds": ["voters"]}, [1]),
-        ({"kinds": ["leader_change", "topic"]}, [0, 2, 3]),
-        ({"kinds": ["topic"], "topics": ["a", "c"]}, [2]),
+        (["leader_change"], [0]),
+        (["voters"], [1]),
+        (["leader_change", "topic"], [0, 2, 3]),
     ],
 )
-async def test_a_watch_can_be_limited_to_kinds_and_topics(
-    world: ServedMetadata, wanted: dict[str, list[str]], offsets: list[int]
+async def test_a_watch_can_be_limited_to_kinds(
+    world: ServedMetadata, kinds: list[str], offsets: list[int]
 ) -> None:
     world.quorum.commit(a_batch(0, control=True))
     world.quorum.commit(a_batch(2, "a", "b"))
-    call = world.stub.Watch(pb.WatchRequest(from_offset=0, progress_interval_ms=10, **wanted))
+    world.quorum.index = Offset(0)
+    call = world.stub.Watch(pb.WatchRequest(from_offset=0, progress_interval_ms=10, kinds=kinds))
     found: list[int] = []
     while True:
         answer = await call.read()
@@ -306,6 +305,7 @@ async def test_a_watch_can_be_limited_to_kinds_and_topics(
 async def test_a_watch_sends_each_committed_record_once(world: ServedMetadata) -> None:
     world.quorum.commit(a_batch(0, control=True))
     world.quorum.commit(a_batch(2, "a", "b"))
+    world.quorum.index = Offset(0)
     call = world.stub.Watch(pb.WatchRequest(from_offset=0))
     first = await call.read()
     assert isinstance(first, pb.WatchResponse)
@@ -326,6 +326,7 @@ async def test_a_watch_sends_each_committed_record_once(world: ServedMetadata) -
 
 async def test_a_watch_may_begin_inside_a_batch(world: ServedMetadata) -> None:
     world.quorum.commit(a_batch(0, "a", "b", "c"))
+    world.quorum.index = Offset(0)
     call = world.stub.Watch(pb.WatchRequest(from_offset=1))
     first = await call.read()
     assert isinstance(first, pb.WatchResponse)
@@ -335,6 +336,7 @@ async def test_a_watch_may_begin_inside_a_batch(world: ServedMetadata) -> None:
 
 async def test_an_idle_watch_sends_progress(world: ServedMetadata) -> None:
     world.quorum.commit(a_batch(0, "a"))
+    world.quorum.index = Offset(0)
     call = world.stub.Watch(pb.WatchRequest(from_offset=-1, progress_interval_ms=10))
     for _ in range(2):
         progress = await call.read()
@@ -356,7 +358,7 @@ async def test_a_watch_before_the_log_start_is_refused_with_the_first_offset(
     world.quorum.commit(a_batch(5, "a"))
     world.quorum.log_start_offset = Offset(5)
     with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await world.stub.Watch(pb.WatchRequest(from_offset=2)).read()
+        await world.stub.Watch(pb.WatchRequest(from_offset=2, allow_stale=True)).read()
     error = from_call(caught.value)
     assert isinstance(error, CompactedError)
     assert error.first_offset == 5

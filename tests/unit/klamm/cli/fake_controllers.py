@@ -121,6 +121,7 @@ class FakeControllers:
         progress_interval_ms: int,
         timeout_ms: int,
         kinds: Sequence[str] = (),
+        allow_stale: bool = False,
     ) -> AsyncIterator[metadata.WatchResponse]:
         self._hear(from_offset)
         if from_offset < self.begins_at:

@@ -133,10 +133,12 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
             )
 
     async def Watch(self, request: Any, context: Any) -> Any:
-        """Returns three responses, and then breaks the stream."""
+        """Returns three responses, and then breaks the stream or falls silent."""
         self.calls.append(f"Watch {request.from_offset}")
         for offset in range(request.from_offset + 1, request.from_offset + 4):
             yield metadata_pb2.WatchResponse(header=metadata_pb2.ResponseHeader(offset=offset))
+        if self.is_frozen:
+            await asyncio.get_running_loop().create_future()
         await context.abort(*_UNAVAILABLE)
 
     async def Backup(self, request: Any, context: Any) -> Any:

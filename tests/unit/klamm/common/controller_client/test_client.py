@@ -20,7 +20,7 @@ from klamm.common.errors import (
     OverloadedError,
     UnreachableError,
 )
-from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
+from klamm.common.ids import NO_NODE, Epoch, NodeId
 from klamm.common.rpc.status import BadRequestError, HintedNotControllerError
 from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.controller_pb2 import AllocateProducerIdsRequest, SessionRequest
@@ -311,16 +311,21 @@ async def test_concurrent_queries_do_not_return_to_a_frozen_controller(world: Wo
     assert frozen.calls.count("DescribeCluster") <= len(controllers)
 
 
-async def test_a_watch_continues_at_another_controller_without_a_gap(world: World) -> None:
+@pytest.mark.parametrize("freezes", [False, True])
+async def test_a_watch_continues_at_another_controller_without_a_gap(
+    world: World, freezes: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     _, controllers, client = world
+    monkeypatch.setattr("klamm.common.controller_client.client.WATCH_SILENCE_MS_MAX", 200)
+    for controller in controllers.values():
+        controller.is_frozen = freezes
     seen: list[int] = []
-    async for response in client.watch(Offset(10), timeout_ms=2_000):
+    async for response in client.watch(10, progress_interval_ms=10, timeout_ms=DEADLINE_MS):
         seen.append(response.header.offset)
         if len(seen) == 6:
             break
     assert seen == [11, 12, 13, 14, 15, 16]
-    calls = [call for controller in controllers.values() for call in controller.calls]
-    assert sorted(calls) == ["Watch 10", "Watch 13"]
+    assert sum(bool(controller.calls) for controller in controllers.values()) > 1
 
 
 async def test_a_refused_session_names_the_new_leader(world: World) -> None:

@@ -1,0 +1,58 @@
+"""The Python client of the controllers' gRPC services; see docs/how-to/watch-the-metadata.md.
+
+    async with connect("kafka-1:9093,kafka-2:9093,kafka-3:9093") as controllers:
+        async for response in controllers.watch_partitions(["orders"]):
+            ...
+
+It is the client that brokers and the command `klamm` use. Requests and responses are the messages
+of `klamm.v1`.
+"""
+
+from pathlib import Path
+
+from klamm.common.config.client import client_security
+from klamm.common.config.listeners import parse_address
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.errors import (
+    ApiError,
+    CommitUnknownError,
+    HandshakeError,
+    KlammError,
+    UnreachableError,
+)
+from klamm.common.rpc.status import BadRequestError, CompactedError
+from klamm.common.rpc.transport import Transport
+
+__all__ = [
+    "ApiError",
+    "BadRequestError",
+    "CommitUnknownError",
+    "CompactedError",
+    "ControllerClient",
+    "HandshakeError",
+    "KlammError",
+    "UnreachableError",
+    "connect",
+]
+
+
+def connect(controllers: str, command_config: str | Path | None = None) -> ControllerClient:
+    """A client for the running event loop. It connects at its first call, and must be closed.
+
+    Args:
+        controllers: `host:port` of the controllers, separated by commas. Name all of them, so that
+            queries and watches go on if one fails.
+        command_config: For TLS: a file with `security.protocol` and the ssl.* keys, as for Kafka's
+            commands.
+
+    Raises:
+        ValueError: An address is not `host:port`.
+        OSError, KlammError: The file cannot be read, or a key in it cannot be used.
+    """
+    addresses = [address.strip() for address in controllers.split(",")]
+    for address in addresses:
+        parse_address(address)
+    tls = None
+    if command_config is not None:
+        tls = client_security(str(command_config), Path(command_config).read_text()).tls
+    return ControllerClient(addresses, transport=Transport(tls))
