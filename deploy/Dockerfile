@@ -44,7 +44,7 @@ USER appuser
 WORKDIR /home/appuser
 VOLUME /var/lib/klamm
 # Clients, controllers, metrics and health; with KLAMM_HTTP_TOKEN the HTTP API.
-EXPOSE 9092 9093 9464 9099
+EXPOSE 9092 9093 9193 9464 9099
 # SIGTERM is a controlled shutdown: a broker hands over what it leads, then stops.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=20s --retries=2 \

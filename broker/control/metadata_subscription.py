@@ -84,6 +84,8 @@ class MetadataFollower:
         self._epoch = Epoch(0)
         self._waiting: dict[str, asyncio.Timeout] = {}
         """The timeout of the pending fetch, by the address of its controller."""
+        self._foreign: set[str] = set()
+        """The addresses at which another cluster has responded, since ours last did."""
         self.high_watermark = LOG_START
         """The last one that a controller has sent; beyond the loader's end while that catches
         up."""
@@ -189,16 +191,26 @@ class MetadataFollower:
         _log.info("a snapshot was loaded", controller=node.address, offset=snapshot_id.offset)
 
     def _handle(self, response: pb.FetchResponse, address: str) -> None:
+        controllers = self._client.controllers
         if response.error == pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID:
+            self._foreign.add(address)
+            # A controller of another cluster may have been given the former IP address of ours.
+            if controllers.cluster_id and 2 * len(self._foreign) <= len(controllers.addresses):
+                controllers.on_wrong_node(address)
+                raise ConnectionLostError("it belongs to a different cluster")
             raise StartError(
                 f"the controller at {address} belongs to a different cluster than "
                 f"{self._cluster_id!r}, which this broker's data belongs to. Check "
                 "controller.quorum.voters; if the controllers have lost their data, restore it, or "
                 "empty this broker's directory to begin anew."
             )
+        controllers.cluster_id = self._cluster_id
+        self._foreign.clear()
+        if response.error == pb.QUORUM_ERROR_INVALID_VOTER_KEY:
+            controllers.on_wrong_node(address)
         self._epoch = max(self._epoch, Epoch(response.epoch))
         if response.leader_id != NO_NODE:
-            self._client.controllers.learn_leader(NodeId(response.leader_id), Epoch(response.epoch))
+            controllers.learn_leader(NodeId(response.leader_id), Epoch(response.epoch))
         if response.error != pb.QUORUM_ERROR_UNSPECIFIED:
             raise ConnectionLostError(f"refused: {refusal_name(response.error)}")
         if response.HasField("diverging"):

@@ -2,16 +2,18 @@
 
 A port is tried when a broker connects to this controller, and again when the last connection of the
 broker has ended. The second attempt goes to the IP address of the first, so it needs no DNS.
+If the broker's host name gets another IP address meanwhile, the first attempt is repeated.
 """
 
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 from controller.active.failure_detector import FailureDetector
 from klamm.common.ids import Offset
 from klamm.common.metadata.image import BrokerImage
+from klamm.common.net import names
 
 CONNECT_TIMEOUT_S = 1.0
 PAUSES_S = (0, 0.005, 0.02, 0.05, 0.1, 0.2)
@@ -44,21 +46,37 @@ class PortProbes:
 
     async def _probe(self, broker: BrokerImage, ended: asyncio.Event) -> None:
         endpoint = broker.endpoints[0]  # The listener for other brokers.
+        while True:
+            moved = asyncio.create_task(names.wait_moved(endpoint.host))
+            closed = asyncio.create_task(ended.wait())
+            try:
+                ip = await self._try(broker, endpoint.host)
+                if ip is not None:
+                    self._detector.on_port_accepted(broker)
+                await asyncio.wait((moved, closed), return_when=asyncio.FIRST_COMPLETED)
+                if not moved.done():
+                    break
+            finally:
+                moved.cancel()
+                closed.cancel()
+        for pause_s in PAUSES_S:
+            await asyncio.sleep(pause_s)
+            if ip is None or broker.broker_epoch in self._connections:
+                return
+            ip = await self._try(broker, ip)
+
+    async def _try(self, broker: BrokerImage, host: str) -> str | None:
+        """The IP address at which the broker's port has accepted a connection, or None."""
         try:
-            host = await _connect(endpoint.host, endpoint.port)
-            self._detector.on_port_accepted(broker)
-            await ended.wait()
-            for pause_s in PAUSES_S:
-                await asyncio.sleep(pause_s)
-                if broker.broker_epoch in self._connections:
-                    return
-                with suppress(ConnectionResetError):
-                    await _connect(host, endpoint.port)
+            return await _connect(host, broker.endpoints[0].port)
+        except ConnectionResetError:  # It was accepted, and then the process has ended.
+            return host
         except (OSError, UnicodeError) as error:
             is_refused = isinstance(error, ConnectionRefusedError)
             if is_refused and broker.broker_epoch not in self._connections:
                 self._detector.on_port_refused(broker)
                 self._on_refused()
+            return None
 
 
 async def _connect(host: str, port: int) -> str:

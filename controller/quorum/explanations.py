@@ -12,12 +12,20 @@ from klamm.common.ids import NO_NODE, Epoch, NodeId
 
 _RECOVER = "see `klamm quorum recover --help`"
 
+NOT_BEGUN = (
+    "a controller with an empty log votes only when all other voters have responded, so start "
+    "them all, and check that their host names resolve"
+)
+"""Recovery needs a log, so it is never advised by a controller that has none."""
+
 
 def explain_no_leader(
     me: NodeId,
     voters: Sequence[Peer],
     unreachable: Sequence[Peer],
     earlier_leader: tuple[NodeId, Epoch] | None,
+    *,
+    has_log: bool,
 ) -> str:
     """Why a controller knows no leader, and what to do.
 
@@ -26,6 +34,7 @@ def explain_no_leader(
         voters: The voters that it knows.
         unreachable: The voters to which it has no connection.
         earlier_leader: See `Quorum.earlier_leader`.
+        has_log: Whether its log has ever had a record.
     """
     if earlier_leader is not None:
         leader, epoch = earlier_leader
@@ -42,10 +51,13 @@ def explain_no_leader(
     needed = f"{len(voters) // 2 + 1} of {len(voters)} voters are needed"
     if 2 * len(unreachable) >= len(voters):
         names = ", ".join(f"{peer.node_id} at {peer.address}" for peer in unreachable)
+        advice = f"if they are lost permanently, {_RECOVER}" if has_log else NOT_BEGUN
         return (
             f"{NO_MAJORITY}: {needed}, and controller {me} cannot reach {names}. "
-            f"Start them or repair the network; if they are lost permanently, {_RECOVER}"
+            f"Start them or repair the network; {advice}"
         )
+    if not has_log:
+        return f"the quorum has not elected a leader yet: {NOT_BEGUN}"
     return (
         f"the quorum has not elected a leader yet: {needed}. If this lasts, too many of them are "
         "paused or have no vote, which their /readyz shows; if their disks are lost permanently, "

@@ -299,7 +299,10 @@ class Quorum:
         one."""
         if self.leader != NO_NODE:
             return ""
-        return explain_no_leader(self.node_id, self.peers, self.unreachable, self.earlier_leader)
+        has_log = self._driver.state.log.end_offset > 0
+        return explain_no_leader(
+            self.node_id, self.peers, self.unreachable, self.earlier_leader, has_log=has_log
+        )
 
     @property
     def no_vote_reason(self) -> str:

@@ -61,9 +61,10 @@ def _no_leader(
     voters = {voter.voter_id for voter in latest.quorum.voters}
     responding = sorted({answer.header.responder_id for answer in answers} & voters)
     answered = f"{_listed(responding, directory)} responded"
+    advice = _quorum_advice(directory, has_begun=latest.quorum.leader_epoch > 0)
     return UnreachableError(
         f"The quorum has no leader: of its {len(voters)} voters {answered}, and "
-        f"{len(voters) // 2 + 1} are needed. {_quorum_advice(directory)}"
+        f"{len(voters) // 2 + 1} are needed. {advice}"
     )
 
 
@@ -124,8 +125,10 @@ def _advice(directory: Path | None) -> str:
     return _quorum_advice(directory)
 
 
-def _quorum_advice(directory: Path | None) -> str:
+def _quorum_advice(directory: Path | None, *, has_begun: bool = True) -> str:
     lost = "If too many controllers are lost permanently, see `klamm quorum recover --help`."
+    if not has_begun:
+        lost = "A new cluster needs all of its controllers, and their host names must resolve."
     if directory is None:
         return f"Start the other controllers again. {lost}"
     down = [controller.name for controller in _controllers(directory) if controller.pid is None]

@@ -44,8 +44,7 @@ RESTORING = "restoring"
 
 NEW_DISK = (
     "the disk is new, and may have replaced one that was wiped: it has no vote until it has copied "
-    "the leader's log, or all other voters have responded that their logs are empty too; if most "
-    "of the voters' disks are lost, `klamm quorum recover` continues with one that is left"
+    "the leader's log, or all other voters have responded that their logs are empty too"
 )
 NO_VOTE_YET = Epoch(0)
 

@@ -6,7 +6,8 @@
 
 When a stream ends, StreamLost is posted at once: if a process is killed, the kernel reports it
 within a millisecond. If a machine is lost, pings notice it (`klamm/common/rpc/liveness.py`).
-Connections are opened in advance: elections do not wait for handshakes.
+Connections are opened in advance: elections do not wait for handshakes. A connection is replaced
+when the peer's host name has a new IP address, and when another node responds on it.
 
 Long because all three kinds of call share the connection to a peer, and its address.
 """
@@ -44,6 +45,7 @@ from controller.raft.voters import ReplicaKey, VoterSet
 from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.ids import NO_NODE, Epoch, NodeId
 from klamm.common.metadata.records import Endpoint
+from klamm.common.net import names
 from klamm.common.rpc.transport import Transport
 from klamm.common.telemetry import logs, metrics
 from klamm.v1 import quorum_pb2 as pb
@@ -57,8 +59,11 @@ FIRST_BOOTSTRAP = -2
 ADDRESS_TIMEOUT_S = 1.0
 """How long to try one of a voter's two addresses before trying the other."""
 
+WRONG_PEER_PAUSE_S = 0.25
+"""Between the response of another node and the next connection, which may reach it again."""
+
 UNREACHABLE_LOG_S = 5.0
-"""How long a peer may be unreachable before we check whether its name or TLS is the reason."""
+"""How long a peer may be unreachable before we check whether TLS is the reason."""
 
 LEARNED_ENDPOINTS_MAX = 32
 """The most endpoints learned from peers, of controllers that the log does not name."""
@@ -111,6 +116,8 @@ class GrpcPeers:
         self._configured = {} if configured is None else _addresses(configured)
         self._moved: set[NodeId] = set()
         """Voters for which the configured address is used at present."""
+        self._wrong: set[tuple[NodeId, str]] = set()
+        """The peers and addresses at which another node has responded; each is logged once."""
         self._voters: dict[NodeId, str] = {}
         self._learned: dict[NodeId, str] = {}
         """Addresses of controllers that our own log does not name yet, such as a new leader."""
@@ -135,10 +142,13 @@ class GrpcPeers:
 
     def add_endpoint(self, node_id: NodeId, endpoint: Endpoint) -> None:
         """Add a controller's endpoint, received from a peer. For a voter, it is used only if that
-        cannot be reached: then our log or configuration is outdated."""
+        cannot be reached, or another node is in its place: then our log or configuration is
+        outdated."""
         address = format_address(endpoint.host, endpoint.port)
         if node_id in self._voters:
-            if node_id in self._peers and not self._peers[node_id].is_connected:
+            peer = self._peers.get(node_id)
+            is_wrong = peer and peer.address != address and (node_id, peer.address) in self._wrong
+            if peer is not None and (is_wrong or not peer.is_connected):
                 self._configured[node_id] = address
                 self._moved.add(node_id)
         elif self._learned.get(node_id) != address:
@@ -160,10 +170,10 @@ class GrpcPeers:
                 peer = self._peers[node_id] = _Peer(
                     node_id, address, self.connect(address), self._post, self.add_endpoint
                 )
-                self._spawn(self._keep_connected(peer))
-                self._spawn(self._log_unreachable(peer))
+                works = [self._keep_connected, self._follow_name, self._leave_wrong_peer]
+                peer.tasks = [self._spawn(work(peer)) for work in (*works, self._log_unreachable)]
                 if self._pings:
-                    peer.pinging = self._spawn(peer.keep_pinging(self._transport))
+                    peer.tasks.append(self._spawn(peer.keep_pinging(self._transport)))
 
     def _has_other_address(self, node_id: NodeId) -> bool:
         known = self._voters.get(node_id)
@@ -247,27 +257,40 @@ class GrpcPeers:
             ADDRESS_TIMEOUT_S
         ):
             await peer.keep_connected(self._transport)
-            if self._peers.get(peer.node_id) is peer:
-                del self._peers[peer.node_id]
-                peer.lose_stream()
-                self._spawn(peer.close())
-                self._connect_all()
-        elif self._peers.get(peer.node_id) is peer:
-            self._moved ^= {peer.node_id}  # Try the voter's other address.
+            self._reconnect(peer)
+        else:
+            self._reconnect(peer, to_other_address=True)
+
+    async def _follow_name(self, peer: "_Peer") -> None:
+        await names.wait_moved(
+            parse_address(peer.address)[0], is_connected=lambda: peer.is_connected
+        )
+        self._reconnect(peer)
+
+    async def _leave_wrong_peer(self, peer: "_Peer") -> None:
+        refusal = await peer.wrong_peer
+        if (peer.node_id, peer.address) not in self._wrong:
+            self._wrong.add((peer.node_id, peer.address))
+            _log.warning(
+                _WRONG_PEER[refusal], voter=peer.node_id, address=peer.address, refusal=refusal.name
+            )
+        await asyncio.sleep(WRONG_PEER_PAUSE_S)
+        self._reconnect(peer, to_other_address=self._has_other_address(peer.node_id))
+
+    def _reconnect(self, peer: "_Peer", *, to_other_address: bool = False) -> None:
+        """Replace the connection by a new one, which looks up the host name anew."""
+        if self._peers.get(peer.node_id) is peer:
+            del self._peers[peer.node_id]
+            if to_other_address:
+                self._moved ^= {peer.node_id}
+            peer.lose_stream()
+            self._spawn(peer.close())
             self._connect_all()
 
     async def _log_unreachable(self, peer: "_Peer") -> None:
-        """Log why a controller cannot be reached for some time: a TLS error, or a wrong name."""
+        """Log if TLS is the reason why a controller cannot be reached for some time."""
         await asyncio.sleep(UNREACHABLE_LOG_S)
-        if self._peers.get(peer.node_id) is not peer or peer.is_connected:
-            return
-        host, port = parse_address(peer.address)
-        try:
-            await asyncio.get_running_loop().getaddrinfo(host, port)
-            why = await self._transport.explain(peer.address)
-        except (OSError, UnicodeError) as error:
-            why = f"the host {host} is unknown: {error}"
-        if why:
+        if not peer.is_connected and (why := await self._transport.explain(peer.address)):
             _log.warning("cannot connect to a controller", peer=peer.node_id, reason=why)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -311,14 +334,17 @@ class _Peer:
         self._on_endpoint = on_endpoint
         self.node_id = node_id
         self.address = address
-        self._post = post
+        self._post_event = post
         self._channel = channel
         self.stub: pb_grpc.QuorumServiceAsyncStub = pb_grpc.QuorumServiceStub(self._channel)
         self._stream: _FetchStream | None = None
         self._snapshot: SnapshotCall | None = None
         """The stream of a download, kept open between chunks."""
-        self._wrong_peer = False
-        self.pinging: asyncio.Task[None] | None = None
+        self._is_denied = False
+        self.wrong_peer: asyncio.Future[Refusal] = asyncio.get_running_loop().create_future()
+        """Done when a response shows that another node is at this address."""
+        self.tasks: list[asyncio.Task[None]] = []
+        """They end with the connection."""
         self.earlier_leader: tuple[NodeId, Epoch] | None = None
         """The leader and epoch in its last response, if that epoch is earlier than this node's."""
 
@@ -326,9 +352,9 @@ class _Peer:
         """Make a unary call, and post its response or failure."""
         try:
             response = _count_and_decode(await self._unary(request, wire, timeout_s))
-            self._log_wrong_peer(response.refusal)
             led = response.leader != NO_NODE and response.epoch < request.epoch
             self.earlier_leader = (response.leader, response.epoch) if led else None
+            self._is_denied = False
             self._post(ResponseReceived(self.node_id, request, response))
         except grpc.aio.AioRpcError as error:
             self._log_denied(error)
@@ -383,21 +409,18 @@ class _Peer:
             call.cancel()
         self._post(ResponseReceived(self.node_id, request, response))
 
-    def _log_wrong_peer(self, refusal: Refusal) -> None:
-        """Log only the first of a series of responses from the wrong node."""
-        wrong = refusal in _WRONG_PEER
-        if wrong and not self._wrong_peer:
-            _log.warning(
-                _WRONG_PEER[refusal], voter=self.node_id, address=self.address, refusal=refusal.name
-            )
-        self._wrong_peer = wrong
+    def _post(self, event: Event) -> None:
+        refusal = event.response.refusal if isinstance(event, ResponseReceived) else None
+        if refusal in _WRONG_PEER and not self.wrong_peer.done():
+            self.wrong_peer.set_result(refusal)
+        self._post_event(event)
 
     def _log_denied(self, error: grpc.aio.AioRpcError) -> None:
         """Log only the first of a series of denied requests."""
         denied = error.code() is grpc.StatusCode.PERMISSION_DENIED
-        if denied and not self._wrong_peer:
+        if denied and not self._is_denied:
             _log.warning("a voter refuses this node as a peer", reason=error.details())
-        self._wrong_peer = denied
+        self._is_denied = denied
 
     @property
     def is_connected(self) -> bool:
@@ -433,8 +456,8 @@ class _Peer:
             self._stream.end()
 
     async def close(self) -> None:
-        if self.pinging is not None:
-            self.pinging.cancel()
+        for task in self.tasks:
+            task.cancel()
         if self._stream is not None:
             self._stream.abandon()
         if self._snapshot is not None:

@@ -52,10 +52,11 @@ CONTROLLER_KEYS: KeyTable = table(
     ),
     _controller.integer(
         "klamm.liveness.port",
-        0,
+        9_193,
         "A second port on the controller listener's host, on which brokers are pinged; 0 stands "
-        "for any free port. If a broker cannot reach this port, the loss of its machine is "
-        "noticed only after broker.session.timeout.ms.",
+        "for any free port. If this key is not set, any free port is also taken on localhost, and, "
+        "with a warning, if the default is in use. If a broker cannot reach this port, the loss of "
+        "its machine is noticed only after broker.session.timeout.ms.",
         high=65_535,
     ),
     _controller.integer(

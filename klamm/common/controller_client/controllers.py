@@ -9,11 +9,13 @@ majority has just confirmed, and a response that names an earlier epoch than the
 ignored.
 
 Controllers may be replaced while a client runs. Long-running clients therefore refresh their list
-of addresses now and then (`keep_refreshing`).
+of addresses now and then (`keep_refreshing`). A connection is replaced when its host name has a new
+IP address, and when another node responds on it.
 """
 
 import asyncio
 import random
+import time
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -21,9 +23,11 @@ from dataclasses import dataclass, replace
 import grpc.aio
 from tenacity import AsyncRetrying, retry_if_result, wait_random_exponential
 
+from klamm.common.config.listeners import parse_address
 from klamm.common.controller_client.node_channel import Node
 from klamm.common.errors import NO_MAJORITY, HandshakeError, NotControllerError, UnreachableError
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
+from klamm.common.net import names
 from klamm.common.rpc.status import HintedNotControllerError
 from klamm.common.rpc.transport import Transport
 from klamm.common.telemetry import logs
@@ -53,6 +57,9 @@ controllers. Outside of a container network such addresses may be unreachable.""
 
 REASON_WAIT_MS = 200
 """How long to wait for the controllers to say why a query has failed."""
+
+RECONNECT_PAUSE_S = 0.5
+"""The least age of a connection that is replaced because another node responds on it."""
 
 ROUND_PAUSE_MS = (5, 100)
 """The pause between searches that found no leader: random, from 0 to the first value, which is
@@ -88,6 +95,10 @@ class Controllers:
         self._no_leader_reasons: dict[str, str] = {}
         """For each address that has responded to the last search, why that controller knows no
         leader; empty if it knows one."""
+        self.cluster_id = ""
+        """If it is set, a search ignores the controllers of other clusters."""
+        self._following: dict[str, asyncio.Task[None]] = {}
+        """For each address with a host name, the task that waits for a new IP address."""
         self._checks: set[asyncio.Task[None]] = set()
         self._closing: set[asyncio.Task[None]] = set()
         self._leader: Leader | None = None
@@ -123,7 +134,26 @@ class Controllers:
         if self.transport.is_outdated(node.channel):
             self._close(node)
             node = self._nodes[address] = self._new_node(address)
+        if address not in self._following and names.is_name(host := parse_address(address)[0]):
+            self._following[address] = asyncio.create_task(self._follow(address, host))
         return node
+
+    async def _follow(self, address: str, host: str) -> None:
+        while True:
+            await names.wait_moved(host, is_connected=lambda: self._nodes[address].is_connected)
+            self._reconnect(address)
+
+    def on_wrong_node(self, address: str) -> None:
+        """Another node than the expected one has responded at `address`. If that has a host name, a
+        new connection may lead elsewhere."""
+        node = self._nodes[address] if address in self._following else None
+        if node is not None and time.monotonic() - node.opened_s >= RECONNECT_PAUSE_S:
+            self._reconnect(address)
+
+    def _reconnect(self, address: str) -> None:
+        # The former channel closes itself when its last user has let go of it. Closing it here
+        # would raise CancelledError in the tasks that wait for its calls.
+        self._nodes[address] = self._new_node(address)
 
     def any(self) -> Node:
         """The current controller for queries. At first a random one, so that clients are
@@ -277,11 +307,12 @@ class Controllers:
             response = await node.metadata.FindController(request, timeout=ASK_WAIT_MS / 1_000)
         except grpc.aio.AioRpcError:
             return
-        for controller in response.controllers:
+        is_ours = self.cluster_id in ("", response.header.cluster_id)
+        for controller in response.controllers if is_ours else ():
             self._add(controller.grpc, NodeId(controller.node_id))
 
     async def close(self) -> None:
-        for check in (*self._checks, *filter(None, [self._search])):
+        for check in (*self._checks, *self._following.values(), *filter(None, [self._search])):
             check.cancel()
         await asyncio.gather(*self._closing, *(node.close() for node in self._nodes.values()))
 
@@ -344,9 +375,12 @@ class Controllers:
         except grpc.aio.AioRpcError:
             self.mark_unreachable(node.address)
             return None
+        header = response.header
+        if self.cluster_id not in ("", header.cluster_id):
+            self.on_wrong_node(node.address)
+            return None
         self.mark_reachable(node.address)
         self._no_leader_reasons[node.address] = response.no_leader_reason
-        header = response.header
         if header.leader_id == NO_NODE or header.epoch <= after:
             return None
         for controller in response.controllers:
@@ -376,6 +410,8 @@ class Controllers:
         learned = (other for other in others if other not in self._initial)
         node = self._nodes.pop(next(learned, others[0]))
         self._answered.discard(node.address)
+        if node.address in self._following:
+            self._following.pop(node.address).cancel()
         self._no_leader_reasons.pop(node.address, None)
         self.mark_reachable(node.address)
         self._close(node)

@@ -1,6 +1,7 @@
 """A client connection to a broker, which sends one Kafka request at a time.
 
-A response is read into one buffer of its size. Its records are memoryviews of that buffer.
+A response is read into one buffer of its size. Its records are memoryviews of that buffer. A
+connection is closed when the broker's host name no longer resolves to its IP address.
 """
 
 import asyncio
@@ -11,6 +12,7 @@ from typing import Any, Self
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity, Login, TlsConfig
 from klamm.common.errors import StartError
 from klamm.common.metadata.access import ScramMechanism
+from klamm.common.net import names
 from klamm.common.protocol import codec, header
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.errors import MalformedFrameError
@@ -37,6 +39,7 @@ class KafkaLink(asyncio.BufferedProtocol):
         self._frame: memoryview | None = None
         """None while the size is being read."""
         self._filled = 0
+        self._following: asyncio.Task[None] | None = None
 
     @classmethod
     async def connect(
@@ -65,9 +68,11 @@ class KafkaLink(asyncio.BufferedProtocol):
                 if security.tls is not None:
                     # Loaded for each connection, because certificates may have been renewed.
                     context = await asyncio.to_thread(_context, security.tls)
-                _, link = await loop.create_connection(
-                    lambda: cls(client_id), host, port, ssl=context
+                _, link = await names.connect(
+                    host,
+                    lambda: loop.create_connection(lambda: cls(client_id), host, port, ssl=context),
                 )
+                link.follow(host)
                 if security.login is not None:
                     try:
                         await link.authenticate(security.login, timeout_ms)
@@ -79,6 +84,14 @@ class KafkaLink(asyncio.BufferedProtocol):
                 f"{host}:{port} did not connect within {timeout_ms} ms"
             ) from error
         return link
+
+    def follow(self, host: str) -> None:
+        """Close the connection as soon as `host` resolves without its IP address."""
+        assert self._transport is not None
+        peer = self._transport.get_extra_info("peername")
+        if peer and names.is_name(host) and not self._transport.is_closing():
+            self._following = asyncio.create_task(names.wait_moved(host, peer[0]))
+            self._following.add_done_callback(lambda _: self.close())
 
     # Any: the class of the response depends on the key, see the codec.
     async def ask(self, key: ApiKey, version: int, request: object, timeout_ms: int) -> Any:
@@ -177,6 +190,8 @@ class KafkaLink(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._fail(ConnectionResetError("the broker closed the connection"))
+        if self._following is not None:
+            self._following.cancel()
 
     def _begin_frame(self, size: int) -> None:
         self._filled = 0

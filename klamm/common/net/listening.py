@@ -74,7 +74,7 @@ def warn_of_plain_text(listeners: Iterable[Listener]) -> None:
     open_ = [
         f"{listener.name} on {format_address(listener.host or '*', listener.port)}"
         for listener in listeners
-        if not listener.security_protocol.endswith("SSL") and not _is_loopback(listener.host)
+        if not listener.security_protocol.endswith("SSL") and not is_loopback(listener.host)
     ]
     if open_:
         _log.warning(
@@ -84,7 +84,8 @@ def warn_of_plain_text(listeners: Iterable[Listener]) -> None:
         )
 
 
-def _is_loopback(host: str) -> bool:
+def is_loopback(host: str) -> bool:
+    """Whether only this machine can reach a listener on `host`."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

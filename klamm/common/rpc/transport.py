@@ -11,6 +11,7 @@ would need either (`klamm/common/config/security.py`).
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from weakref import WeakSet
@@ -22,8 +23,14 @@ from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.config.security import TlsConfig
 from klamm.common.rpc import channel, liveness
 from klamm.common.security import handshake, tls
+from klamm.common.telemetry import logs
 from klamm.v1.controller_pb2 import LocateRequest
 from klamm.v1.controller_pb2_grpc import LivenessServiceStub
+
+_log = logs.logger(__name__)
+
+FAILURES_BEFORE_WARNING = 5
+"""Attempts in a row to reach a liveness port. One may fail because a machine is busy."""
 
 
 class Transport:
@@ -41,6 +48,7 @@ class Transport:
         self._material = None if config is None else tls.load(config)
         self._newest: WeakSet[grpc.aio.Channel] = WeakSet()
         """Channels that were opened with the current certificates."""
+        self._failed_pings = Counter[str]()
 
     def open_channel(self, address: str) -> grpc.aio.Channel:
         """Open a channel to `host:port`. It connects at its first call, and the caller has to close
@@ -77,11 +85,25 @@ class Transport:
                 stack.push_async_callback(opened.close)
                 async with asyncio.timeout(liveness.PING_TIMEOUT_MS / 1_000):
                     await opened.channel_ready()
-            except (grpc.aio.AioRpcError, TimeoutError):
+            except (grpc.aio.AioRpcError, TimeoutError) as error:
+                if isinstance(error, TimeoutError):
+                    self._on_no_pings(address, located.port)
                 await asyncio.sleep(liveness.RETRY_MS / 1_000)
                 yield None
             else:
+                del self._failed_pings[address]
                 yield opened
+
+    def _on_no_pings(self, address: str, port: int) -> None:
+        self._failed_pings[address] += 1
+        if self._failed_pings[address] == FAILURES_BEFORE_WARNING:
+            _log.warning(
+                "no pings with a controller, so a lost machine is noticed only after the usual "
+                "timeouts, by default 9 s for a broker: a firewall blocks klamm.liveness.port, or "
+                "the link is slow",
+                controller=address,
+                port=port,
+            )
 
     async def wait_lost(
         self, address: str, usual: grpc.aio.Channel, on_connected: Callable[[], None]

@@ -265,6 +265,15 @@ async def test_controllers_of_another_cluster_end_the_broker() -> None:
             await it.task
 
 
+async def test_one_address_at_which_another_cluster_responds_is_left() -> None:
+    async with world(controllers=3) as it:
+        it.log.commit()
+        await it.loader.reached(1)
+        it.feeding().error = pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID
+        it.log.commit()
+        await it.loader.reached(2)
+
+
 @pytest.mark.parametrize("trouble", ["", "breaks", "damaged", "cut"])
 async def test_the_follower_downloads_a_snapshot_if_the_log_begins_later(trouble: str) -> None:
     """In chunks, and again from the beginning if the connection breaks."""

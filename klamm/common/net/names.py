@@ -1,0 +1,125 @@
+"""Notices that a host name has a new IP address, as when a container or a pod was replaced.
+
+A connection does not notice that by itself. It may lead to a machine that is gone, which takes
+seconds to find out, or to another node that has the address now. And gRPC waits up to two minutes
+before it asks again for a name that did not resolve. So whoever keeps a connection to another node
+waits in `wait_moved`, and then connects anew. A process looks up each such name once a second.
+"""
+
+import asyncio
+import ipaddress
+import socket
+import time
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import TypeVar
+
+from klamm.common.telemetry import logs
+
+_log = logs.logger(__name__)
+
+Connection = TypeVar("Connection")
+
+INTERVAL_S = 1.0
+"""Between two lookups of a name."""
+
+FAILURES_BEFORE_WARNING = 5
+"""While a cluster starts, some of its names do not resolve for a moment."""
+
+NAMES_MAX = 1_024
+"""The most names whose latest lookup is remembered."""
+
+_threads = ThreadPoolExecutor(8, "names")
+"""Not those of asyncio, which a name server that does not respond would keep from other work."""
+
+
+@dataclass(slots=True)
+class _Name:
+    lookup: Future[frozenset[str]] | None = None
+    """The latest one."""
+    began_s: float = 0.0
+    failures: int = 0
+
+
+async def wait_moved(
+    host: str, ip: str | None = None, is_connected: Callable[[], bool] = lambda: False
+) -> None:
+    """Wait until `host` resolves to other IP addresses than before, or resolves again after it did
+    not. Unless it `is_name`, that is never.
+
+    Args:
+        host: The name.
+        ip: The address of an open connection. If given, wait until the name resolves without it.
+        is_connected: While this is true, a failed lookup changes nothing: a name server that fails
+            for a moment is no reason to replace a connection.
+    """
+    if not is_name(host):
+        await asyncio.get_running_loop().create_future()
+    before = frozenset([ip]) if ip else await _look_up(host)
+    while True:
+        # All who wait wake up together, and share one lookup.
+        await asyncio.sleep(INTERVAL_S - time.monotonic() % INTERVAL_S)
+        found = await _look_up(host)
+        if found and found.isdisjoint(before) and (before or not is_connected()):
+            return
+        if not ip and (found or not is_connected()):
+            before = found
+
+
+async def connect(host: str, attempt: Callable[[], Awaitable[Connection]]) -> Connection:
+    """The result of `attempt`, which connects to `host`. It begins anew if the name moves
+    meanwhile, because an address that nobody has any more may not even refuse connections."""
+    while is_name(host):
+        limit = asyncio.timeout(None)
+        watch = asyncio.create_task(_expire_when_moved(host, limit))
+        try:
+            async with limit:
+                return await attempt()
+        except TimeoutError:
+            if not limit.expired():
+                raise
+        finally:
+            watch.cancel()
+    return await attempt()
+
+
+async def _expire_when_moved(host: str, limit: asyncio.Timeout) -> None:
+    await wait_moved(host)
+    limit.reschedule(0)
+
+
+def is_name(host: str) -> bool:
+    """Whether `host` can get another IP address: it is none itself, and it is not localhost."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return host != "localhost"
+    return False
+
+
+@lru_cache(NAMES_MAX)
+def _name(host: str) -> _Name:
+    return _Name()
+
+
+async def _look_up(host: str) -> frozenset[str]:
+    """The IP addresses of `host`; none if it does not resolve."""
+    name, now_s = _name(host), time.monotonic()
+    if name.lookup is None or (name.lookup.done() and now_s - name.began_s > INTERVAL_S / 2):
+        name.lookup, name.began_s = _threads.submit(_resolve, host), now_s
+    return await asyncio.shield(asyncio.wrap_future(name.lookup))
+
+
+def _resolve(host: str) -> frozenset[str]:
+    name = _name(host)
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError) as error:
+        name.failures += 1
+        if name.failures == FAILURES_BEFORE_WARNING:
+            _log.warning("the host name of another node does not resolve", host=host, error=error)
+        return frozenset()
+    name.failures = 0
+    return frozenset(str(info[4][0]) for info in found)

@@ -1,0 +1,72 @@
+"""The addresses of a controller: the one that it records, its port for pings, and those of the
+others."""
+
+import socket
+from pathlib import Path
+from uuid import UUID
+
+import pytest
+
+from controller.app import liveness_server
+from controller.quorum.explanations import explain_no_leader
+from controller.quorum.ports import Peer
+from controller.quorum.quorum_config import QuorumConfig
+from klamm.common.config.controller import ControllerConfig
+from klamm.common.errors import StartError
+from klamm.common.ids import DirectoryId, NodeId
+from klamm.common.rpc.transport import Transport
+from tests.unit.controller.quorum.nodes import members
+
+
+@pytest.mark.parametrize(
+    ("advertised", "host"), [("PLAINTEXT://b:9092", "voter"), ("CONTROLLER://told:9093", "told")]
+)
+def test_only_an_address_that_was_configured_is_recorded(advertised: str, host: str) -> None:
+    config = ControllerConfig.for_tests(
+        listeners="PLAINTEXT://:9092,CONTROLLER://:9093",
+        advertised_listeners=advertised,
+        controller_quorum_voters="1@voter:9093",
+    )
+    endpoint = QuorumConfig.from_config(config, DirectoryId(UUID(int=1))).raft.endpoint
+    assert endpoint is not None
+    assert endpoint.host == host
+
+
+async def test_voters_that_have_each_others_addresses_elect_a_leader(tmp_path: Path) -> None:
+    """The log has the former addresses, at each of which another voter responds."""
+    async with members(tmp_path) as group:
+        await group.write(await group.active(), b"a")
+        for member in group.all:
+            await member.machine.until(member.has_committed_all_disks)
+        for member in group.all:
+            await member.kill()
+        first, *others = (member.port for member in group.all)
+        for member, port in zip(group.all, (*others, first), strict=True):
+            member.port = port
+        for member in group.all:
+            await member.restart({it.node_id: it.port for it in group.all})
+        await group.write(await group.active(), b"b")
+
+
+async def test_pings_leave_their_default_port_only_with_a_warning(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    config = ControllerConfig.for_tests(listeners="CONTROLLER://:0")
+    servers = [liveness_server(config, Transport()) for _ in range(2)]
+    warnings = [record for record in caplog.records if "9193 is in use" in record.message]
+    assert len(warnings) == sum(server.port != 9193 for server in servers) >= 1
+    for server in servers:
+        await server.start()
+        await server.stop(grace_ms=0)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        config = ControllerConfig.for_tests(klamm_liveness_port=str(taken.getsockname()[1]))
+        with pytest.raises(StartError):
+            liveness_server(config, Transport())
+
+
+@pytest.mark.parametrize("unreachable", [1, 2])
+@pytest.mark.parametrize("has_log", [False, True])
+def test_recovery_is_advised_only_with_a_log(unreachable: int, has_log: bool) -> None:
+    voters = [Peer(node_id=NodeId(node), address=f"c{node}:9093") for node in (3, 2, 1)]
+    said = explain_no_leader(NodeId(1), voters, voters[:unreachable], None, has_log=has_log)
+    assert ("quorum recover" in said) == has_log
