@@ -8,6 +8,7 @@
     directory_guard  stops the broker if controllers that do not know it would have it delete data
     dynamic_config  applies configs that were changed while the broker runs
     isr             proposes changes of ISRs
+    first_sync      keeps a broker that has started unready until it is in its ISRs
     losses          reports replicas that have lost records
     producer_ids    allocates blocks of producer ids in advance
     initial_topics  creates the topics of `klamm.create.topics`

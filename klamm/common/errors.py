@@ -190,6 +190,9 @@ RAISE_LIMIT = "Raise the limit: ulimit -n, or LimitNOFILE of a systemd service"
 NOT_A_VOTER = "this controller is not a voter"
 """The beginning of the reason in /readyz of a controller that waits for an administrator."""
 
+NOT_IN_SYNC = "the broker has not been in sync since its start"
+"""The beginning of the reason in /readyz of a broker that serves clients, but still copies."""
+
 
 def lacks_descriptor(error: BaseException | None) -> bool:
     """Whether something failed only because too many files are open. It can be repeated."""

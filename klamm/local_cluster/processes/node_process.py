@@ -16,7 +16,7 @@ from pathlib import Path
 from types import MappingProxyType
 
 from klamm import run_node
-from klamm.common.errors import NOT_A_VOTER, CommandError, StartError
+from klamm.common.errors import NOT_A_VOTER, NOT_IN_SYNC, CommandError, StartError
 from klamm.local_cluster.processes import credentials, forked_process
 from klamm.local_cluster.processes.forked_process import ForkedProcess
 from klamm.local_cluster.processes.health import not_ready
@@ -146,7 +146,8 @@ class NodeProcess:
     async def wait_ready(self, timeout_s: float, say: Say = lambda _: None) -> None:
         """Wait until the node is ready, and report from time to time why it is not. While a broker
         checks its logs, the timeout begins again with each progress. For a controller that only
-        waits to be added to the voters, report that and return.
+        waits to be added to the voters, report that and return. Do not wait until a broker is in
+        sync.
 
         Raises:
             StartError: The node has ended, or is not ready in time. The message has the node's
@@ -174,6 +175,8 @@ class NodeProcess:
                     if len(reasons) == 1 and reasons[0].startswith(NOT_A_VOTER):
                         say(f"{self.name} runs, but {reasons[0]}.")
                         return
+                    if len(reasons) == 1 and reasons[0].startswith(NOT_IN_SYNC):
+                        return  # A test may have paused or cut off the leaders on purpose.
                     if PROGRESS in str(reasons) and reasons != before:
                         limit.reschedule(loop.time() + timeout_s)
                     if reasons != reported and reasons and loop.time() >= say_at:

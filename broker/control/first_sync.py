@@ -1,0 +1,38 @@
+"""Whether a broker has been in sync since its start, which its readiness depends on. Pure.
+
+A rolling restart stops the next broker once this one is ready. If that were before this one is back
+in the ISRs, partitions would have too few replicas in sync, or lose their last complete one.
+"""
+
+from klamm.common.errors import NOT_IN_SYNC
+from klamm.common.ids import NO_NODE, NodeId
+from klamm.common.metadata.image import TopicsImage
+
+
+class FirstSync:
+    """Remembers that the broker was in sync, so that later lag does not make it unready."""
+
+    def __init__(self, broker_id: NodeId) -> None:
+        self._broker_id = broker_id
+        self._is_done = False
+
+    def not_ready(self, topics: TopicsImage) -> list[str]:
+        """The reason why the broker is not ready, until a call finds it in the ISR of each of its
+        partitions that has a leader; from then on, none. Without a leader there is nothing to copy.
+
+        Args:
+            topics: Of an image that includes the registration of this process.
+        """
+        if self._is_done:
+            return []
+        behind = [
+            f"{topic.name}-{partition.partition}"
+            for topic in topics
+            for partition in topic.partitions
+            if self._broker_id in partition.replicas
+            and self._broker_id not in partition.isr
+            and partition.leader != NO_NODE
+        ]
+        self._is_done = not behind
+        others = f" and {len(behind) - 1} more" if len(behind) > 1 else ""
+        return [f"{NOT_IN_SYNC}: it is not in the ISR of {behind[0]}{others}"] if behind else []
