@@ -40,7 +40,8 @@ ENV PATH=/opt/klamm/bin:/opt/kafka/bin:$PATH \
     KAFKA_HOME=/opt/kafka \
     KAFKA_KLAMM_HTTP_HOST=0.0.0.0 \
     KAFKA_KLAMM_HTTP_PORT=9464
-USER appuser
+# appuser, as a number: Kubernetes cannot tell from a name that it is not root.
+USER 1000
 WORKDIR /home/appuser
 VOLUME /var/lib/klamm
 # Clients, controllers, metrics and health; with KLAMM_HTTP_TOKEN the HTTP API.
