@@ -1,8 +1,8 @@
-"""Writes all generated pages."""
+"""Writes all generated pages, and the schema of the Helm chart."""
 
 from pathlib import Path
 
-from docgen import command_line, http, kafka_commands, metrics, testing
+from docgen import chart, command_line, http, kafka_commands, metrics, testing
 from klamm.common.config import reference as configuration
 
 REFERENCE = Path(__file__).parents[1] / "docs" / "reference"
@@ -14,6 +14,7 @@ PAGES = {
     "kafka-commands.md": kafka_commands.reference_markdown,
     "metrics.md": metrics.reference_markdown,
     "testing.md": testing.reference_markdown,
+    "../../deploy/helm/klamm/values.schema.json": chart.values_schema,
 }
 
 if __name__ == "__main__":

@@ -16,6 +16,9 @@ from klamm.pytest_fixtures import SHARED
 settings.register_profile("klamm", parent=settings(), deadline=None)
 settings.load_profile("klamm")
 
+collect_ignore = ["kubernetes"]
+"""These tests change whatever cluster kubectl reaches, so they run only if they are named."""
+
 
 def pytest_configure() -> None:
     """Allow the tests as many files as a node: on macOS, a process begins with 256. Collect garbage

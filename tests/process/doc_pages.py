@@ -16,6 +16,7 @@ Comments in the page, which readers do not see, say the rest:
     <!-- long: it sends for an hour -->     `make sim` runs the page, `make test-system` does not
     <!-- needs Docker -->                   tests/docker runs the rest of this section, as a script
                                             of its own
+    <!-- needs Kubernetes -->               only `make test-kubernetes` runs this page
 """
 
 import re
@@ -33,7 +34,7 @@ PAGES = sorted(
 )
 
 NOT_RUN, IN_BACKGROUND, RUN, UNTIL = "not run: ", "in another terminal", "run:", "until:"
-LONG, DOCKER = "long: ", "needs Docker"
+LONG, DOCKER, KUBERNETES = "long: ", "needs Docker", "needs Kubernetes"
 
 _PART = re.compile(
     r"^ *```(?P<language>\w*)\n(?P<code>.*?)^ *```$|<!-- (?P<comment>.*?)\s*-->",
@@ -123,7 +124,7 @@ def blocks(text: str) -> list[Block]:
             condition = comment.removeprefix(UNTIL).strip()
             repeated = f"until {condition}; do test ! -e $HERE/failed; sleep 0.3; done\n"
             found.append(Block(line, "", repeated))
-        elif not comment.startswith((LONG, DOCKER)):
+        elif not comment.startswith((LONG, DOCKER, KUBERNETES)):
             before = comment
     return found
 

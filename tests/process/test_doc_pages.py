@@ -33,6 +33,8 @@ def pages(*, with_docker: bool) -> Iterator[Any]:
     """Test parameters: of each page, the part that needs Docker, or the other part."""
     for path in doc_pages.PAGES:
         text = doc_pages.split_at_docker(path.read_text())[with_docker]
+        if doc_pages.KUBERNETES in doc_pages.comments(text):
+            continue
         if any(block.runs for block in doc_pages.blocks(text)):
             name = str(path.relative_to(doc_pages.ROOT))
             marks = [pytest.mark.xdist_group(name)]

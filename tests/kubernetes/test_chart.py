@@ -1,0 +1,186 @@
+"""The Helm chart in the cluster that kubectl reaches: `make test-kubernetes`.
+
+Each test has a namespace of its own, which enforces the "restricted" Pod Security Standard. For
+each disruption it prints the longest wait for an acknowledgement: the times in
+docs/how-to/run-on-kubernetes.md. No partition was without a leader for longer than that.
+"""
+
+import json
+import os
+import secrets
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.deadline import PROCESSES_S, until
+from tests.process import doc_pages
+from tests.process.test_doc_pages import check_page
+
+CHART = str(doc_pages.ROOT / "deploy" / "helm" / "klamm")
+WAIT_S_MAX = 2.0
+NODES = "--selector=app.kubernetes.io/component in (controller,broker,node)"
+CLIENT = "deployment/klamm-console"
+"""A pod with Klamm's image that no disruption touches."""
+LAYOUTS = {
+    "combined=false": ("klamm-broker-7", "4,5,6,7"),
+    "combined=true": ("klamm-node-4", "1,2,3,4"),
+}
+"""The pod of a fourth broker, and the ids of all four."""
+
+pytestmark = pytest.mark.timeout(1_800)
+
+
+def run(*command: str) -> str:
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PROCESSES_S, check=False)
+    if done.returncode:
+        raise RuntimeError(f"{' '.join(command)}\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+kubectl, helm = partial(run, "kubectl"), partial(run, "helm")
+in_client = partial(kubectl, "exec", CLIENT, "--")
+upgrade = partial(helm, "upgrade", "klamm", CHART, "--reuse-values", "--set")
+
+
+@pytest.fixture(autouse=True)
+def namespace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """A new namespace, which is the default in a copy of the kubeconfig."""
+    name, config = f"klamm-test-{secrets.token_hex(3)}", tmp_path / "kubeconfig"
+    config.write_text(kubectl("config", "view", "--minify", "--flatten"))
+    monkeypatch.setenv("KUBECONFIG", str(config))
+    kubectl("create", "namespace", name)
+    try:
+        kubectl("label", "namespace", name, "pod-security.kubernetes.io/enforce=restricted")
+        kubectl("config", "set-context", "--current", "--namespace", name)
+        yield
+    finally:
+        kubectl("delete", "namespace", name)
+        config.unlink()
+
+
+def image() -> str:
+    """The argument of `--set` for the variable IMAGE."""
+    repository, _, tag = os.environ["IMAGE"].rpartition(":")
+    return f"image.repository={repository},image.tag={tag}"
+
+
+def pods() -> dict[str, str]:
+    """The nodes' pods, each with the id of its container if that is ready, or else empty."""
+    found = {}
+    for pod in json.loads(kubectl("get", "pods", NODES, "-o", "json"))["items"]:
+        status = pod["status"].get("containerStatuses", [{}])[0]
+        is_ready = status.get("ready") and "deletionTimestamp" not in pod["metadata"]
+        found[pod["metadata"]["name"]] = status["containerID"] if is_ready else ""
+    return found
+
+
+def restart(names: list[str], action: Callable[[], object]) -> None:
+    """Do something, and wait until each of these pods is ready with another container."""
+    before = pods()
+
+    def is_done() -> bool:
+        now = pods()
+        return all(now.get(name, "") not in ("", before.get(name)) for name in names)
+
+    action()
+    until(is_done, f"{names} to be ready again", every_s=1)
+
+
+def delete_pod(name: str) -> None:
+    kubectl("delete", "pod", name, "--wait=false")
+
+
+def delete_volume(name: str) -> None:
+    kubectl("delete", f"pvc/data-{name}", f"pod/{name}")
+
+
+def kill(name: str) -> None:
+    # The signal may end kubectl's session, too.
+    subprocess.run(["kubectl", "exec", name, "--", "sh", "-c", "kill -KILL -1"], check=False)
+
+
+@contextmanager
+def producing() -> Iterator[Callable[[], Any]]:
+    """Run workload.py, and give a function that gets its next report. No record may be lost."""
+    source = Path(__file__).with_name("workload.py").read_text()
+    command = ["kubectl", "exec", "-i", CLIENT, "--", "python", "-c", source, "klamm:9092"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as workload:
+
+        def report() -> Any:
+            assert workload.stdin is not None
+            assert workload.stdout is not None
+            os.write(workload.stdin.fileno(), b"\n")
+            return json.loads(workload.stdout.readline())
+
+        report()  # Connecting is no part of a disruption.
+        yield report
+        end = json.loads(workload.communicate(timeout=PROCESSES_S)[0])
+    print(end)
+    assert end["lost"] == 0
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_writes_go_on_while_one_pod_at_a_time_is_replaced(layout: str) -> None:
+    values = f"{layout},console=true"
+    helm("install", "klamm", CHART, "--wait", "--set", values, "--set-string", image())
+    helm("test", "klamm")
+    in_client("klamm", "topics", "create", "orders", "--partitions", "6")
+    cluster_id = partial(in_client, "kafka-cluster", "cluster-id", "--bootstrap-server=klamm:9092")
+    first_id, names = cluster_id(), list(pods())
+    added, brokers = LAYOUTS[layout]
+    waits_s: dict[str, float] = {}
+
+    with producing() as report:
+
+        def check(what: str) -> None:
+            """Ready means in sync, so this does not wait for the ISRs."""
+            seen = report()
+            print(f"{layout}, {what}: {seen['longest_wait_s']:.2f} s")
+            if seen["longest_wait_s"] > WAIT_S_MAX:
+                print(seen, in_client("klamm", "events", "--since", "1m"), sep="\n")
+            assert (seen["errors"], seen["in_sync"]) == ([], 3), what
+            waits_s[what] = seen["longest_wait_s"]
+
+        restart(names, partial(upgrade, r"settings.num\.partitions=2"))
+        check("helm upgrade")
+        restart(names, partial(kubectl, "rollout", "restart", "statefulset"))
+        check("kubectl rollout restart")
+        for disrupt in (delete_pod, delete_volume, kill):
+            for name in names:
+                restart([name], partial(disrupt, name))
+                check(f"{disrupt.__name__} {name}")
+
+        before = pods()
+        restart([added], partial(upgrade, "brokers=4"))
+        in_client("klamm", "reassign", "--to", brokers)
+        in_client("klamm", "reassign", "--away-from", brokers[-1])
+        upgrade("brokers=3")
+        until(lambda: added not in pods(), "the broker to be gone", every_s=1)
+        check("a broker is added, drained and removed")
+        assert pods() == before
+
+    assert cluster_id() == first_id
+    describe = ("--describe", "--all", "--broker", brokers[0], "--bootstrap-server=klamm:9092")
+    assert " num.partitions=2 " in in_client("kafka-configs", *describe)
+    upgrade(r"settings.min\.insync\.replicas=2")
+    for name in ("controllers", r"settings.min\.insync\.replicas"):
+        with pytest.raises(RuntimeError, match=f"{name} cannot be changed"):
+            upgrade(f"{name}=1")
+    assert {what: wait_s for what, wait_s in waits_s.items() if wait_s > WAIT_S_MAX} == {}
+
+
+def test_the_page_works_as_written(tmp_path: Path) -> None:
+    # The trap ends the page's port-forwards, which are in its process group.
+    before = f"""trap 'trap "" TERM; kill 0' EXIT
+    helm() {{
+      if [ $1 = install ]; then set -- "$@" --set-string {image()}; fi
+      command helm "$@"
+    }}
+    """
+    page = doc_pages.ROOT / "docs" / "how-to" / "run-on-kubernetes.md"
+    check_page(page.read_text(), tmp_path, ("setsid", "--wait"), before)
