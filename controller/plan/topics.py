@@ -18,7 +18,7 @@ from klamm.common.metadata.image import TopicImage
 from klamm.common.metadata.records import (
     ConfigRecord,
     MetadataRecord,
-    NewPartition,
+    PartitionImage,
     PartitionRecord,
     RemoveTopicRecord,
     ResourceType,
@@ -305,11 +305,11 @@ def _records(
     ]
 
 
-def new_partition(view: View, number: int, replicas: tuple[NodeId, ...]) -> NewPartition:
+def new_partition(view: View, number: int, replicas: tuple[NodeId, ...]) -> PartitionImage:
     """A new partition. Its ISR are the replicas on active brokers; the first of them becomes
     leader."""
     isr = tuple(replica for replica in replicas if view.image.brokers[replica].active)
-    return NewPartition(
+    return PartitionImage(
         partition=number, replicas=replicas, isr=isr, leader=isr[0] if isr else NO_NODE
     )
 

@@ -18,7 +18,7 @@ from klamm.common.metadata.loader import MetadataLoader
 from klamm.common.metadata.records import (
     Cause,
     MetadataRecord,
-    NewPartition,
+    PartitionImage,
     PartitionRecord,
     RegisterBrokerRecord,
     TopicRecord,
@@ -43,7 +43,7 @@ CLUSTER: tuple[MetadataRecord, ...] = (
     PartitionRecord(
         topic_id=TOPIC,
         partitions=(
-            NewPartition(
+            PartitionImage(
                 partition=0,
                 replicas=(NodeId(0), NodeId(1)),
                 isr=(NodeId(0),),

@@ -6,16 +6,16 @@ such records would have a different state than its peers. Long because it encode
 record.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from math import inf
-from typing import assert_never, cast
+from typing import assert_never
 from uuid import UUID
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import DecodeError
 
 from klamm.common.errors import UnknownRecordError
-from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offset, TopicId
+from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, NodeId, Offset, TopicId
 from klamm.common.log.record_batch import read_records
 from klamm.common.log.records import ControlType, Header, NewRecord, Record, control_type
 from klamm.common.metadata import access_codec
@@ -30,10 +30,10 @@ from klamm.common.metadata.records import (
     Endpoint,
     FeatureLevelRecord,
     MetadataRecord,
-    NewPartition,
     NoOpRecord,
     PartitionChange,
     PartitionChangeRecord,
+    PartitionImage,
     PartitionRecord,
     ProducerIdsRecord,
     RegisterBrokerRecord,
@@ -58,9 +58,6 @@ _CAUSES_KEPT = 256
 """Cached headers, since a few principals send most requests."""
 _TOPIC_IDS_KEPT = 65_536
 """Cached topic ids: records name the same ones again and again, and making a UUID is slow."""
-_PARTITIONS_KEPT = 4_096
-"""Cached partitions, and changes of them: there may be thousands of topics with one partition, and
-when a broker stops or returns, all change in the same way."""
 _RESOURCE_TYPES: dict[int, ResourceType] = {
     int(resource_type): resource_type for resource_type in ResourceType
 }
@@ -183,9 +180,9 @@ def to_proto(record: MetadataRecord) -> pb.MetadataRecord:
                 topic=pb.TopicRecord(topic_id=record.topic_id.bytes, name=record.name)
             )
         case PartitionRecord():
-            return pb.MetadataRecord(partition=_partitions(record))
+            return _partitions(record)
         case PartitionChangeRecord():
-            return pb.MetadataRecord(partition_change=_changes(record))
+            return _changes(record)
         case RemoveTopicRecord():
             return pb.MetadataRecord(
                 remove_topic=pb.RemoveTopicRecord(topic_id=record.topic_id.bytes)
@@ -328,83 +325,75 @@ def _read_registration_change(
     )
 
 
-def _partitions(record: PartitionRecord) -> pb.PartitionRecord:
-    return pb.PartitionRecord(
-        topic_id=record.topic_id.bytes,
-        partitions=[
-            pb.NewPartition(
-                partition=partition.partition,
-                replicas=partition.replicas,
-                isr=partition.isr,
-                leader=partition.leader,
-                leader_epoch=partition.leader_epoch,
-                partition_epoch=partition.partition_epoch,
-                eligible_leader_replicas=partition.elr,
-                last_known_leader=_unless(partition.last_known_leader, NO_NODE),
-                unclean_leader_epoch=_unless(partition.unclean_epoch, NO_EPOCH),
-                lost_replicas=partition.lost,
-                adding_replicas=partition.adding,
-                removing_replicas=partition.removing,
-            )
-            for partition in record.partitions
-        ],
-    )
+def _partitions(record: PartitionRecord) -> pb.MetadataRecord:
+    """Fills the message in place, which is twice as fast as copying other messages into it."""
+    message = pb.MetadataRecord()
+    message.partition.topic_id = record.topic_id.bytes
+    add = message.partition.partitions.add
+    for partition in record.partitions:
+        add(
+            partition=partition.partition,
+            replicas=partition.replicas,
+            isr=partition.isr,
+            leader=partition.leader,
+            leader_epoch=partition.leader_epoch,
+            partition_epoch=partition.partition_epoch,
+            eligible_leader_replicas=partition.elr or None,
+            last_known_leader=_unless(partition.last_known_leader, NO_NODE),
+            unclean_leader_epoch=_unless(partition.unclean_epoch, NO_EPOCH),
+            lost_replicas=partition.lost or None,
+            adding_replicas=partition.adding or None,
+            removing_replicas=partition.removing or None,
+        )
+    return message
 
 
 def _unless(value: int, absent: int) -> int | None:
     return None if value == absent else value
 
 
-def _read_or(message: Message, field: str, absent: int) -> int:
-    return getattr(message, field) if message.HasField(field) else absent
-
-
 def _read_partitions(message: pb.PartitionRecord) -> PartitionRecord:
-    return PartitionRecord(
-        topic_id=_topic_id(message.topic_id),
-        partitions=tuple(
-            _read_partition(partition.SerializeToString()) for partition in message.partitions
-        ),
+    partitions = tuple(map(_read_partition, message.partitions))
+    return PartitionRecord(topic_id=_topic_id(message.topic_id), partitions=partitions)
+
+
+def _read_partition(message: pb.NewPartition) -> PartitionImage:
+    replicas, isr, has = _nodes(message.replicas), _nodes(message.isr), message.HasField
+    return PartitionImage._make(
+        (
+            message.partition,
+            replicas,
+            replicas if isr == replicas else isr,  # One tuple for both saves a fifth of the memory.
+            message.leader,
+            message.leader_epoch,
+            message.partition_epoch,
+            _nodes(message.eligible_leader_replicas),
+            message.last_known_leader if has("last_known_leader") else NO_NODE,
+            message.unclean_leader_epoch if has("unclean_leader_epoch") else NO_EPOCH,
+            _nodes(message.lost_replicas),
+            _nodes(message.adding_replicas),
+            _nodes(message.removing_replicas),
+        )
     )
 
 
-@lru_cache(_PARTITIONS_KEPT)
-def _read_partition(data: bytes) -> NewPartition:
-    message = pb.NewPartition.FromString(data)
-    return NewPartition(
-        partition=message.partition,
-        replicas=_nodes(message.replicas),
-        isr=_nodes(message.isr),
-        leader=NodeId(message.leader),
-        leader_epoch=Epoch(message.leader_epoch),
-        partition_epoch=message.partition_epoch,
-        elr=_nodes(message.eligible_leader_replicas),
-        last_known_leader=NodeId(_read_or(message, "last_known_leader", NO_NODE)),
-        unclean_epoch=Epoch(_read_or(message, "unclean_leader_epoch", NO_EPOCH)),
-        lost=_nodes(message.lost_replicas),
-        adding=_nodes(message.adding_replicas),
-        removing=_nodes(message.removing_replicas),
-    )
-
-
-def _changes(record: PartitionChangeRecord) -> pb.PartitionChangeRecord:
-    return pb.PartitionChangeRecord(
-        topic_id=record.topic_id.bytes,
-        changes=[
-            pb.PartitionChange(
-                partition=change.partition,
-                isr=_broker_list(change.isr),
-                leader=change.leader,
-                replicas=_broker_list(change.replicas),
-                eligible_leader_replicas=_broker_list(change.elr),
-                unclean=change.unclean,
-                lost_replicas=_broker_list(change.lost),
-                adding_replicas=_broker_list(change.adding),
-                removing_replicas=_broker_list(change.removing),
-            )
-            for change in record.changes
-        ],
-    )
+def _changes(record: PartitionChangeRecord) -> pb.MetadataRecord:
+    message = pb.MetadataRecord()
+    message.partition_change.topic_id = record.topic_id.bytes
+    add = message.partition_change.changes.add
+    for change in record.changes:
+        add(
+            partition=change.partition,
+            isr=_broker_list(change.isr),
+            leader=change.leader,
+            replicas=_broker_list(change.replicas),
+            eligible_leader_replicas=_broker_list(change.elr),
+            unclean=change.unclean,
+            lost_replicas=_broker_list(change.lost),
+            adding_replicas=_broker_list(change.adding),
+            removing_replicas=_broker_list(change.removing),
+        )
+    return message
 
 
 def _broker_list(ids: tuple[NodeId, ...] | None) -> pb.BrokerList | None:
@@ -412,30 +401,25 @@ def _broker_list(ids: tuple[NodeId, ...] | None) -> pb.BrokerList | None:
 
 
 def _read_changes(message: pb.PartitionChangeRecord) -> PartitionChangeRecord:
-    return PartitionChangeRecord(
-        topic_id=_topic_id(message.topic_id),
-        changes=tuple(_read_change(change.SerializeToString()) for change in message.changes),
-    )
+    changes = tuple(map(_read_change, message.changes))
+    return PartitionChangeRecord(topic_id=_topic_id(message.topic_id), changes=changes)
 
 
-@lru_cache(_PARTITIONS_KEPT)
-def _read_change(data: bytes) -> PartitionChange:
-    message = pb.PartitionChange.FromString(data)
+def _read_change(message: pb.PartitionChange) -> PartitionChange:
+    has = message.HasField
     return PartitionChange(
-        partition=message.partition,
-        isr=_read_broker_list(message, "isr"),
-        leader=NodeId(message.leader) if message.HasField("leader") else None,
-        replicas=_read_broker_list(message, "replicas"),
-        elr=_read_broker_list(message, "eligible_leader_replicas"),
-        unclean=message.unclean,
-        lost=_read_broker_list(message, "lost_replicas"),
-        adding=_read_broker_list(message, "adding_replicas"),
-        removing=_read_broker_list(message, "removing_replicas"),
+        message.partition,
+        _nodes(message.isr.broker_ids) if has("isr") else None,
+        NodeId(message.leader) if has("leader") else None,
+        _nodes(message.replicas.broker_ids) if has("replicas") else None,
+        _nodes(message.eligible_leader_replicas.broker_ids)
+        if has("eligible_leader_replicas")
+        else None,
+        message.unclean,
+        _nodes(message.lost_replicas.broker_ids) if has("lost_replicas") else None,
+        _nodes(message.adding_replicas.broker_ids) if has("adding_replicas") else None,
+        _nodes(message.removing_replicas.broker_ids) if has("removing_replicas") else None,
     )
-
-
-def _read_broker_list(message: Message, field: str) -> tuple[NodeId, ...] | None:
-    return _nodes(getattr(message, field).broker_ids) if message.HasField(field) else None
 
 
 def _config(record: ConfigRecord) -> pb.ConfigRecord:
@@ -493,11 +477,6 @@ def _topic_id(data: bytes) -> TopicId:
     return TopicId(UUID(bytes=data))
 
 
-def _nodes(ids: Iterable[int]) -> tuple[NodeId, ...]:
-    return _shared(tuple(ids))
-
-
-@lru_cache(_PARTITIONS_KEPT)
-def _shared(ids: tuple[int, ...]) -> tuple[NodeId, ...]:
-    """Returns the same object for the same replicas: a large snapshot has millions."""
-    return cast("tuple[NodeId, ...]", ids)
+def _nodes(ids: Sequence[int]) -> tuple[NodeId, ...]:
+    # Protobuf copies a slice in one call, which is twice as fast as to iterate.
+    return tuple(ids[:]) if ids else ()  # type: ignore[arg-type]

@@ -28,7 +28,6 @@ from klamm.common.metadata.records import (
     ConfigRecord,
     FeatureLevelRecord,
     MetadataRecord,
-    NewPartition,
     NoOpRecord,
     PartitionChange,
     PartitionChangeRecord,
@@ -186,11 +185,9 @@ class MetadataDelta:
 
     def _add_partitions(self, record: PartitionRecord) -> None:
         topic = self._topic(record.topic_id)
-        partitions = list(topic.partitions)
-        for new in record.partitions:
-            assert new.partition == len(partitions), "partitions must be numbered consecutively"
-            partitions.append(_new_partition(new))
-        self.topics_changed[topic.topic_id] = replace(topic, partitions=tuple(partitions))
+        for number, new in enumerate(record.partitions, len(topic.partitions)):
+            assert new.partition == number, "partitions must be numbered consecutively"
+        self._set_partitions(topic, topic.partitions + record.partitions)
 
     def _change_partitions(self, record: PartitionChangeRecord) -> None:
         topic = self._topic(record.topic_id)
@@ -198,7 +195,12 @@ class MetadataDelta:
         for change in record.changes:
             assert change.partition >= 0, f"invalid partition {change.partition}"
             partitions[change.partition] = apply_change(partitions[change.partition], change)
-        self.topics_changed[topic.topic_id] = replace(topic, partitions=tuple(partitions))
+        self._set_partitions(topic, tuple(partitions))
+
+    def _set_partitions(self, topic: TopicImage, partitions: tuple[PartitionImage, ...]) -> None:
+        self.topics_changed[topic.topic_id] = TopicImage(
+            topic_id=topic.topic_id, name=topic.name, partitions=partitions
+        )
 
     def _remove_topic(self, record: RemoveTopicRecord) -> None:
         topic = self._topic(record.topic_id)
@@ -230,11 +232,11 @@ class MetadataDelta:
             return self.image.topics
         before = self.image.topics
         gone = [topic_id for topic_id in self.topics_removed if topic_id in before.by_id]
-        names = {topic.name: topic_id for topic_id, topic in self.topics_changed.items()}
-        return TopicsImage(
-            before.by_id.update(self.topics_changed, gone),
-            before.by_name.update(names, [self.topics_removed[topic_id].name for topic_id in gone]),
-        )
+        by_id, by_name = before.by_id.update(self.topics_changed, gone), before.by_name
+        if gone or len(by_id) > len(by_name):
+            names = {topic.name: topic_id for topic_id, topic in self.topics_changed.items()}
+            by_name = by_name.update(names, [self.topics_removed[each].name for each in gone])
+        return TopicsImage(by_id, by_name)
 
     # ── configs and the rest ─────────────────────────────────────────────────────────────────
 
@@ -291,23 +293,6 @@ def _merged(before: Map[_Key, _Value], changed: Mapping[_Key, _Value | None]) ->
     return before.update(kept, [key for key in changed if key not in kept and key in before])
 
 
-def _new_partition(new: NewPartition) -> PartitionImage:
-    return PartitionImage(
-        partition=new.partition,
-        replicas=new.replicas,
-        isr=new.isr,
-        leader=new.leader,
-        leader_epoch=new.leader_epoch,
-        partition_epoch=new.partition_epoch,
-        elr=new.elr,
-        last_known_leader=new.last_known_leader,
-        unclean_epoch=new.unclean_epoch,
-        lost=new.lost,
-        adding=new.adding,
-        removing=new.removing,
-    )
-
-
 def apply_change(partition: PartitionImage, change: PartitionChange) -> PartitionImage:
     """Apply a change to a partition. It increments the partition epoch, and also the leader epoch
     if `change` names a leader, even the same one."""
@@ -316,19 +301,19 @@ def apply_change(partition: PartitionImage, change: PartitionChange) -> Partitio
         leader, leader_epoch = change.leader, Epoch(leader_epoch + 1)
     if leader == NO_NODE:
         last = partition.last_known_leader if partition.leader == NO_NODE else partition.leader
-    return PartitionImage(
-        partition=partition.partition,
-        replicas=partition.replicas if change.replicas is None else change.replicas,
-        isr=partition.isr if change.isr is None else change.isr,
-        leader=leader,
-        leader_epoch=leader_epoch,
-        partition_epoch=partition.partition_epoch + 1,
-        elr=partition.elr if change.elr is None else change.elr,
-        last_known_leader=last,
-        unclean_epoch=leader_epoch if change.unclean else partition.unclean_epoch,
-        lost=partition.lost if change.lost is None else change.lost,
-        adding=partition.adding if change.adding is None else change.adding,
-        removing=partition.removing if change.removing is None else change.removing,
+    return PartitionImage(  # Keywords would take twice as long.
+        partition.partition,
+        partition.replicas if change.replicas is None else change.replicas,
+        partition.isr if change.isr is None else change.isr,
+        leader,
+        leader_epoch,
+        partition.partition_epoch + 1,
+        partition.elr if change.elr is None else change.elr,
+        last,
+        leader_epoch if change.unclean else partition.unclean_epoch,
+        partition.lost if change.lost is None else change.lost,
+        partition.adding if change.adding is None else change.adding,
+        partition.removing if change.removing is None else change.removing,
     )
 
 

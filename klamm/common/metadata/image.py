@@ -16,13 +16,10 @@ A changed copy shares most of its data with the original: see `klamm.common.pers
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import NamedTuple
 from uuid import UUID
 
 from klamm.common.ids import (
     LOG_START,
-    NO_EPOCH,
-    NO_NODE,
     DirectoryId,
     Epoch,
     NodeId,
@@ -33,6 +30,7 @@ from klamm.common.ids import (
 from klamm.common.metadata.access import AccessControlEntry, ScramCredential, ScramUser
 from klamm.common.metadata.features import Supported
 from klamm.common.metadata.records import Endpoint, QuotaEntity, ResourceType
+from klamm.common.metadata.records import PartitionImage as PartitionImage
 from klamm.common.persistent_map import Map
 
 
@@ -58,46 +56,6 @@ class BrokerImage:
 
     def endpoint(self, listener: str) -> Endpoint | None:
         return next((endpoint for endpoint in self.endpoints if endpoint.name == listener), None)
-
-
-class PartitionImage(NamedTuple):
-    partition: int
-    replicas: tuple[NodeId, ...]
-    """The first one is the preferred leader."""
-    isr: tuple[NodeId, ...]
-    leader: NodeId
-    """NO_NODE if there is no leader."""
-    leader_epoch: Epoch
-    partition_epoch: int
-    """Incremented by each change; AlterPartition compares it."""
-    elr: tuple[NodeId, ...] = ()
-    """Eligible leader replicas (KIP-966): not in the ISR, but with all committed records."""
-    last_known_leader: NodeId = NO_NODE
-    """The last leader, if there is none now."""
-    unclean_epoch: Epoch = NO_EPOCH
-    """The last leader epoch that began with an unclean election. Records that a replica has from
-    earlier epochs may be missing in the leader's log, even if they were committed."""
-    lost: tuple[NodeId, ...] = ()
-    """Replicas that have lost committed records, and were not in sync since."""
-    adding: tuple[NodeId, ...] = ()
-    """Replicas that are being added by a reassignment (KIP-455)."""
-    removing: tuple[NodeId, ...] = ()
-    """Replicas that will be removed at the end of a reassignment. A replica in both lists was to be
-    added, until the target changed."""
-
-    @property
-    def moves(self) -> bool:
-        return bool(self.adding or self.removing)
-
-    @property
-    def joining(self) -> tuple[NodeId, ...]:
-        """Replicas that are being added and will stay."""
-        return tuple(node_id for node_id in self.adding if node_id not in self.removing)
-
-    @property
-    def is_under_replicated(self) -> bool:
-        """Whether fewer replicas are in sync than existed before a reassignment began."""
-        return len(self.isr) < len(self.replicas) - len(self.adding)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

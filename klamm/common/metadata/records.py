@@ -65,22 +65,46 @@ class TopicRecord:
     name: str
 
 
-class NewPartition(NamedTuple):
-    """A new partition. Its leader is the first replica in the ISR, or NO_NODE."""
+class PartitionImage(NamedTuple):
+    """The state of a partition: in the image, in a snapshot, and when it is created."""
 
     partition: int
     replicas: tuple[NodeId, ...]
+    """The first one is the preferred leader."""
     isr: tuple[NodeId, ...]
     leader: NodeId
+    """NO_NODE if there is no leader."""
     leader_epoch: Epoch = Epoch(0)
     partition_epoch: int = 0
+    """Incremented by each change; AlterPartition compares it."""
     elr: tuple[NodeId, ...] = ()
+    """Eligible leader replicas (KIP-966): not in the ISR, but with all committed records."""
     last_known_leader: NodeId = NO_NODE
+    """The last leader, if there is none now."""
     unclean_epoch: Epoch = NO_EPOCH
+    """The last leader epoch that began with an unclean election. Records that a replica has from
+    earlier epochs may be missing in the leader's log, even if they were committed."""
     lost: tuple[NodeId, ...] = ()
+    """Replicas that have lost committed records, and were not in sync since."""
     adding: tuple[NodeId, ...] = ()
+    """Replicas that are being added by a reassignment (KIP-455)."""
     removing: tuple[NodeId, ...] = ()
-    """This and the fields before it are explained at `PartitionImage`."""
+    """Replicas that will be removed at the end of a reassignment. A replica in both lists was to be
+    added, until the target changed."""
+
+    @property
+    def moves(self) -> bool:
+        return bool(self.adding or self.removing)
+
+    @property
+    def joining(self) -> tuple[NodeId, ...]:
+        """Replicas that are being added and will stay."""
+        return tuple(node_id for node_id in self.adding if node_id not in self.removing)
+
+    @property
+    def is_under_replicated(self) -> bool:
+        """Whether fewer replicas are in sync than existed before a reassignment began."""
+        return len(self.isr) < len(self.replicas) - len(self.adding)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,7 +112,7 @@ class PartitionRecord:
     """New partitions of a topic, by number. Also used in snapshots."""
 
     topic_id: TopicId
-    partitions: tuple[NewPartition, ...]
+    partitions: tuple[PartitionImage, ...]
 
 
 class PartitionChange(NamedTuple):

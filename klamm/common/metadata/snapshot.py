@@ -17,7 +17,6 @@ from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import (
     BrokerImage,
     MetadataImage,
-    PartitionImage,
     TopicImage,
 )
 from klamm.common.metadata.records import (
@@ -27,7 +26,6 @@ from klamm.common.metadata.records import (
     ConfigRecord,
     FeatureLevelRecord,
     MetadataRecord,
-    NewPartition,
     PartitionRecord,
     ProducerIdsRecord,
     RegisterBrokerRecord,
@@ -122,24 +120,5 @@ def _broker_records(broker: BrokerImage) -> Iterator[MetadataRecord]:
 def _topic_records(topic: TopicImage) -> Iterator[MetadataRecord]:
     yield TopicRecord(topic_id=topic.topic_id, name=topic.name)
     for first in range(0, len(topic.partitions), PARTITIONS_MAX):
-        yield PartitionRecord(
-            topic_id=topic.topic_id,
-            partitions=tuple(map(_new_partition, topic.partitions[first : first + PARTITIONS_MAX])),
-        )
-
-
-def _new_partition(partition: PartitionImage) -> NewPartition:
-    return NewPartition(
-        partition=partition.partition,
-        replicas=partition.replicas,
-        isr=partition.isr,
-        leader=partition.leader,
-        leader_epoch=partition.leader_epoch,
-        partition_epoch=partition.partition_epoch,
-        elr=partition.elr,
-        last_known_leader=partition.last_known_leader,
-        unclean_epoch=partition.unclean_epoch,
-        lost=partition.lost,
-        adding=partition.adding,
-        removing=partition.removing,
-    )
+        partitions = topic.partitions[first : first + PARTITIONS_MAX]
+        yield PartitionRecord(topic_id=topic.topic_id, partitions=partitions)

@@ -19,7 +19,7 @@ from klamm.common.metadata.records import (
     Endpoint,
     FeatureLevelRecord,
     MetadataRecord,
-    NewPartition,
+    PartitionImage,
     PartitionRecord,
     RemoveTopicRecord,
     ResourceType,
@@ -74,7 +74,7 @@ class Controllers:
         for index in range(partitions):
             replicas = tuple(ids[(index + number) % len(ids)] for number in range(len(ids)))
             rows.append(
-                NewPartition(partition=index, replicas=replicas, isr=replicas, leader=replicas[0])
+                PartitionImage(partition=index, replicas=replicas, isr=replicas, leader=replicas[0])
             )
         self._write(
             TopicRecord(topic_id=topic_id, name=name),

@@ -14,9 +14,9 @@ from klamm.common.errors import ApiError, ErrorCode, KlammError, UnreachableErro
 from klamm.common.ids import NO_NODE, NodeId, Offset, TopicId
 from klamm.common.metadata.records import (
     BrokerRegistrationChangeRecord,
-    NewPartition,
     PartitionChange,
     PartitionChangeRecord,
+    PartitionImage,
     PartitionRecord,
     RemoveTopicRecord,
     TopicRecord,
@@ -88,7 +88,7 @@ def client(broker: OneBroker) -> Client:
     return Client(broker)
 
 
-def add(broker: OneBroker, name: str, *partitions: NewPartition, id_: int = 1) -> None:
+def add(broker: OneBroker, name: str, *partitions: PartitionImage, id_: int = 1) -> None:
     topic_id = TopicId(UUID(int=id_))
     rows = partitions or (partition(),)
     broker.metadata.write(
@@ -101,8 +101,8 @@ def partition(
     number: int = 0,
     leader: NodeId = ME,
     replicas: tuple[NodeId, ...] = (ME, TWO, THREE),
-) -> NewPartition:
-    return NewPartition(partition=number, replicas=replicas, isr=replicas, leader=leader)
+) -> PartitionImage:
+    return PartitionImage(partition=number, replicas=replicas, isr=replicas, leader=leader)
 
 
 def fence(broker: OneBroker, broker_id: NodeId) -> None:

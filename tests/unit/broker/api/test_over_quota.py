@@ -13,9 +13,9 @@ from klamm.common.log.records import NewRecord
 from klamm.common.metadata.quotas import entity
 from klamm.common.metadata.records import (
     ClientQuotaRecord,
-    NewPartition,
     PartitionChange,
     PartitionChangeRecord,
+    PartitionImage,
     PartitionRecord,
     TopicRecord,
 )
@@ -47,7 +47,7 @@ async def broker(tmp_path: Path) -> AsyncIterator[OneBroker]:
     made = OneBroker(tmp_path)
     made.metadata.publishers.append(made.services.quotas)
     async with made.serving():
-        new = NewPartition(partition=0, replicas=(ME,), isr=(ME,), leader=ME)
+        new = PartitionImage(partition=0, replicas=(ME,), isr=(ME,), leader=ME)
         made.metadata.write(
             TopicRecord(topic_id=TOPIC, name="t"),
             PartitionRecord(topic_id=TOPIC, partitions=(new,)),

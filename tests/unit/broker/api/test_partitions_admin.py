@@ -8,9 +8,9 @@ import pytest
 from klamm.common.errors import ErrorCode, UnreachableError
 from klamm.common.ids import NO_NODE, NodeId, TopicId
 from klamm.common.metadata.records import (
-    NewPartition,
     PartitionChange,
     PartitionChangeRecord,
+    PartitionImage,
     PartitionRecord,
     TopicRecord,
 )
@@ -75,7 +75,7 @@ def create(one: OneBroker, name: str, partitions: int) -> TopicId:
     """Led by this broker."""
     topic_id, me = TopicId(uuid4()), (NodeId(1),)
     new = [
-        NewPartition(partition=partition, replicas=me, isr=me, leader=me[0])
+        PartitionImage(partition=partition, replicas=me, isr=me, leader=me[0])
         for partition in range(partitions)
     ]
     one.metadata.write(

@@ -6,7 +6,7 @@ import pytest
 
 from klamm.common.errors import ErrorCode, UnreachableError
 from klamm.common.ids import NodeId, TopicId
-from klamm.common.metadata.records import NewPartition, PartitionRecord, TopicRecord
+from klamm.common.metadata.records import PartitionImage, PartitionRecord, TopicRecord
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
@@ -37,10 +37,12 @@ def request(*indexes: int) -> AlterPartitionReassignmentsRequest:
     return AlterPartitionReassignmentsRequest(topics=topics, timeout_ms=5_000)
 
 
-def create(one: OneBroker, name: str, *partitions: NewPartition) -> None:
+def create(one: OneBroker, name: str, *partitions: PartitionImage) -> None:
     """With two partitions on this broker, unless others are given."""
     me, topic_id = nodes(1), TopicId(uuid4())
-    own = (NewPartition(partition=number, replicas=me, isr=me, leader=me[0]) for number in range(2))
+    own = (
+        PartitionImage(partition=number, replicas=me, isr=me, leader=me[0]) for number in range(2)
+    )
     one.metadata.write(
         TopicRecord(topic_id=topic_id, name=name),
         PartitionRecord(topic_id=topic_id, partitions=partitions or tuple(own)),
@@ -80,7 +82,7 @@ async def test_a_request_can_be_refused_as_a_whole(one: OneBroker) -> None:
 
 async def test_reassignments_in_progress_are_listed(one: OneBroker) -> None:
     isr = nodes(1)
-    turned = NewPartition(
+    turned = PartitionImage(
         partition=1,
         replicas=nodes(3, 1, 2),
         isr=isr,
@@ -88,7 +90,7 @@ async def test_reassignments_in_progress_are_listed(one: OneBroker) -> None:
         adding=nodes(2, 3),
         removing=nodes(1, 2),
     )
-    still = NewPartition(partition=0, replicas=isr, isr=isr, leader=isr[0])
+    still = PartitionImage(partition=0, replicas=isr, isr=isr, leader=isr[0])
     create(one, "orders", still, turned)
     for names in (None, {"orders": [0, 1, 1, 7, -1], "none": [0]}):
         topics = (

@@ -12,7 +12,6 @@ from klamm.common.metadata.records import (
     Endpoint,
     FeatureLevelRecord,
     MetadataRecord,
-    NewPartition,
     PartitionRecord,
     RegisterBrokerRecord,
     TopicRecord,
@@ -71,7 +70,7 @@ def with_topic(
 ) -> View:
     """Add a topic whose partitions are given as (replicas, isr, leader)."""
     new = tuple(
-        NewPartition(
+        PartitionImage(
             partition=number, replicas=nodes(*replicas), isr=nodes(*isr), leader=NodeId(leader)
         )
         for number, (replicas, isr, leader) in enumerate(partitions)

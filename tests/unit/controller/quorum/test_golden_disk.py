@@ -53,10 +53,10 @@ from klamm.common.metadata.records import (
     Endpoint,
     FeatureLevelRecord,
     MetadataRecord,
-    NewPartition,
     NoOpRecord,
     PartitionChange,
     PartitionChangeRecord,
+    PartitionImage,
     PartitionRecord,
     ProducerIdsRecord,
     RegisterBrokerRecord,
@@ -105,7 +105,7 @@ def register(broker: int, features: Supported = ()) -> RegisterBrokerRecord:
 
 def partitions(topic: TopicId) -> PartitionRecord:
     replicas = (NodeId(101), NodeId(102))
-    new = NewPartition(partition=0, replicas=replicas, isr=replicas, leader=NodeId(101))
+    new = PartitionImage(partition=0, replicas=replicas, isr=replicas, leader=NodeId(101))
     return PartitionRecord(topic_id=topic, partitions=(new,))
 
 

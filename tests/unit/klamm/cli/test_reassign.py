@@ -14,7 +14,7 @@ from klamm.cli import reassign
 from klamm.cli.app import run
 from klamm.common.ids import NodeId
 from klamm.common.metadata.image import PartitionImage
-from klamm.common.metadata.records import NewPartition, PartitionChange, PartitionChangeRecord
+from klamm.common.metadata.records import PartitionChange, PartitionChangeRecord
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.one_broker import ME, OneBroker
 from tests.unit.broker.api.test_reassignments_admin import create, nodes
@@ -34,7 +34,7 @@ async def broker(tmp_path: Path) -> AsyncIterator[OneBroker]:
         for node_id in nodes(2, 3, 4):
             one.register(node_id, ("PLAINTEXT", 9092))
         for name in ("orders", "pay"):
-            rows = (NewPartition(number, nodes(1, 2), nodes(1, 2), ME) for number in (0, 1))
+            rows = (PartitionImage(number, nodes(1, 2), nodes(1, 2), ME) for number in (0, 1))
             create(one, name, *rows)
         yield one
 

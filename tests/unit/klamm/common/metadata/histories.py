@@ -24,10 +24,10 @@ from klamm.common.metadata.records import (
     Endpoint,
     FeatureLevelRecord,
     MetadataRecord,
-    NewPartition,
     NoOpRecord,
     PartitionChange,
     PartitionChangeRecord,
+    PartitionImage,
     PartitionRecord,
     ProducerIdsRecord,
     RegisterBrokerRecord,
@@ -146,7 +146,7 @@ def _partitions(rng: random.Random, image: MetadataImage) -> MetadataRecord:
         )
         return PartitionChangeRecord(topic_id=topic.topic_id, changes=(change,))
     new = tuple(
-        NewPartition(partition=count + number, replicas=nodes, isr=nodes, leader=nodes[0])
+        PartitionImage(partition=count + number, replicas=nodes, isr=nodes, leader=nodes[0])
         for number in range(rng.choice([1, 3, 130]))
     )
     return PartitionRecord(topic_id=topic.topic_id, partitions=new)

@@ -22,10 +22,10 @@ from klamm.common.metadata.records import (
     Endpoint,
     FeatureLevelRecord,
     MetadataRecord,
-    NewPartition,
     NoOpRecord,
     PartitionChange,
     PartitionChangeRecord,
+    PartitionImage,
     PartitionRecord,
     ProducerIdsRecord,
     RegisterBrokerRecord,
@@ -71,7 +71,7 @@ RECORDS = st.one_of(
         topic_id=topic_ids,
         partitions=st.lists(
             st.builds(
-                NewPartition,
+                PartitionImage,
                 partition=st.integers(0, 9_999),
                 replicas=id_lists,
                 isr=id_lists,
@@ -156,7 +156,7 @@ NEW_TOPIC = (
     PartitionRecord(
         topic_id=TOPIC,
         partitions=(
-            NewPartition(
+            PartitionImage(
                 partition=0,
                 replicas=(NodeId(1), NodeId(2)),
                 isr=(NodeId(1), NodeId(2)),
