@@ -47,10 +47,14 @@ NO_ROOM_RETRY_MS = 5_000
 """Pause after the disk was full; old snapshots have been deleted by then."""
 
 ENCODE_US_MAX = 500
-"""How long records are encoded without a pause."""
+"""How long records are encoded without a pause, if the controller has little else to do."""
 
 PAUSE_MS = 3
 """The pause after each ENCODE_US_MAX of encoding, which leaves the event loop to others."""
+
+BUSY_ENCODE_US_MAX = 20_000
+"""If a pause takes longer because the event loop is busy, records are encoded for as much longer,
+up to this time. So a snapshot gets the same share of the time, and is finished under any load."""
 
 SYNC_BYTES = 512 * 1024
 """Bytes written to a snapshot's file between two fsyncs."""
@@ -117,6 +121,8 @@ class Snapshots:
         if now_ms >= self._retry_ms and self._due(now_ms):
             try:
                 await self.write()
+                # With enough changes, the next one is due already. Rest for as long as it took.
+                self._retry_ms = 2 * self._clock.monotonic_ms() - now_ms
                 self._clean_ms = 0  # Next time, the quorum knows the new snapshot.
             except (KlammError, OSError, ValueError) as error:
                 full = isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
@@ -232,16 +238,20 @@ class Snapshots:
         )
 
     async def _write_pieces(self, part: PartFile, pieces: Iterator[tuple[bytes, Offset]]) -> None:
-        began_ns, synced = self._now_ns(), 0
+        began_ns, slice_us, waiting = self._now_ns(), ENCODE_US_MAX, bytearray()
         for piece, _ in pieces:
-            if piece:
-                await _in_thread(part.append, piece)
-            if part.position - synced >= SYNC_BYTES:
+            waiting += piece
+            if self._now_ns() - began_ns < slice_us * 1_000 and len(waiting) < SYNC_BYTES:
+                continue
+            paused_ms = self._clock.monotonic_ms()
+            if len(waiting) >= SYNC_BYTES:
+                await _in_thread(part.append, bytes(waiting))
                 await _in_thread(part.sync)
-                synced = part.position
-            if self._now_ns() - began_ns >= ENCODE_US_MAX * 1_000:
-                await asyncio.sleep(PAUSE_MS / 1_000)
-                began_ns = self._now_ns()
+                waiting.clear()
+            await asyncio.sleep(PAUSE_MS / 1_000)
+            times = max(1, (self._clock.monotonic_ms() - paused_ms) // PAUSE_MS)
+            began_ns, slice_us = self._now_ns(), min(times * ENCODE_US_MAX, BUSY_ENCODE_US_MAX)
+        await _in_thread(part.append, bytes(waiting))
 
     async def _timestamp_ms(self, snapshot_id: OffsetAndEpoch) -> int:
         if snapshot_id not in self._timestamps:

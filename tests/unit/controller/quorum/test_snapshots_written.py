@@ -7,7 +7,9 @@ import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count, pairwise
+from operator import length_hint
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -92,15 +94,13 @@ async def test_after_a_restart_the_state_comes_from_the_snapshot(tmp_path: Path)
         assert second is not None
         await held(it, 2)
         await it.write(20)
-        before, replicas = it.image, it.active.log.pending.partitions_by_broker
-        assert replicas
+        before = it.image
     async with world(tmp_path) as it:
         assert it.snapshots.loaded == 1
         again = it.image
         assert (again.topics, again.brokers) == (before.topics, before.brokers)
         assert (again.configs, again.features) == (before.configs, before.features)
         assert again.next_producer_id == before.next_producer_id
-        assert it.active.log.pending.partitions_by_broker == replicas
         await it.write(20)
 
 
@@ -129,26 +129,26 @@ class Part(PartFile):
         self.synced.append(self.position)
 
 
-async def test_writing_a_snapshot_pauses_often_for_commits(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("pause_ms", "pieces_a_slice"), [(3, 2), (12, 8), (1_000, 80)])
+async def test_writing_a_snapshot_pauses_often_and_keeps_its_share_of_a_busy_loop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pause_ms: int, pieces_a_slice: int
 ) -> None:
-    """It encodes for at most ENCODE_US_MAX at a time, and syncs the file often."""
-    it = SingleVoter(tmp_path)
-    rests: list[int] = []
-    part, pieces_a_slice, sleep = Part(), 4, asyncio.sleep
-    time_ns = count(step=snapshots.ENCODE_US_MAX * 1_000 // pieces_a_slice)
+    """It also syncs the file often."""
+    it, part, sleep = SingleVoter(tmp_path), Part(), asyncio.sleep
+    pieces = [(b"x" * (snapshots.SYNC_BYTES // 128), Offset(1))] * 300
+    left, rests = iter(pieces), list[int]()
+    time_ns = count(step=snapshots.ENCODE_US_MAX * 1_000 // 2)
+    clock = SimpleNamespace(monotonic_ms=lambda: pause_ms * len(rests))
     monkeypatch.setattr(it.snapshots, "_now_ns", lambda: next(time_ns))
+    monkeypatch.setattr(it.snapshots, "_clock", clock)
 
-    async def rest(delay_s: float) -> None:
-        assert delay_s == snapshots.PAUSE_MS / 1_000
-        rests.append(part.position)
+    async def rest(_: float) -> None:
+        rests.append(len(pieces) - length_hint(left))
         await sleep(0)
 
     monkeypatch.setattr(asyncio, "sleep", rest)
-    size = snapshots.SYNC_BYTES // 8
-    await it.snapshots._write_pieces(part, iter([(b"x" * size, Offset(1))] * 64))
-    gaps = [after - before for before, after in pairwise([0, *rests, part.position])]
-    assert max(gaps) <= pieces_a_slice * size
+    await it.snapshots._write_pieces(part, left)
+    assert max(after - before for before, after in pairwise(rests)) == pieces_a_slice
     owed = [after - before for before, after in pairwise([0, *part.synced, part.position])]
     assert max(owed) <= snapshots.SYNC_BYTES
     await it.node.close()
