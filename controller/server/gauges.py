@@ -7,9 +7,9 @@ from functools import partial
 from controller.active.decisions import DecisionLog
 from controller.active.snapshots import Snapshots
 from controller.quorum.quorum import Quorum
-from controller.server.responses import TopicCountsCache
-from klamm.common.ids import NO_NODE
+from controller.server.responses import count
 from klamm.common.metadata.features import METADATA_VERSION
+from klamm.common.metadata.image import TopicsImage
 from klamm.common.telemetry import metrics
 
 
@@ -18,13 +18,13 @@ class Gauges:
         self._quorum = quorum
         self._metadata = metadata
         self._snapshots = snapshots
-        self._counts = TopicCountsCache()
 
     def page(self) -> Callable[[], bytes]:
-        """Update the metrics. Returns a function that formats them as Prometheus text."""
+        """Update the metrics. Returns a function for another thread, which counts the partitions
+        and formats all metrics as Prometheus text."""
         self._read_quorum()
         self._read_metadata()
-        return partial(metrics.exposition, metrics.CONTROLLER)
+        return partial(_count_and_format, self._metadata.image.topics)
 
     def _read_quorum(self) -> None:
         quorum = self._quorum
@@ -43,7 +43,6 @@ class Gauges:
 
     def _read_metadata(self) -> None:
         image = self._metadata.image
-        counts = self._counts.count(image.topics)
         active = sum(broker.active for broker in image.brokers.values())
         metrics.CONTROLLER_LAST_APPLIED_OFFSET.set(image.provenance.offset - 1)
         lag_s = time.time() - self._metadata.last_timestamp_ms / 1_000
@@ -52,13 +51,12 @@ class Gauges:
         metrics.METADATA_VERSION.set(image.features.get(METADATA_VERSION, 0))
         metrics.CONTROLLER_BROKERS.labels("active").set(active)
         metrics.CONTROLLER_BROKERS.labels("fenced").set(len(image.brokers) - active)
-        metrics.CONTROLLER_TOPICS.set(len(counts.names))
-        metrics.CONTROLLER_PARTITIONS.set(counts.partitions)
-        metrics.CONTROLLER_OFFLINE_PARTITIONS.set(counts.offline)
-        metrics.CONTROLLER_PREFERRED_REPLICA_IMBALANCE.set(
-            sum(
-                partition.leader not in (partition.replicas[0], NO_NODE)
-                for topic in image.topics.by_id.values()
-                for partition in topic.partitions
-            )
-        )
+
+
+def _count_and_format(topics: TopicsImage) -> bytes:
+    counts = count(topics)
+    metrics.CONTROLLER_TOPICS.set(len(topics.by_id))
+    metrics.CONTROLLER_PARTITIONS.set(counts.partitions)
+    metrics.CONTROLLER_OFFLINE_PARTITIONS.set(counts.offline)
+    metrics.CONTROLLER_PREFERRED_REPLICA_IMBALANCE.set(counts.not_preferred)
+    return metrics.exposition(metrics.CONTROLLER)

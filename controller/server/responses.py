@@ -1,9 +1,10 @@
 """Converts metadata images to messages of klamm.v1.
 
-Sorted names and counts take time in proportion to all partitions, so they are cached for the latest
-version of the topics.
+Counts take time in proportion to all partitions, so they are made in another thread, and cached for
+the latest version of the topics.
 """
 
+import asyncio
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Mapping
@@ -31,56 +32,64 @@ RESPONSE_BYTES_MAX = 3 * 1024 * 1024
 
 @dataclass(slots=True)
 class TopicCounts:
-    """Sorted names and counts of one version of the topics."""
+    """Counts of one version of the topics."""
 
-    names: list[str] = field(default_factory=list)
-    """All names of topics, sorted."""
     partitions: int = 0
     offline: int = 0
     """The number of partitions without a leader."""
     under_replicated: int = 0
+    not_preferred: int = 0
+    """The number of partitions that another replica than the first one leads."""
     leaders: Counter[NodeId] = field(default_factory=Counter)
     """The number of partitions that each broker leads."""
     replicas: Counter[NodeId] = field(default_factory=Counter)
     """The number of replicas on each broker."""
 
-    def page(self, after: str, size: int, prefix: str = "") -> tuple[list[str], str]:
-        """Return at most `size` names after `after` that begin with `prefix`. The second result is
-        the `after` of the next page; empty if this is the last one."""
-        start = bisect_left(self.names, prefix)
-        if after:
-            start = max(start, bisect_right(self.names, after))
-        found = [name for name in self.names[start : start + size + 1] if name.startswith(prefix)]
-        if len(found) > size:
-            return found[:size], found[size - 1]
-        return found, ""
+
+def page(names: list[str], after: str, size: int, prefix: str = "") -> tuple[list[str], str]:
+    """Return at most `size` of the sorted `names` after `after` that begin with `prefix`. The
+    second result is the `after` of the next page; empty if this is the last one."""
+    start = bisect_left(names, prefix)
+    if after:
+        start = max(start, bisect_right(names, after))
+    found = [name for name in names[start : start + size + 1] if name.startswith(prefix)]
+    if len(found) > size:
+        return found[:size], found[size - 1]
+    return found, ""
 
 
-class TopicCountsCache:
-    """Keeps the counts of the latest version of the topics."""
+class TopicsCache:
+    """Keeps the sorted names and the counts of the latest version of the topics."""
 
     def __init__(self) -> None:
-        self._of = TopicsImage()
-        self._counts = TopicCounts()
+        self._names = TopicsImage().by_name, list[str]()
+        self._counts = TopicsImage(), TopicCounts()
+        self._counting = asyncio.Lock()
 
-    def count(self, topics: TopicsImage) -> TopicCounts:
-        if topics is not self._of:
-            self._counts = _count(topics)
-            self._of = topics
-        return self._counts
+    def names(self, topics: TopicsImage) -> list[str]:
+        if topics.by_name is not self._names[0]:
+            self._names = topics.by_name, sorted(topics.by_name)
+        return self._names[1]
+
+    async def counts(self, topics: TopicsImage) -> TopicCounts:
+        async with self._counting:  # In one thread at a time, since it competes with the loop.
+            if topics is not self._counts[0]:
+                self._counts = topics, await asyncio.to_thread(count, topics)
+            return self._counts[1]
 
 
-def _count(topics: TopicsImage) -> TopicCounts:
-    counts = TopicCounts(names=sorted(topics.by_name))
+def count(topics: TopicsImage) -> TopicCounts:
+    """Count the partitions. For a million, that takes half a second."""
+    counts = TopicCounts()
     for topic in topics.by_id.values():
-        counts.partitions += len(topic.partitions)
-        for partition in topic.partitions:
-            counts.replicas.update(partition.replicas)
-            if partition.leader == NO_NODE:
-                counts.offline += 1
-            else:
-                counts.leaders[partition.leader] += 1
-            counts.under_replicated += partition.is_under_replicated
+        some = topic.partitions
+        counts.partitions += len(some)
+        counts.replicas.update([replica for it in some for replica in it.replicas])
+        counts.leaders.update([it.leader for it in some])
+        counts.under_replicated += sum([it.is_under_replicated for it in some])
+        counts.not_preferred += sum([it.leader != it.replicas[0] for it in some])
+    counts.offline = counts.leaders.pop(NO_NODE, 0)
+    counts.not_preferred -= counts.offline
     return counts
 
 
