@@ -126,11 +126,11 @@ class FailureDetector:
         return seen.is_dead or (seen.was_pinged and not seen.ping_connections)
 
     def grant_lease(self, broker: BrokerImage, now_ms: int) -> bool:
-        """Grant a lease unless the broker is fenced or is about to lose a partition, and return
-        whether it was granted. Since the broker has asked for it, a majority of the voters must
-        have confirmed that this controller leads."""
+        """Grant a lease unless the broker is inactive or is about to lose a partition, and
+        return whether it was granted. Since the broker has asked for it, a majority of the voters
+        must have confirmed that this controller leads."""
         seen = self._seen(broker)
-        if broker.fenced or now_ms < seen.no_lease_until_ms:
+        if not broker.active or now_ms < seen.no_lease_until_ms:
             return False
         seen.lease_end_ms = now_ms + LEASE_MS
         return True

@@ -5,7 +5,8 @@ Pure.
 
     view             the committed metadata, and the pending metadata on which decisions are based
     brokers          registers, fences, unfences and unregisters brokers; controlled shutdown
-    partition_leaders  elects partition leaders; changes ISRs when brokers fail or return
+    failover         changes the partitions of brokers that fail or return, in parts
+    partition_leaders  the rules by which a partition's leader is elected
     leaders          elections on request; balances leaders over brokers
     isr              AlterPartition
     losses           replicas that have lost committed records
@@ -21,7 +22,6 @@ Pure.
     features         feature levels
     producer_ids     allocates blocks of producer ids
     retention        when to write and delete snapshots
-    replica_index    partitions by broker
 
 A decision changes nothing by itself: only `klamm.common.metadata.delta` defines what a record
 means. Time and random numbers are arguments.

@@ -7,7 +7,7 @@
 Until the end, all five are replicas: no copy is deleted before another one is complete.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from typing import NamedTuple
 
 from klamm.common.ids import NodeId
@@ -60,5 +60,5 @@ class Assignment(NamedTuple):
         return Assignment(self.target), excluding(isr, self.removing)
 
 
-def excluding(ids: Iterable[NodeId], gone: Collection[NodeId]) -> Nodes:
-    return tuple(node_id for node_id in ids if node_id not in gone)
+def excluding(ids: Collection[NodeId], gone: Collection[NodeId]) -> Nodes:
+    return tuple([node_id for node_id in ids if node_id not in gone]) if ids else ()

@@ -24,6 +24,3 @@ class Decision(NamedTuple, Generic[Result]):
 
     records: tuple[MetadataRecord, ...]
     results: Result
-    divisible: bool = False
-    """Whether the records may be written in several batches if they do not fit into one. Should
-    only some be written, making the decision again adds the others."""

@@ -9,6 +9,7 @@
 from collections import Counter
 from collections.abc import Iterator
 from enum import IntEnum
+from itertools import islice
 from typing import NamedTuple
 
 from controller.plan import partition_leaders
@@ -17,6 +18,7 @@ from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.metadata.image import PartitionImage
+from klamm.common.request_limits import PARTITIONS_MAX
 
 MOVED_AT_ONCE_MAX = 1_000
 """The most partitions whose leader `balance` changes in one decision; Kafka's value."""
@@ -45,11 +47,14 @@ def elect(
     Args:
         asked: (topic, partition); None: all partitions, with results only for those that needed an
             election.
+
+    Raises:
+        ApiError: POLICY_VIOLATION: too many of all partitions need an election, as in Kafka.
     """
     active = partition_leaders.active_brokers(view)
     changes = partition_leaders.Changes(view)
     results: list[ElectionResult] = []
-    for name, number in _all(view) if asked is None else dict.fromkeys(asked):
+    for name, number in _all_in_need(view, kind) if asked is None else dict.fromkeys(asked):
         topic = view.image.topics.named(name)
         try:
             if topic is None:
@@ -63,8 +68,7 @@ def elect(
             else:
                 may_lead = _any(partition, active)
         except ApiError as error:
-            if asked is not None or error.code is not ErrorCode.ELECTION_NOT_NEEDED:
-                results.append(ElectionResult(name, number, error.code, error.message))
+            results.append(ElectionResult(name, number, error.code, error.message))
             continue
         rules = changes.rules(topic.topic_id)
         if kind is ElectionType.UNCLEAN:
@@ -74,7 +78,7 @@ def elect(
         assert change is not None, "the leader changes"
         assert change.leader is not None, "the leader changes"
         results.append(ElectionResult(name, number, leader=change.leader))
-    return Decision(changes.records(), tuple(results), divisible=True)
+    return Decision(changes.records(), tuple(results))
 
 
 def balance(view: View, percentage: int) -> Decision[int]:
@@ -86,14 +90,13 @@ def balance(view: View, percentage: int) -> Decision[int]:
             as others lead no more than this share of the partitions for which it is preferred.
     """
     active = partition_leaders.active_brokers(view)
-    own: Counter[NodeId] = Counter()
     elsewhere: dict[NodeId, list[tuple[str, int]]] = {}
-    for topic in view.image.topics:
-        for partition in topic.partitions:
-            preferred = partition.replicas[0]
-            own[preferred] += 1
-            if partition.leader != preferred and preferred in active and preferred in partition.isr:
-                elsewhere.setdefault(preferred, []).append((topic.name, partition.partition))
+    for name, partition in _in_need(view, ElectionType.PREFERRED):
+        preferred = partition.replicas[0]
+        if preferred in active and preferred in partition.isr:
+            elsewhere.setdefault(preferred, []).append((name, partition.partition))
+    topics = view.image.topics.by_id.values() if elsewhere and percentage else ()
+    own = Counter([partition.replicas[0] for topic in topics for partition in topic.partitions])
     asked = [
         partition
         for broker, theirs in sorted(elsewhere.items())
@@ -101,15 +104,27 @@ def balance(view: View, percentage: int) -> Decision[int]:
         for partition in theirs
     ]
     elected = elect(view, ElectionType.PREFERRED, tuple(asked[:MOVED_AT_ONCE_MAX]))
-    return Decision(elected.records, len(elected.results), divisible=True)
+    return Decision(elected.records, len(elected.results))
 
 
-def _all(view: View) -> Iterator[tuple[str, int]]:
-    return (
-        (topic.name, partition.partition)
-        for topic in view.image.topics
-        for partition in topic.partitions
-    )
+def _in_need(view: View, kind: ElectionType) -> Iterator[tuple[str, PartitionImage]]:
+    """The partitions that need an election of this kind, each with the name of its topic."""
+    is_preferred = kind is ElectionType.PREFERRED
+    for topic in view.image.topics:
+        for it in topic.partitions:
+            if it.leader != it.replicas[0] and (is_preferred or it.leader == NO_NODE):
+                yield topic.name, it
+
+
+def _all_in_need(view: View, kind: ElectionType) -> list[tuple[str, int]]:
+    found = [(name, it.partition) for name, it in islice(_in_need(view, kind), PARTITIONS_MAX + 1)]
+    if len(found) > PARTITIONS_MAX:
+        raise ApiError(
+            ErrorCode.POLICY_VIOLATION,
+            f"more than {PARTITIONS_MAX} partitions need an election, which is the limit for one "
+            "request: name some of them",
+        )
+    return found
 
 
 def _preferred_leader(partition: PartitionImage, active: frozenset[NodeId]) -> frozenset[NodeId]:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from controller.plan import placement
 from controller.plan.assignment import Assignment
 from controller.plan.decision import Charge, Decision, Draw, no_quota
+from controller.plan.partition_leaders import active_brokers
 from controller.plan.topics import (
     check_assigned,
     new_partition,
@@ -52,7 +53,7 @@ def grow(
     times = Counter(request.name for request in asked)
     records: list[MetadataRecord] = []
     results: list[GrowResult] = []
-    left = PARTITIONS_MAX
+    left, active = PARTITIONS_MAX, active_brokers(view)
     for request in asked:
         try:
             if times[request.name] > 1:
@@ -67,7 +68,7 @@ def grow(
             continue
         left -= len(replicas)
         there = len(topic.partitions)
-        new = (new_partition(view, number, row) for number, row in enumerate(replicas, there))
+        new = (new_partition(active, number, row) for number, row in enumerate(replicas, there))
         records.append(PartitionRecord(topic_id=topic.topic_id, partitions=tuple(new)))
         results.append(GrowResult(name=request.name))
     return Decision(() if validate_only else tuple(records), tuple(results))

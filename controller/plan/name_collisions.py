@@ -24,7 +24,7 @@ def update(collisions: Collisions, delta: MetadataDelta) -> Collisions:
         if topic_id in before and collisions.get(key) == topic.name:
             collisions = collisions.delete(key)
     for topic_id, topic in delta.topics_changed.items():
-        if topic_id not in before and _may_collide(topic.name):
+        if _may_collide(topic.name) and topic_id not in before:
             collisions = collisions.set(collision_key(topic.name), topic.name)
     return collisions
 

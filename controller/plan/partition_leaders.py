@@ -23,7 +23,7 @@ shrinks (as in Kafka since metadata.version 3.6-IV0). It is also raised when a r
 records, so that the leader forgets what that one has acknowledged.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 from controller.plan.assignment import Assignment, excluding
@@ -31,10 +31,8 @@ from controller.plan.view import View
 from klamm.common.config.dynamic_keys import MIN_INSYNC, UNCLEAN_ELECTION
 from klamm.common.config.topic import TopicConfig
 from klamm.common.ids import NO_NODE, NodeId, TopicId
-from klamm.common.metadata.image import PartitionImage
+from klamm.common.metadata.image import PartitionImage, TopicImage
 from klamm.common.metadata.records import PartitionChange, PartitionChangeRecord, ResourceType
-
-CHANGES_PER_RECORD_MAX = 10_000
 
 CONFIGS = frozenset({MIN_INSYNC, UNCLEAN_ELECTION})
 """Topic configs that affect elections."""
@@ -97,6 +95,29 @@ def change_to(
 ) -> PartitionChange | None:
     """The change to record so that the partition gets this ISR, and a leader that fits it; None if
     nothing changes."""
+    return _common_change(partition, update, may_lead, rules) or _any_change(
+        partition, update, may_lead, rules
+    )
+
+
+def _common_change(
+    partition: PartitionImage, update: Update, may_lead: MayLead, rules: Rules
+) -> PartitionChange | None:
+    """What `_any_change` returns, in a fifth of its time, if only the ISR changes and remains large
+    enough, and has a leader. That is nearly all of a failover. None in any other case."""
+    isr = update.isr
+    is_special = partition.elr or partition.lost or partition.moves or update.lost
+    if is_special or update.assignment or isr == partition.isr or len(isr) < rules.min_insync:
+        return None
+    if partition.leader in isr and may_lead(partition.leader):
+        return PartitionChange(partition.partition, isr)
+    leader = _elect_complete(partition._replace(isr=isr), may_lead)
+    return None if leader == NO_NODE else PartitionChange(partition.partition, isr, leader)
+
+
+def _any_change(
+    partition: PartitionImage, update: Update, may_lead: MayLead, rules: Rules
+) -> PartitionChange | None:
     updated = _update_replicas(partition, update)
     after, is_unclean = _elect(updated, may_lead, rules)
     removed = excluding(partition.replicas, after.replicas)
@@ -184,41 +205,6 @@ def _elect_incomplete(
     return next((replica for replica in replicas if may_lead(replica)), NO_NODE)
 
 
-def without(
-    view: View, gone: frozenset[NodeId], *, are_complete: bool = True
-) -> tuple[PartitionChangeRecord, ...]:
-    """Remove brokers from all ISRs and elect other leaders. Takes time in proportion to their
-    partitions.
-
-    Args:
-        gone: These brokers can no longer lead or be in sync.
-        are_complete: They still have all committed records, so they may be recorded as eligible.
-    """
-    active = active_brokers(view) - gone
-    changes = Changes(view)
-    for broker in sorted(gone):
-        for topic_id, held in view.partitions_on(broker):
-            for partition in held:
-                counted = partition.isr if are_complete else (*partition.isr, *partition.elr)
-                if broker in counted or broker == partition.leader:
-                    isr = excluding(partition.isr, gone)
-                    update = Update(isr, incomplete=() if are_complete else gone)
-                    changes.add(topic_id, partition, update, active.__contains__)
-    return changes.records()
-
-
-def elect_returned(view: View, broker: NodeId) -> tuple[PartitionChangeRecord, ...]:
-    """Elect a broker that has returned as leader of partitions that have none, if it is eligible
-    there."""
-    active = active_brokers(view) | {broker}
-    changes = Changes(view)
-    for topic_id, held in view.partitions_on(broker):
-        for partition in held:
-            if partition.leader == NO_NODE:
-                changes.add(topic_id, partition, Update(partition.isr), active.__contains__)
-    return changes.records()
-
-
 def after_config(
     view: View, topic: str, configs: Mapping[str, str]
 ) -> tuple[PartitionChangeRecord, ...]:
@@ -229,11 +215,14 @@ def after_config(
     assert of is not None, f"there is no topic {topic}"
     rules, active = rules_of(view, topic, configs), active_brokers(view)
     changes = Changes(view)
-    for partition in of.partitions:
-        if partition.elr or partition.leader == NO_NODE:
-            update = Update(partition.isr)
-            changes.add(of.topic_id, partition, update, active.__contains__, rules)
+    for partition in below_min_isr(of):
+        changes.add(of.topic_id, partition, Update(partition.isr), active.__contains__, rules)
     return changes.records()
+
+
+def below_min_isr(topic: TopicImage) -> list[PartitionImage]:
+    """The partitions that have eligible replicas, or no leader."""
+    return [it for it in topic.partitions if it.elr or it.leader == NO_NODE]
 
 
 class Changes:
@@ -242,16 +231,20 @@ class Changes:
     def __init__(self, view: View) -> None:
         self._view = view
         self._by_topic: dict[TopicId, dict[int, PartitionChange]] = {}
-        self._rules: dict[TopicId, Rules] = {}
+        self._rules: dict[str, Rules] = {}
+        """By the topic's name; "" for all topics without configs."""
 
-    def has(self, topic_id: TopicId, partition: int) -> bool:
-        return partition in self._by_topic.get(topic_id, {})
+    def of(self, topic_id: TopicId) -> Collection[int]:
+        """The numbers of the topic's partitions that have a change."""
+        return self._by_topic.get(topic_id, ())
 
     def rules(self, topic_id: TopicId) -> Rules:
-        if topic_id not in self._rules:
-            topic = self._view.image.topics.by_id[topic_id]
-            self._rules[topic_id] = rules_of(self._view, topic.name)
-        return self._rules[topic_id]
+        name = self._view.image.topics.by_id[topic_id].name
+        own = self._view.image.config(ResourceType.TOPIC, name)
+        key = name if own else ""
+        if key not in self._rules:
+            self._rules[key] = rules_of(self._view, name)
+        return self._rules[key]
 
     def add(
         self,
@@ -268,16 +261,9 @@ class Changes:
         return change
 
     def records(self) -> tuple[PartitionChangeRecord, ...]:
-        """The records: one for each topic, or several if it has very many changes."""
+        """The records, one for each topic."""
+        by_id = sorted(self._by_topic.items(), key=lambda id_and_changes: id_and_changes[0].int)
         return tuple(
-            PartitionChangeRecord(topic_id=topic_id, changes=tuple(part))
-            for topic_id, changes in sorted(
-                self._by_topic.items(), key=lambda id_and_changes: id_and_changes[0].int
-            )
-            for part in _parts([changes[number] for number in sorted(changes)])
+            PartitionChangeRecord(topic_id=topic_id, changes=tuple(sorted(changes.values())))
+            for topic_id, changes in by_id
         )
-
-
-def _parts(changes: list[PartitionChange]) -> Iterable[list[PartitionChange]]:
-    for start in range(0, len(changes), CHANGES_PER_RECORD_MAX):
-        yield changes[start : start + CHANGES_PER_RECORD_MAX]

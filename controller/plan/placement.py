@@ -14,7 +14,7 @@ fenced brokers, but does not count: with three racks of three brokers, it lets t
 all of nine partitions.
 """
 
-from collections import Counter, deque
+from collections import defaultdict, deque
 from collections.abc import Iterator, MutableSequence, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, count, islice
@@ -47,9 +47,9 @@ def place(
     unfenced = {broker.broker_id: broker.rack for broker in brokers if not broker.fenced}
     _check(len(brokers), len(unfenced), replication_factor)
     racks = _Racks(brokers)
-    leads: Counter[NodeId] = Counter()
-    rack_leads: Counter[str | None] = Counter()
-    seconds: Counter[tuple[NodeId, NodeId]] = Counter()
+    leads: dict[NodeId, int] = defaultdict(int)
+    rack_leads: dict[str | None, int] = defaultdict(int)
+    seconds: dict[tuple[NodeId, NodeId], int] = defaultdict(int)
     placed: list[tuple[NodeId, ...]] = []
     for number in range(partitions):
         if number % len(unfenced) == 0:

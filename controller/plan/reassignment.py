@@ -3,7 +3,8 @@
     request ──▶ old and new replicas ──new ones in the ISR──▶ only the new ones
                      └──────────────── cancelled ───────────▶ only the old ones
 
-A reassignment is completed by whatever change makes the ISR large enough: see `election.change_to`.
+A reassignment is completed by whatever change makes the ISR large enough: see
+`partition_leaders.change_to`.
 """
 
 from collections.abc import Sequence
@@ -58,7 +59,9 @@ def alter(
             if not 0 <= number < len(topic.partitions):
                 message = f"Unable to find partition {name}:{number}."
                 raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, message)
-            partition, isr = topic.partitions[number], topic.partitions[number].isr
+            partition = topic.partitions[number]
+            # During a failover it has others, which must not complete the reassignment.
+            isr = tuple(replica for replica in partition.isr if replica in active)
             if replicas is None:
                 unclean = changes.rules(topic.topic_id).unclean
                 assignment = _assignment_before(partition, active, unclean=unclean)

@@ -8,6 +8,7 @@ from uuid import UUID
 
 from controller.plan import name_collisions, placement
 from controller.plan.decision import Charge, Decision, Draw, no_quota
+from controller.plan.partition_leaders import active_brokers
 from controller.plan.placement import UsableBroker
 from controller.plan.view import View
 from klamm.common.config.topic import violations
@@ -90,13 +91,14 @@ def create(
     results: list[CreateResult] = []
     new_names: dict[str, str] = {}
     partitions_left = PARTITIONS_MAX
+    usable, active = usable_brokers(view), active_brokers(view)
     for topic in asked:
         try:
             if times[topic.name] > 1:
                 raise ApiError(ErrorCode.INVALID_REQUEST, f"{topic.name!r} is given twice")
             _check_name(view, topic.name, new_names)
             _check_configs(topic)
-            replicas = _replicas(view, topic, defaults, partitions_left, draw)
+            replicas = _replicas(view, usable, topic, defaults, partitions_left, draw)
             charge(len(replicas))
         except ApiError as error:
             results.append(CreateResult(name=topic.name, error=error.code, message=error.message))
@@ -104,7 +106,7 @@ def create(
         partitions_left -= len(replicas)
         new_names[name_collisions.collision_key(topic.name)] = topic.name
         topic_id = TopicId(new_id())
-        records += _records(view, topic, topic_id, replicas)
+        records += _records(active, topic, topic_id, replicas)
         results.append(_create_result(topic, topic_id, replicas))
     return Decision(() if validate_only else tuple(records), tuple(results))
 
@@ -179,7 +181,12 @@ def _check_configs(topic: NewTopic) -> None:
 
 
 def _replicas(
-    view: View, topic: NewTopic, defaults: Defaults, partitions_left: int, draw: Draw
+    view: View,
+    usable: list[UsableBroker],
+    topic: NewTopic,
+    defaults: Defaults,
+    partitions_left: int,
+    draw: Draw,
 ) -> list[tuple[NodeId, ...]]:
     if topic.assignments:
         replicas = _assigned(view, topic)
@@ -187,7 +194,7 @@ def _replicas(
         partitions, factor = _counts(topic, defaults)
         if partitions > partitions_left:
             raise _too_many(partitions)
-        replicas = placement.place(usable_brokers(view), partitions, factor, draw)
+        replicas = placement.place(usable, partitions, factor, draw)
     if len(replicas) > partitions_left:
         raise _too_many(len(replicas))
     return replicas
@@ -285,10 +292,13 @@ def check_replicas(view: View, number: int, brokers: tuple[NodeId, ...]) -> None
 
 
 def _records(
-    view: View, topic: NewTopic, topic_id: TopicId, replicas: list[tuple[NodeId, ...]]
+    active: frozenset[NodeId],
+    topic: NewTopic,
+    topic_id: TopicId,
+    replicas: list[tuple[NodeId, ...]],
 ) -> list[MetadataRecord]:
     partitions = tuple(
-        new_partition(view, number, brokers) for number, brokers in enumerate(replicas)
+        new_partition(active, number, brokers) for number, brokers in enumerate(replicas)
     )
     return [
         TopicRecord(topic_id=topic_id, name=topic.name),
@@ -305,13 +315,13 @@ def _records(
     ]
 
 
-def new_partition(view: View, number: int, replicas: tuple[NodeId, ...]) -> PartitionImage:
+def new_partition(
+    active: frozenset[NodeId], number: int, replicas: tuple[NodeId, ...]
+) -> PartitionImage:
     """A new partition. Its ISR are the replicas on active brokers; the first of them becomes
     leader."""
-    isr = tuple(replica for replica in replicas if view.image.brokers[replica].active)
-    return PartitionImage(
-        partition=number, replicas=replicas, isr=isr, leader=isr[0] if isr else NO_NODE
-    )
+    isr = replicas if active.issuperset(replicas) else tuple(filter(active.__contains__, replicas))
+    return PartitionImage(number, replicas, isr, leader=isr[0] if isr else NO_NODE)
 
 
 def _create_result(

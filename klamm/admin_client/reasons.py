@@ -35,6 +35,7 @@ SENTENCES = {
     "AlterPartitionReassignments": Reason("{who} reassigned partitions of {names}"),
     "AlterUserScramCredentials": Reason("{who} altered the password of {names}"),
     "Bootstrap": Reason("the cluster began"),
+    "ContinueFailover": Reason("the failover of many partitions went on", DIES),
     "ControlledShutdown": Reason("{who} was told to stop", STOPS),
     "CreatePartitions": Reason("{who} added partitions to {names}"),
     "CreateTopics": Reason("{who} created {names}"),

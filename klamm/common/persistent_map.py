@@ -6,7 +6,7 @@ buckets that it concerns. Both have about the same size, the square root of all.
 
 from collections.abc import Collection, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from itertools import chain
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -31,6 +31,11 @@ class Map(Mapping[K, V]):
 
     def __getitem__(self, key: K) -> V:
         return self._buckets[hash(key) % len(self._buckets)][key]
+
+    if not TYPE_CHECKING:  # It has the types of `Mapping.get`, which is slow for a missing key.
+
+        def get(self, key, default=None):
+            return self._buckets[hash(key) % len(self._buckets)].get(key, default)
 
     def __iter__(self) -> Iterator[K]:
         return chain.from_iterable(self._buckets)

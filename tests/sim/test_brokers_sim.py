@@ -14,6 +14,7 @@ from tests.sim.brokers import flips
 from tests.sim.brokers.copies import Copies
 from tests.sim.brokers.replay import PROFILES, run_seed
 from tests.sim.brokers.world import BrokersWorld, FaultProfile
+from tests.sim.driver.failovers import small_parts
 from tests.sim.loop import run
 
 pytestmark = pytest.mark.slow
@@ -35,6 +36,11 @@ def test_transactions_copy_each_record_once(seed: int) -> None:
 @pytest.mark.parametrize("profile", sorted(PROFILES.keys() - {""}))
 def test_faults_of_one_kind(profile: str) -> None:
     run_seed(0, profile)
+
+
+def test_failovers_in_parts() -> None:
+    with small_parts():
+        run_seed(0)
 
 
 @pytest.mark.long

@@ -12,6 +12,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.sim.driver.clients import Clients
+from tests.sim.driver.failovers import FAILOVERS
 from tests.sim.driver.fault_schedule import PROFILES, WIPED
 from tests.sim.driver.mutants import MUTANTS, SLOW
 from tests.sim.driver.replay import _parser
@@ -65,6 +66,10 @@ def test_replicas_agree_on_one_state() -> None:
     worlds = [run_seed(seed, STATES) for seed in range(STATE_SEEDS)]
     assert sum(len(world.history.acknowledged) for world in worlds) > STATE_SEEDS * 50
     assert any(world.history.loads for world in worlds)
+
+
+def test_failovers_in_parts_outlast_elections() -> None:
+    assert run_seed(0, FAILOVERS).failovers_inherited
 
 
 HISTORIES = """

@@ -79,6 +79,8 @@ class MetadataDelta:
                     "the next producer id must increase"
                 )
                 self._next_producer_id = record.next_producer_id
+            case PartitionChangeRecord():
+                self._change_partitions(record)
             case RegisterBrokerRecord():
                 self._register(record, offset)
             case UnregisterBrokerRecord():
@@ -90,8 +92,6 @@ class MetadataDelta:
                 self._add_topic(record)
             case PartitionRecord():
                 self._add_partitions(record)
-            case PartitionChangeRecord():
-                self._change_partitions(record)
             case RemoveTopicRecord():
                 self._remove_topic(record)
             case ClientQuotaRecord():

@@ -15,7 +15,7 @@ from typing import Protocol
 
 from klamm.common.errors import KlammError, StartError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.record_batch import iter_batches, read_records, verify_checksum
+from klamm.common.log.record_batch import iter_batches, peek_header, read_records, verify_checksum
 from klamm.common.log.records import CorruptBatchError
 from klamm.common.metadata.codec import CONTROLS_OF_THE_LOG, check_controls, replay_record
 from klamm.common.metadata.delta import MetadataDelta
@@ -88,6 +88,14 @@ class MetadataLoader:
             self.last_timestamp_ms = header.max_timestamp_ms
         if end != self.image.provenance:
             self._publish(delta, delta.apply(end))
+
+    def skip(self, batches: Sequence[memoryview], image: MetadataImage) -> None:
+        """Take `image` as the result of the next batches, without replaying or publishing them. For
+        the node that has written them."""
+        self.image = image
+        self.loaded_bytes += sum(map(len, batches))
+        self.last_timestamp_ms = peek_header(batches[-1]).max_timestamp_ms
+        self.wake()
 
     async def load_snapshot(
         self, snapshot_id: OffsetAndEpoch, batches: Iterable[memoryview]

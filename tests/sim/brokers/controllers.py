@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from uuid import UUID
 
 from broker.replica.isr import IsrAnswer, IsrChange
-from controller.plan import brokers, isr, losses, partition_leaders, reassignment
+from controller.plan import brokers, failover, isr, losses, partition_leaders, reassignment
 from controller.plan.brokers import Registration
 from controller.plan.losses import LostReplica
 from controller.plan.reassignment import Reassignment
@@ -51,6 +51,7 @@ class Controllers:
         self.on_written: Callable[[], None] = lambda: None
         self._ids = ids
         self._view = View()
+        self._failover = failover.Progress()
         self._incarnations = 0
         self._topics = 0
         self._write(FeatureLevelRecord(name=METADATA_VERSION, level=METADATA_VERSION_LEVEL))
@@ -107,10 +108,18 @@ class Controllers:
         )
         decision = brokers.register(self._view, asked, self.end, session_alive=False)
         self._write(*decision.records)
+        if decision.results is None:
+            raise LeaseHeldError  # Only a part was decided; the broker retries in the same way.
         return decision.results
 
     def fence(self, *lost: NodeId) -> None:
         self._write(*brokers.fence(self._view, lost).records)
+
+    def continue_failover(self) -> None:
+        """Write the rest of a failover, one part at a time. See `failovers.small_parts`."""
+        records, progress = failover.next_part(self._view, self._failover)
+        self._write(*records)
+        self._failover = progress
 
     def unfence(self, broker: NodeId) -> None:
         self._write(*brokers.unfence(self._view, self.image.brokers[broker]).records)

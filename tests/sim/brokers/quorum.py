@@ -67,6 +67,7 @@ class SimController:
                 with suppress(LeaseHeldError):
                     now_ms = self.clock.monotonic_ms()
                     controllers.fence(*self.detector.lost(controllers.image.brokers, now_ms))
+                    controllers.continue_failover()
 
     async def heartbeat(
         self, asking: BrokerImage, applied: Offset, *, ready: bool, pinged: bool, lease: bool

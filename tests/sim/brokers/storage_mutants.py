@@ -9,7 +9,7 @@ from broker.replica import compaction, storage
 from broker.replica.flushing import Flushing
 from broker.replica.partition_log import PartitionLog
 from broker.replica.storage import PartitionStorage
-from controller.plan import partition_leaders
+from controller.plan import brokers
 from controller.plan.view import View
 from klamm.common import directory
 from klamm.common.errors import NoSpaceError
@@ -30,7 +30,7 @@ from tests.sim.planting import Mutant, Patch
 _append = PartitionLog.append
 _topic_id = PartitionStorage._topic_id
 _supersede = LatestOffsets.supersede
-_without = partition_leaders.without
+_remove = brokers._remove
 
 
 class _AnyId(UUID):
@@ -101,8 +101,8 @@ def _as_read(self: Log, start: Offset, max_bytes: int, up_to: Offset | None = No
     return self.read(start, max_bytes, up_to)
 
 
-def _still_eligible(view: View, gone: frozenset[NodeId], **_: Any) -> Any:
-    return _without(view, gone)
+def _still_eligible(view: View, broker: NodeId, **_: Any) -> Any:
+    return _remove(view, broker, is_stale=False)
 
 
 def _nothing(*_: Any, **__: Any) -> None:
@@ -144,7 +144,7 @@ MUTANTS = (
     Mutant(
         "old copy of a disk is eligible",
         "a broker with an old copy of its disk stays eligible",
-        _patch(partition_leaders, "without", _still_eligible),
+        _patch(brokers, "_remove", _still_eligible),
         OLD_DISKS,
     ),
     Mutant(

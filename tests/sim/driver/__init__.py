@@ -16,6 +16,7 @@ model_check    compares each step with the model of Raft (tests/sim/model)
 clients        proposals and reads
 snapshots      snapshots of the simulated state machine
 states         controllers whose metadata images must agree
+failovers      brokers that come and go, with failovers in many parts
 faults       causes the faults
 …mutants       planted bugs, which the simulator must find
 """

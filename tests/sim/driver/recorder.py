@@ -34,6 +34,8 @@ class History:
         """The highest offset that any state machine was told is committed."""
         self.place: dict[bytes, int] = {}
         """For each committed value, the offset after it."""
+        self.are_unique = True
+        """Whether no two proposed records have the same value."""
         self.claims: dict[int, str] = {}
         self.acknowledged: dict[bytes, int] = {}
         self.refused: set[bytes] = set()  # Membership only.
@@ -61,7 +63,7 @@ class History:
         self.end = end
         assert self._on_majority(data), f"{base} is committed, and on less than half of the disks"
         for behind, value in enumerate(values, base + 1):
-            assert value not in self.place, f"{value!r} is committed twice"
+            assert not (self.are_unique and value in self.place), f"{value!r} is committed twice"
             assert value not in self.refused, f"{value!r} was refused, and is committed"
             self.place[value] = behind
 

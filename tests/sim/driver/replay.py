@@ -12,6 +12,7 @@ import random
 import sys
 import time
 
+from tests.sim.driver.failovers import FAILOVERS
 from tests.sim.driver.fault_schedule import KINDS, PROFILES
 from tests.sim.driver.scenario import TROUBLE_S, Run, run_seed, shrink
 from tests.sim.driver.states import STATES
@@ -47,7 +48,10 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description="Simulate the quorum's I/O code from seeds.")
     parser.add_argument("seed", type=int, nargs="?", help="this one only")
     parser.add_argument(
-        "--profile", default="", choices=sorted((*PROFILES, STATES)), help="kind of trouble"
+        "--profile",
+        default="",
+        choices=sorted((*PROFILES, STATES, FAILOVERS)),
+        help="kind of trouble",
     )
     parser.add_argument("--seconds", type=float, default=600.0, help="how long (default 600)")
     parser.add_argument("--from", dest="first", type=int, help="first seed (default: by chance)")

@@ -7,6 +7,7 @@ from tests.sim import shrinking
 from tests.sim.driver import voting
 from tests.sim.driver.administrator import Administrator
 from tests.sim.driver.clients import Clients
+from tests.sim.driver.failovers import FAILOVERS, small_parts
 from tests.sim.driver.fault_schedule import KINDS, WIPED, FaultSchedule
 from tests.sim.driver.snapshots import Snapshots, small
 from tests.sim.driver.states import STATES, trouble_and_states
@@ -121,8 +122,8 @@ class Run:
     """Kinds of faults that must not happen."""
     trouble_s: float = TROUBLE_S
     profile: str = ""
-    """One of `fault_schedule.PROFILES`, or STATES to check metadata images as well. If empty, the
-    seed draws a mixture of faults."""
+    """One of `fault_schedule.PROFILES`, or STATES or FAILOVERS to check metadata images as well.
+    If empty, the seed draws a mixture of faults."""
 
     @property
     def voters(self) -> int:
@@ -136,6 +137,9 @@ class Run:
             worlds.append(world)
             if self.profile == STATES:
                 await trouble_and_states(world, self.trouble_s, self.without)
+            elif self.profile == FAILOVERS:
+                with small_parts():
+                    await trouble_and_states(world, self.trouble_s, self.without, with_brokers=True)
             else:
                 await trouble_and_peace(world, self.trouble_s, self.without, self.profile)
 

@@ -26,6 +26,7 @@ from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.loader import MetadataLoader
 from klamm.common.metadata.records import Cause, ConfigRecord, MetadataRecord, ResourceType
 from tests.sim.chance import exponential
+from tests.sim.driver import failovers
 from tests.sim.driver.administrator import Administrator
 from tests.sim.driver.fault_schedule import FaultSchedule
 from tests.sim.driver.recorder import History, Recorder
@@ -43,6 +44,8 @@ COMING_S = 0.03
 
 COMMIT_WAIT_MS = 1_500
 PEACE_S = 20.0
+COMPLETE_S = 4.0
+"""Time for the rest of a failover; shorter than the session timeout, which begins another."""
 LOG_END = Offset(1 << 62)
 CONFIG = ControllerConfig.for_tests(
     metadata_max_idle_interval_ms="0", metadata_log_max_snapshot_interval_ms="1500"
@@ -68,6 +71,11 @@ class Truth:
         finally:
             NODE.reset(here)
         return self._images[offset]
+
+    def images(self) -> list[MetadataImage]:
+        """The image after each committed batch."""
+        self.image_at(Offset(self._history.end))
+        return list(self._images.values())
 
 
 class Replica(Recorder):
@@ -123,7 +131,7 @@ class States:
     """The state machines of all nodes, and their clients."""
 
     def __init__(self, world: DriverWorld) -> None:
-        self._truth = Truth(world.history)
+        self.truth = Truth(world.history)
         self._world = world
         self._rng = random.Random(f"states {world.seed}")
         self._proposals = 0
@@ -134,7 +142,7 @@ class States:
         return cast("Replica", node.recorder)
 
     def _make(self, incarnation: str) -> Replica:
-        return Replica(incarnation, self._world.history, self._world, self._truth)
+        return Replica(incarnation, self._world.history, self._world, self.truth)
 
     def _opened(self, node: Node, quorum: Quorum, clock: Clock) -> None:
         replica = self.replica(node)
@@ -203,10 +211,13 @@ async def ended(work: asyncio.Task[None]) -> None:
 
 
 async def trouble_and_states(
-    world: DriverWorld, trouble_s: float, without: Sequence[str] = ()
+    world: DriverWorld, trouble_s: float, without: Sequence[str] = (), *, with_brokers: bool = False
 ) -> None:
-    """Like `scenario.trouble_and_peace`, but with metadata images that must agree."""
+    """Like `scenario.trouble_and_peace`, but with metadata images that must agree; and
+    `with_brokers`, with the brokers and checks of `failovers`."""
     states = States(world)
+    brokers = failovers.Brokers(world, states)
+    world.history.are_unique = not with_brokers
     administrator = Administrator(world, lambda node: states.replica(node).active.log)
     faults = FaultSchedule(world, without)
     for node in world.nodes:
@@ -215,7 +226,7 @@ async def trouble_and_states(
         world.loop.create_task(coroutine)
         for coroutine in (
             administrator.go_on(),
-            states.decide_for_ever(0.06),
+            brokers.come_and_go() if with_brokers else states.decide_for_ever(0.06),
             states.trim_for_ever(),
             faults.go_on(),
         )
@@ -236,6 +247,13 @@ async def trouble_and_states(
         return at_end and administrator.all_is_well()
 
     await world.until(all_are_up_to_date, PEACE_S, "quorum of all nodes in peace")
+    if with_brokers:
+        await brokers.lose_one_with_the_leader()
+        await world.until(all_are_up_to_date, PEACE_S, "quorum after the loss of its leader")
+        await world.until(
+            lambda: failovers.is_complete(states.truth.images()[-1]), COMPLETE_S, "last part"
+        )
+        world.failovers_inherited = failovers.check(states.truth.images())
     await ended(healing)
     for value, end in world.history.acknowledged.items():
         assert world.history.place.get(value) == end, f"{value!r} is lost"

@@ -327,6 +327,7 @@ class DriverWorld:
         self.model_check = ModelCheck()
         self.finding: BaseException | None = None
         self.disk_failures = 0
+        self.failovers_inherited = 0
         self.disks_lost = self.disks_replaced = 0
         self.make_machine: Callable[[str], Recorder] = self._recorder
         """Creates the state machine of an incarnation."""

@@ -92,7 +92,7 @@ class FakeQuorum(Quorum):
             ((header, _),) = iter_batches(batch)
             self._end = Offset(header.next_offset)
         self.high_watermark = self._end
-        if self.machine is not None:
+        if self.machine is not None and committed:
             self.machine.on_commit(tuple(memoryview(batch) for batch in committed))
         self._wake()
 

@@ -526,44 +526,6 @@ async def test_a_request_with_too_many_records_is_refused_without_effect(
     assert (await world.committed(world.create("a")))[0][0].error is ErrorCode.NONE
 
 
-async def test_a_broker_is_fenced_even_if_this_takes_several_batches(
-    world: ActiveWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("controller.active.decisions.DIVIDED_RECORDS_MAX", 200)
-    for broker in (1, 2):
-        await world.serving(broker)
-    asked = tuple(NewTopic(name=f"t{number}", replication_factor=2) for number in range(250))
-    for at in range(0, len(asked), 50):
-        some = world.active.create_topics(asked[at : at + 50], CAUSE, DEADLINE_MS)
-        results, _ = await world.committed(some)
-        assert all(result.error is ErrorCode.NONE for result in results)
-    before = len(world.quorum.proposals)
-    world.clock.now_ms += 4_000
-    await world.beat(2, world.active.log.image.brokers[NodeId(2)].broker_epoch, 99)
-    world.clock.now_ms += 5_001
-    loop = asyncio.ensure_future(world.active.run())
-    await run_ready_tasks()
-    other = asyncio.ensure_future(world.create("in-between"))
-    for _ in range(100):
-        await asyncio.sleep(0.001)
-        world.quorum.commit()
-        if world.fenced(1):
-            break
-    loop.cancel()
-    image = world.active.log.image
-    assert world.fenced(1)
-    assert {topic.partitions[0].leader for topic in image.topics if topic.name != "in-between"} == {
-        2
-    }
-    assert (await world.committed(_result(other)))[0][0].error is ErrorCode.NONE
-    sizes = [len(records) for _, records in world.quorum.proposals[before:]]
-    assert sizes[:2] == [200, 51], "the second batch does not follow at once"
-
-
-async def _result(task: "asyncio.Future[T]") -> T:
-    return await task
-
-
 async def test_a_refusal_is_definite_even_if_the_state_that_it_is_based_on_is_lost(
     world: ActiveWorld,
 ) -> None:

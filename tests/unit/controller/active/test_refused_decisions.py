@@ -8,16 +8,14 @@ from typing import Any
 import pytest
 
 from controller.active.controller import ActiveController
-from controller.active.decisions import DIVIDED_RECORDS_MAX
 from controller.plan.brokers import Registration
-from controller.plan.decision import Decision
 from controller.plan.topics import CreateResult, NewTopic
 from controller.quorum.ports import LogMovedError
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset
 from klamm.common.log.records import NewRecord
-from klamm.common.metadata.records import Cause, NoOpRecord
+from klamm.common.metadata.records import Cause
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.controller.fake_quorum import ME, FakeQuorum, incarnation
@@ -171,21 +169,3 @@ async def test_sessions_are_checked_again_if_fencing_was_refused(meanwhile: str)
     else:
         assert broker is not None
         assert broker.fenced == (meanwhile == "as it was")
-
-
-async def test_the_rest_of_a_cancelled_large_decision_is_not_pending() -> None:
-    world = LateController()
-    await world.with_broker()
-    log = world.active.log
-    end = log.image.provenance.offset
-    records = (NoOpRecord(),) * (2 * DIVIDED_RECORDS_MAX + 1)
-    large = asyncio.ensure_future(
-        log.decide(lambda *_: Decision(records, None, divisible=True), CAUSE, DEADLINE_MS)
-    )
-    while world.quorum.log_end.offset == end:
-        await asyncio.sleep(0)
-    large.cancel()
-    small = asyncio.ensure_future(log.decide(lambda *_: Decision((), None), CAUSE, DEADLINE_MS))
-    await world.committed(small)
-    _, seen = await small
-    assert seen == world.quorum.log_end.offset == end + DIVIDED_RECORDS_MAX

@@ -45,7 +45,7 @@ def after(view: View, records: tuple[MetadataRecord, ...]) -> View:
 
 
 def test_existing_acls_are_not_written_again() -> None:
-    records, (added, _), _ = alter_acls(EMPTY, [READ, ONE, READ], [])
+    records, (added, _) = alter_acls(EMPTY, [READ, ONE, READ], [])
     assert [result.error for result in added] == [0, 0, 0]
     assert len(records) == 2
     view = after(EMPTY, records)
@@ -74,7 +74,7 @@ def test_existing_acls_are_not_written_again() -> None:
 )
 def test_acls_are_deleted_by_filters(which: AclFilter, found: set[AccessControlEntry]) -> None:
     view = after(EMPTY, alter_acls(EMPTY, [READ, ALL, ONE, GROUP], []).records)
-    records, (_, (deleted,)), _ = alter_acls(view, [], [which])
+    records, (_, (deleted,)) = alter_acls(view, [], [which])
     assert set(deleted.entries) == found
     assert set(after(view, records).image.acls) == {READ, ALL, ONE, GROUP} - found
 
@@ -92,7 +92,7 @@ def test_acls_are_deleted_by_filters(which: AclFilter, found: set[AccessControlE
     ],
 )
 def test_invalid_acls_are_refused(entry: AccessControlEntry, why: str) -> None:
-    records, ((bad, good), _), _ = alter_acls(EMPTY, [entry, ONE], [])
+    records, ((bad, good), _) = alter_acls(EMPTY, [entry, ONE], [])
     assert bad.error is ErrorCode.INVALID_REQUEST
     assert why in bad.message
     assert good.error is ErrorCode.NONE
@@ -105,7 +105,7 @@ KEPT = ScramCredential(b"salt", b"stored", b"server", 4_096)
 
 def test_passwords_are_set_and_removed() -> None:
     changes = [ScramChange(("ada", SHA_256), KEPT), ScramChange(("ada", SHA_512), KEPT)]
-    records, (ada,), _ = alter_scram(EMPTY, changes)
+    records, (ada,) = alter_scram(EMPTY, changes)
     assert ada.error is ErrorCode.NONE
     view = after(EMPTY, records)
     assert dict(view.image.scram) == {("ada", SHA_256): KEPT, ("ada", SHA_512): KEPT}
@@ -131,7 +131,7 @@ def test_passwords_are_set_and_removed() -> None:
 )
 def test_invalid_passwords_are_refused(changes: list[ScramChange], error: ErrorCode) -> None:
     other = ScramChange(("bob", SHA_256), KEPT)
-    records, (refused, good), _ = alter_scram(EMPTY, [*changes, other])
+    records, (refused, good) = alter_scram(EMPTY, [*changes, other])
     assert (refused.user, refused.error) == (changes[0].user[0], error)
     assert good.error is ErrorCode.NONE
     (record,) = records
@@ -144,7 +144,7 @@ def test_many_filters_are_compared_with_few_acls_or_refused() -> None:
     acls = [READ._replace(resource_name=f"topic-{number}") for number in range(1_000)]
     view = after(EMPTY, alter_acls(EMPTY, acls, []).records)
     named = [AclFilter(resource_name=acl.resource_name) for acl in acls]
-    _, (_, deleted), _ = alter_acls(view, [], named)
+    _, (_, deleted) = alter_acls(view, [], named)
     assert [result.entries for result in deleted] == [(acl,) for acl in acls]
     with pytest.raises(ApiError, match="name a resource") as refused:
         alter_acls(view, [], [AclFilter(principal=f"User:{number}") for number in range(1_000)])

@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from controller.plan import brokers
+from controller.plan import brokers, failover
 from controller.plan.brokers import NO_BROKER_EPOCH, Registration
 from controller.plan.decision import Decision
 from controller.plan.topics import usable_brokers
@@ -41,7 +41,7 @@ def asked(incarnation: int = 2, directory: int = 92, broker: int = 2) -> Registr
     )
 
 
-def register(view: View, registration: Registration, *, alive: bool) -> Decision[Offset]:
+def register(view: View, registration: Registration, *, alive: bool) -> Decision[Offset | None]:
     return brokers.register(view, registration, view.image.provenance.offset, session_alive=alive)
 
 
@@ -160,7 +160,6 @@ def test_an_unregistered_broker_stays_a_replica(fenced: tuple[int, ...]) -> None
     view = cluster(fenced=fenced)
     view = with_topic(view, ((1, 2, 3), (1, 2, 3), 1), ((1, 2), (1,), 1), ((2, 1), (2, 1), 2))
     decision = brokers.unregister(view, NodeId(1))
-    assert decision.divisible, "the broker may have very many topics"
     gone = replayed(view, decision.records)
     assert sorted(gone.image.brokers) == [2, 3]
     assert [standing(gone, number) for number in range(3)] == [
@@ -208,7 +207,7 @@ def test_a_controlled_shutdown_moves_leaders_and_keeps_the_last_replica_eligible
     assert standing(view, 0) == (nodes(2), 2)
     assert standing(view, 1) == ((), NO_NODE)
     assert partition(view, 1).elr == nodes(1)
-    assert not view.leads(NodeId(1))
+    assert not failover.is_in_an_isr(view, NodeId(1))
     assert not view.image.brokers[NodeId(1)].active
 
 

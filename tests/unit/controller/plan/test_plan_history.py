@@ -6,14 +6,24 @@ from uuid import UUID
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from controller.plan import brokers, isr, name_collisions, reassignment, topics
+from controller.plan import (
+    brokers,
+    failover,
+    isr,
+    name_collisions,
+    partition_leaders,
+    reassignment,
+    topics,
+)
 from controller.plan.isr import IsrChange, IsrMember
 from controller.plan.reassignment import Reassignment
 from controller.plan.topics import Defaults, NewTopic
 from controller.plan.view import View
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.records import MetadataRecord
+from klamm.common.metadata.records import MetadataRecord, PartitionChangeRecord
+from tests.sim.driver.failovers import small_parts
+from tests.sim.planting import Mutant, planted
 from tests.unit.controller.plan.views import cluster, replayed
 
 VERBS = (
@@ -74,7 +84,7 @@ def _uuid(rng: random.Random) -> UUID:
 def _isr(view: View, leader: NodeId, *, grow: bool) -> tuple[MetadataRecord, ...]:
     asked = tuple(
         IsrChange(
-            topic_id=topic_id,
+            topic_id=topic.topic_id,
             partition=partition.partition,
             leader_epoch=partition.leader_epoch,
             partition_epoch=partition.partition_epoch,
@@ -83,14 +93,13 @@ def _isr(view: View, leader: NodeId, *, grow: bool) -> tuple[MetadataRecord, ...
                 for member in (partition.replicas if grow else (leader,))
             ),
         )
-        for topic_id, held in view.partitions_on(leader)
-        for partition in held
+        for topic in view.image.topics
+        for partition in topic.partitions
     )
     return isr.alter(view, leader, view.image.brokers[leader].broker_epoch, asked).records
 
 
 def check(view: View) -> None:
-    naive: dict[NodeId, dict[object, list[int]]] = {}
     for topic in view.image.topics:
         assert view.image.topics.by_name[topic.name] == topic.topic_id
         for partition in topic.partitions:
@@ -100,16 +109,6 @@ def check(view: View) -> None:
             assert partition.isr or partition.elr, "a replica with all records must be known"
             assert partition.leader == NO_NODE or partition.leader in partition.isr
             assert partition.leader == NO_NODE or view.image.brokers[partition.leader].active
-            for broker in partition.replicas:
-                naive.setdefault(broker, {}).setdefault(topic.topic_id, []).append(
-                    partition.partition
-                )
-    held = {
-        broker: {topic: list(numbers) for topic, numbers in by_topic.items()}
-        for broker, by_topic in view.partitions_by_broker.items()
-        if by_topic
-    }
-    assert held == naive
     marked = [name for name in view.image.topics.by_name if "." in name or "_" in name]
     assert dict(view.collisions) == {name_collisions.collision_key(name): name for name in marked}
     assert len(view.collisions) == len(marked), "two topic names collide"
@@ -156,21 +155,44 @@ def test_applying_all_records_in_one_delta_gives_the_same_view(
 
 
 @settings(max_examples=120, deadline=None)
-@given(STEPS, st.sampled_from(["fence", "unfence", "shutdown"]), st.integers(0, 99), st.data())
-def test_an_incomplete_divided_decision_can_be_repeated(
-    steps: list[tuple[str, int]], verb: str, number: int, data: st.DataObject
+@given(STEPS, st.sampled_from(["fence", "unfence", "shutdown"]), st.integers(0, 99))
+def test_a_failover_in_parts_has_the_same_result_and_elects_leaders_first(
+    steps: list[tuple[str, int]], verb: str, number: int
 ) -> None:
-    """Whatever part of it was written: the repetition writes the rest."""
     view = cluster((1, 2, 3, 4, 5), rack=True)
-    for earlier in steps:
+    for earlier in (("create", 0), ("create", 3), *steps):
         view = replayed(view, decided(view, *earlier))
-    whole = decided(view, verb, number)
-    part = replayed(view, whole[: data.draw(st.integers(0, len(whole)), label="written")])
-    again = replayed(part, decided(part, verb, number))
-    at_once = replayed(view, whole)
-    assert again.image.topics == at_once.image.topics
-    assert again.image.brokers == at_once.image.brokers
-    assert again.partitions_by_broker == at_once.partitions_by_broker
+    at_once = replayed(view, decided(view, verb, number))
+    with small_parts():
+        parts, progress = [decided(view, verb, number)], failover.Progress()
+        while not progress.is_complete(view := replayed(view, parts[-1])):
+            records, progress = failover.next_part(view, progress)
+            parts.append(records)
+    assert (view.image.topics, view.image.brokers) == (at_once.image.topics, at_once.image.brokers)
+    elects = [
+        [
+            it.leader is not None
+            for one in part
+            if isinstance(one, PartitionChangeRecord)
+            for it in one.changes
+        ]
+        for part in parts
+    ]
+    assert all(len(part) <= 2 for part in elects)
+    in_order = [is_election for part in elects for is_election in sorted(part, reverse=True)]
+    assert in_order == sorted(in_order, reverse=True)
+
+
+@settings(max_examples=120, deadline=None)
+@given(STEPS)
+def test_the_shortcut_for_common_changes_decides_the_same(steps: list[tuple[str, int]]) -> None:
+    view = cluster((1, 2, 3, 4, 5), rack=True)
+    never = Mutant("", "", lambda: [(partition_leaders, "_common_change", lambda *_: None)])
+    for step in (("create", 0), *steps):
+        records = decided(view, *step)
+        with planted(never):
+            assert decided(view, *step) == records
+        view = replayed(view, records)
 
 
 def test_proposed_records_have_the_same_effect_as_committed_ones() -> None:

@@ -165,7 +165,6 @@ def test_delete_by_name_and_by_id() -> None:
         after = replayed(view, decision.records)
         assert not after.image.topics.by_id
         assert not after.image.topics.by_name
-        assert not list(after.partitions_on(nodes(1)[0]))
 
 
 def test_which_deletions_are_refused() -> None:

@@ -1,0 +1,67 @@
+"""Requests that concern many partitions: their limits, and the pauses between their decisions."""
+
+import asyncio
+
+import pytest
+
+from controller.active.decisions import BUSY_MS_MAX
+from controller.plan import configs, leaders
+from controller.plan.decision import Decision
+from controller.plan.leaders import ElectionType
+from controller.plan.topics import NewTopic
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.metadata.records import ResourceType
+from klamm.common.request_limits import PARTITIONS_MAX
+from tests.deadline import DEADLINE_MS
+from tests.sim.driver.failovers import small_parts
+from tests.unit.controller.active.test_active import CAUSE, ActiveWorld
+from tests.unit.controller.plan.views import cluster, with_topic
+
+
+def test_a_request_that_would_change_too_many_partitions_names_the_limit() -> None:
+    view = with_topic(cluster(), *[((1, 2), (), -1)] * (PARTITIONS_MAX + 1))
+    setting = (configs.Alteration("min.insync.replicas", configs.Operation.SET, "2"),)
+    for decide in (
+        lambda: leaders.elect(view, ElectionType.PREFERRED, None),
+        lambda: leaders.elect(view, ElectionType.UNCLEAN, None),
+        lambda: configs.alter(view, (configs.AlterResource(ResourceType.BROKER, "", setting),)),
+        lambda: configs.alter(
+            view, (configs.AlterResource(ResourceType.TOPIC, "orders", setting),)
+        ),
+    ):
+        with pytest.raises(ApiError, match=str(PARTITIONS_MAX)) as raised:
+            decide()
+        assert raised.value.code is ErrorCode.POLICY_VIOLATION
+
+
+async def test_the_event_loop_runs_between_long_decisions() -> None:
+    world, happened = ActiveWorld(), list[str]()
+    world.lead()
+
+    def long(*_: object) -> Decision[None]:
+        world.clock.now_ms += BUSY_MS_MAX
+        happened.append("decision")
+        asyncio.get_running_loop().call_soon(happened.append, "other work")
+        return Decision((), None)
+
+    await asyncio.gather(*(world.active.log.decide(long, CAUSE, DEADLINE_MS) for _ in range(3)))
+    assert happened == ["decision", "other work"] * 3
+
+
+async def test_a_broker_may_stop_only_after_the_last_part_of_its_shutdown() -> None:
+    world = ActiveWorld()
+    world.lead()
+    world.clock.now_ms += 1_000
+    one, two = await world.serving(1), await world.serving(2)
+    topic = NewTopic(name="a", num_partitions=20, replication_factor=2)
+    await world.committed(world.active.create_topics((topic,), CAUSE, DEADLINE_MS))
+    await world.beat(2, two, 1_000)
+    with small_parts():
+        assert not (await world.beat(1, one, 1_000, stop=True)).should_shut_down
+        tasks = asyncio.create_task(world.active.run())
+        async with asyncio.timeout(DEADLINE_MS / 1_000):
+            while not (await world.beat(1, one, 1_000, stop=True)).should_shut_down:
+                world.quorum.commit()
+        tasks.cancel()
+    (after,) = world.active.log.pending.image.topics
+    assert {partition.isr for partition in after.partitions} == {(2,)}
