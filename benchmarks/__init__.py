@@ -5,6 +5,7 @@
     transfer.py         transfers of the quorum's leadership: the command, and the pause of writes
     commit.py           latency with one client, and writes a second; Klamm and etcd
     snapshot.py         commits while snapshots of a million partitions are written
+    scale.py            the controllers alone with up to millions of partitions; Klamm and Kafka
     many_partitions.py  idle brokers, failovers and restarts with thousands of partitions
     startup.py          the start of a cluster until its first acknowledged record, and its memory
     create_topics.py, records.py, groups.py, transactions.py, idle_partitions.py
