@@ -299,7 +299,7 @@ class Quorum:
         one."""
         if self.leader != NO_NODE:
             return ""
-        has_log = self._driver.state.log.end_offset > 0
+        has_log = self.log_end.offset > 0
         return explain_no_leader(
             self.node_id, self.peers, self.unreachable, self.earlier_leader, has_log=has_log
         )

@@ -53,7 +53,9 @@ class Controller(FakeController, MetadataServiceServicer, ControllerServiceServi
         self.log.end = self.snapshot_end
 
     async def FindController(self, request: Any, context: Any) -> Any:
-        header = metadata_pb2.ResponseHeader(epoch=4, leader_id=101, responder_id=101)
+        header = metadata_pb2.ResponseHeader(
+            cluster_id=CLUSTER, epoch=4, leader_id=101, responder_id=101
+        )
         return metadata_pb2.FindControllerResponse(header=header)
 
     async def RegisterBroker(self, request: Any, context: Any) -> Any:
