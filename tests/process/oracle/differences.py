@@ -84,6 +84,17 @@ def _added_partition(found: Difference) -> bool:
     return found.event.kind == "add a partition" and is_refused and found.before[0].moves
 
 
+def _other_size(found: Difference) -> bool:
+    """Kafka's `getTopicEffectiveMinIsr` reads partition 0, whichever partition changes."""
+    sizes = {len(state[0].replicas) for state in (found.before, found.kafka.partitions) if state}
+
+    def holds(ours: Partition, theirs: Partition) -> bool:
+        is_other_size = sizes != {len(ours.replicas)}
+        return is_other_size and ours._replace(eligible=theirs.eligible) == theirs
+
+    return _each(found, found.event.kind, holds)
+
+
 KNOWN: dict[str, Callable[[Difference], bool]] = {
     "a removed replica": _removed_replica,
     "a new `min.insync.replicas`": _min_insync,
@@ -92,6 +103,7 @@ KNOWN: dict[str, Callable[[Difference], bool]] = {
     "a partition is added during a reassignment": _added_partition,
     "a reassignment could end, and a config changes": _completed,
     "a reassignment gets a new target": _new_target,
+    "a partition has more or fewer replicas than partition 0": _other_size,
 }
 
 
