@@ -9,6 +9,7 @@ from hypothesis import settings
 
 from klamm.common.collector import YOUNG_OBJECTS_MAX
 from klamm.common.net import descriptors
+from klamm.local_cluster.processes.ports import PortLocks
 from klamm.pytest_fixtures import SHARED
 
 # A machine that others use may stand still in the middle of an example: a property has no deadline,
@@ -20,9 +21,17 @@ collect_ignore = ["kubernetes"]
 """These tests change whatever cluster kubectl reaches, so they run only if they are named."""
 
 
-def pytest_configure() -> None:
+COMPOSE_PORTS = range(29_092, 29_100)
+"""The ports of the Compose file that a local cluster of another worker could choose."""
+
+
+def pytest_configure(config: pytest.Config) -> None:
     """Allow the tests as many files as a node: on macOS, a process begins with 256. Collect garbage
-    as rarely as a node."""
+    as rarely as a node. Keep the ports of containers free."""
+    locks = PortLocks()
+    config.add_cleanup(locks.close)
+    for port in COMPOSE_PORTS:
+        locks.take(port)
     descriptors.raise_limit()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
     # A shell starts background jobs with SIGINT ignored, and `nohup` ignores SIGHUP. Tests send
@@ -35,9 +44,11 @@ def pytest_configure() -> None:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Give a worker a whole file of quick tests at a time, with `--dist loadgroup`. It takes longer
-    to hand out thousands one by one."""
+    to hand out thousands one by one. One worker gets all containers, which have fixed names."""
     for item in items:
-        if item.nodeid.startswith("tests/unit/") and not item.get_closest_marker("process"):
+        if item.get_closest_marker("docker"):
+            item.add_marker(pytest.mark.xdist_group("docker"))
+        elif item.nodeid.startswith("tests/unit/") and not item.get_closest_marker("process"):
             item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))
 
 

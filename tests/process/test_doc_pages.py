@@ -37,7 +37,7 @@ def pages(*, with_docker: bool) -> Iterator[Any]:
             continue
         if any(block.runs for block in doc_pages.blocks(text)):
             name = str(path.relative_to(doc_pages.ROOT))
-            marks = [pytest.mark.xdist_group(name)]
+            marks = [] if with_docker else [pytest.mark.xdist_group(name)]
             if any(comment.startswith(doc_pages.LONG) for comment in doc_pages.comments(text)):
                 marks += [pytest.mark.long, pytest.mark.timeout(2 * LONG_S)]
             yield pytest.param(text, id=name, marks=marks)
