@@ -60,9 +60,8 @@ def test_two_consumers_share_a_topic(cluster: Running, protocols: tuple[str, ...
 
     def shared() -> bool:
         for member in members:
-            message = member.poll(0.05)
-            if message is not None and message.error() is None:
-                values.append(message.value() or b"")
+            messages = member.consume(RECORDS, 0.05)
+            values.extend(message.value() or b"" for message in messages if not message.error())
         return (
             sorted(len(member.assignment()) for member in members) == [2, 2]
             and len(set(values)) == RECORDS

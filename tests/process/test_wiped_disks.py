@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from klamm.local_cluster.processes.cluster import LocalCluster
-from tests.deadline import PROCESSES_S
+from tests.deadline import until
 from tests.process.commands import klamm
 from tests.process.running import Running, running
 
@@ -60,17 +60,10 @@ def test_two_of_three_disks_are_wiped_and_nothing_acknowledged_is_lost(cluster: 
         shutil.rmtree(cluster.directory / name / "data")
         start(cluster, name)
 
-    async def the_wiped_wait() -> bool:
-        return all(NEW in cluster.not_ready(name) for name in wiped)
-
-    async def say_what_to_do(names: list[str]) -> bool:
-        return all(SAYS in cluster.log(name) for name in names)
-
     # They are a majority, and reach each other. They must not begin a new history.
-    cluster.wait_for(the_wiped_wait, "the wiped ones to say that they have no vote", PROCESSES_S)
-    cluster.wait_for(lambda: say_what_to_do(wiped), "them to say what is to be done", PROCESSES_S)
+    until(lambda: all(NEW in cluster.not_ready(name) for name in wiped), "them to have no vote")
     start(cluster, kept)
-    cluster.wait_for(lambda: say_what_to_do([kept]), "the kept one to say so too", PROCESSES_S)
+    until(lambda: all(SAYS in cluster.log(name) for name in cluster.controllers), "their advice")
     for name in cluster.controllers:
         assert NOBODY_LEADS in cluster.not_ready(name)
     assert all(NEW in cluster.not_ready(name) for name in wiped)

@@ -56,8 +56,9 @@ def test_a_project_with_its_own_kafka(tmp_path: Path, options: tuple[str, ...]) 
     (tmp_path / "test_own.py").write_text(TESTS)
     strict = ("-W", "error", "--strict-markers", "--strict-config", "-p", "no:cacheprovider")
     own = ("-p", "klamm.pytest_plugin", "--kafka=elsewhere:9092")
+    base = f"--basetemp={tmp_path / 'base'}"  # Or it would delete the files of earlier runs.
     done = subprocess.run(
-        [COMMANDS / "pytest", *strict, *own, *options],
+        [COMMANDS / "pytest", *strict, *own, base, *options],
         cwd=tmp_path,
         env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONWARNINGS": "error"},
         capture_output=True,
