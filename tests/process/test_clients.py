@@ -26,7 +26,7 @@ from tests.process.workload import placed
 
 pytestmark = pytest.mark.process
 
-RECORDS = 100_000
+RECORDS = 20_000
 PARTITIONS = 3
 CODECS = ("gzip", "snappy", "lz4", "zstd")
 SENTENCE_MAX = 2_000

@@ -28,7 +28,7 @@ from tests.process import other_version
 from tests.process.commands import kafka_command
 from tests.process.test_versions import Versions
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.long]
 
 CALL_MS = 30_000
 

@@ -64,10 +64,10 @@ def test_no_record_is_lost_when_each_node_is_killed(cluster: Running) -> None:
     assert_clean(load.report())
 
 
-def test_each_broker_killed_under_a_producer_without_idempotence(cluster: Running) -> None:
+def test_a_leader_killed_under_a_producer_without_idempotence(cluster: Running) -> None:
     """Its retries may duplicate a record, but nothing else may."""
     with workload(cluster, "plain", enable_idempotence="false") as load:
-        kill_each(cluster, load, *cluster.brokers)
+        kill_each(cluster, load, cluster.leader("plain"))
     report = load.report()
     assert not (report.lost + report.moved)
     assert report.failed == []

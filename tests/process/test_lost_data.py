@@ -114,7 +114,9 @@ def test_a_disk_is_emptied_while_all_are_stopped(cluster: Running) -> None:
     all_is_there(cluster, "emptied")
 
 
-@pytest.mark.parametrize("where", [0.1, 0.5, 0.98])
+@pytest.mark.parametrize(
+    "where", [0.5, *(pytest.param(at, marks=pytest.mark.long) for at in (0.1, 0.98))]
+)
 def test_all_brokers_are_killed_and_a_log_is_damaged(cluster: Running, where: float) -> None:
     topic = f"flipped-{round(where * 100)}"
     created(cluster, topic)

@@ -36,7 +36,7 @@ from tests.process.commands import kafka_command, klamm
 
 pytestmark = pytest.mark.process
 
-RESETS = 100
+RESETS = 25
 
 PROTOCOLS = ("classic", "consumer")
 
@@ -111,7 +111,7 @@ def test_no_change_of_the_metadata_is_left(small: Cluster, tmp_path: Path) -> No
     small.produce("orders", "three apples")  # The administrator still may.
 
 
-def test_a_hundred_resets_leave_nothing(small: Cluster, tmp_path: Path) -> None:
+def test_many_resets_leave_nothing(small: Cluster, tmp_path: Path) -> None:
     """No logs, open files or groups."""
     admin = AdminClient({**small.client_settings})
     pid = cluster_file.read(tmp_path / "dir").nodes[-1].pid

@@ -61,7 +61,7 @@ def test_without_faults_no_request_is_refused(seed: int) -> None:
 
 
 FLIPS = list(flips.cases())
-FLIP_PARTS = 50
+FLIP_PARTS = 200
 """`make test` runs one of this many parts of the cases, and `make sim` all others."""
 
 

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 PLANTED_MIN = 50
 OF_RECORDS_MIN = 25
-IN_CI = 3
+IN_CI = 6
 """One in this many bugs is tested here, and all by `make sim`."""
 BY_MODEL_MIN = 45
 

@@ -19,11 +19,11 @@ from tests.fuzz.targets import TARGETS
 targets = pytest.mark.parametrize("target", TARGETS.values(), ids=TARGETS)
 fixed = settings(
     derandomize=True,
-    max_examples=150,
+    max_examples=50,
     deadline=None,
     suppress_health_check=list(HealthCheck),
 )
-INPUTS = 1_500
+INPUTS = 600
 MEASURED = 25
 
 

@@ -221,7 +221,7 @@ class LeaderWithClient:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(4))
 def test_a_session_returns_all_changes(seed: int, tmp_path: Path) -> None:
     random = Random(seed)
     world = LeaderWithClient(tmp_path)

@@ -301,9 +301,11 @@ def run_all(seeds: range) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(0, 80, 40))
+@pytest.mark.parametrize(
+    "first", [0, *(pytest.param(at, marks=pytest.mark.long) for at in (30, 60))]
+)
 def test_no_partition_is_read_by_two_consumers_in_random_histories(first: int) -> None:
-    run_all(range(first, first + 40))
+    run_all(range(first, first + 30))
 
 
 def _given_away_too_early(patch: pytest.MonkeyPatch) -> None:

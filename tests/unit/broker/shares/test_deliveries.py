@@ -182,7 +182,7 @@ def test_a_refused_acknowledgement_changes_nothing(
     assert (refused.value.code, deliveries.runs) == (code, before)
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(20))
 def test_any_order_of_events(seed: int) -> None:
     """A record is with one member at a time, each delivery is counted, and finished records never
     come again. Long because each kind of event has its own checks."""

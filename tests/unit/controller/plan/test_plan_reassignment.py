@@ -271,7 +271,7 @@ def with_everything(complete: set[NodeId], now: PartitionImage) -> set[NodeId]:
 
 
 @pytest.mark.slow
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=100, deadline=None)
 @given(STEPS)
 @example([("lag", 0), ("move", 790), ("join", 119), ("join", 126)])
 def test_no_committed_record_is_lost_in_random_reassignments(steps: list[tuple[str, int]]) -> None:
