@@ -109,14 +109,16 @@ async def test_a_client_that_stops_sending_is_disconnected_if_others_wait_for_me
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(connection, "receive_s_max", lambda size: 0.05)
+    monkeypatch.setattr("broker.listener.listeners.SWEEP_INTERVAL_MS_MAX", 10)
     sizes: list[int] = []
-    keys = {"queued.max.request.bytes": str(BUDGET), "connections.max.idle.ms": "5000"}
+    keys = {"queued.max.request.bytes": str(BUDGET)}
     async with listening({ApiKey.PRODUCE: taking(sizes)}, **keys) as listeners:
         slow = await connect(listeners)
-        slow.writer.write(struct.pack(">i", BUDGET // 2) + bytes(200_000))
+        slow.writer.write(struct.pack(">i", BUDGET) + bytes(200_000))
         client = await connect(listeners)
-        await client.ask(ApiKey.PRODUCE, VERSION, produce(BUDGET // 4))
-        assert sizes == [BUDGET // 4]
+        for size in (1, BUDGET // 4):  # After the first response, the slow one has all memory.
+            await client.ask(ApiKey.PRODUCE, VERSION, produce(size))
+        assert sizes == [1, BUDGET // 4]
         assert await slow.is_closed()
         await client.close()
 
