@@ -293,6 +293,9 @@ def test_the_messages_for_mistakes_list_valid_values(kafka: Cluster) -> None:
 
 FAILING = """
 import pytest
+from klamm.sweep import watch
+
+watch.READ_S = 60.0  # A busy machine must not shorten the report.
 
 @pytest.mark.klamm(controllers=1, brokers=1, config={"num.partitions": "2"})
 def test_of_its_own(kafka):

@@ -18,6 +18,7 @@ from broker.api.served import APIS
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
+from broker.transactions import transaction_partition
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from broker.transactions.state import EPOCH_MAX
 from broker.transactions.wiring import Transactions
@@ -71,8 +72,9 @@ PRODUCE_VERSION, ADDS_VERSION = 11, 12
 
 
 @pytest.fixture
-async def one(tmp_path: Path) -> AsyncIterator[OneBroker]:
+async def one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[OneBroker]:
     """A broker with a topic `t` of two partitions, and loaded coordinators."""
+    monkeypatch.setattr(transaction_partition, "CHANGEABLE_TIMEOUT_S", DEADLINE_S)
     made = OneBroker(tmp_path, transaction_abort_timed_out_transaction_cleanup_interval_ms="1")
     async with made.serving():
         topic = pb.NewTopic(name="t", num_partitions=2, replication_factor=1)
