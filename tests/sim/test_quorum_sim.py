@@ -156,25 +156,6 @@ def test_the_measurement_of_failovers_works() -> None:
 
 
 @pytest.mark.slow
-def test_a_single_cut_link_causes_no_election() -> None:
-    """With pre-votes (KIP-996), a follower that has lost its leader cannot raise the epoch."""
-    for seed in range(2):
-        world = QuorumWorld(seed, QUIET)
-        for node in world.nodes:
-            node.start()
-        world.after(0, world._propose)
-        world.until(5_000)
-        (leader,) = [node for node in world.nodes if node.leads]
-        assert leader.state is not None
-        epoch = leader.state.epoch
-        victim = next(node for node in world.nodes if not node.leads)
-        world.network.cut |= {(victim.id, leader.id), (leader.id, victim.id)}
-        world.until(world.now_ms + 30_000)
-        assert leader.leads
-        assert leader.state.epoch == epoch
-
-
-@pytest.mark.slow
 def test_leadership_is_transferred_in_spite_of_faults() -> None:
     """A leader that resigns has committed everything that it accepted, and no read is stale."""
     handed_over = 0

@@ -16,9 +16,8 @@ from controller.raft.state import RaftConfig, RaftState, SavedState, restore
 from controller.raft.step import step
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.log.epochs import EpochChain
-from tests.unit.controller.raft.test_world import heal, shake
 from tests.unit.controller.raft.voter import answer_of, key
-from tests.unit.controller.raft.world import Disk, RaftWorld, config
+from tests.unit.controller.raft.world import Disk, RaftWorld, config, heal, shake
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 EMPTY = EpochChain().end

@@ -17,7 +17,7 @@ from controller.raft.events import (
     RequestReceived,
     ResponseReceived,
 )
-from controller.raft.messages import FetchRequest, VoteRequest, VoteResponse
+from controller.raft.messages import VoteRequest, VoteResponse
 from controller.raft.state import Candidate, Leader, RaftState
 from controller.raft.step import step
 from controller.raft.voters import BOOTSTRAP, ReplicaKey, Voter, VoterSet
@@ -25,7 +25,6 @@ from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset
 from klamm.common.log.epochs import EpochChain
 from tests.sim.planting import Mutant, Patch, planted
 from tests.unit.controller.raft.test_first_start import NewDisks
-from tests.unit.controller.raft.test_world import heal
 from tests.unit.controller.raft.voter import (
     CANDIDATE,
     EPOCH,
@@ -33,11 +32,12 @@ from tests.unit.controller.raft.voter import (
     answer_of,
     ask,
     at,
+    fetch,
     key,
     leader,
     voter,
 )
-from tests.unit.controller.raft.world import voter_set
+from tests.unit.controller.raft.world import heal, voter_set
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 
@@ -64,15 +64,8 @@ def fetched(
     state: RaftState, end: int, *, disk: int = 3, recovering: bool = False, read_round: int = 0
 ) -> tuple[RaftState, Effects]:
     """Voter 3 acknowledges the records below `end`, from this disk."""
-    request = FetchRequest(
-        epoch=EPOCH,
-        log_end=at(end, 5),
-        high_watermark=state.high_watermark,
-        max_bytes=1_000,
-        max_wait_ms=500,
-        recovering=recovering,
-        read_round=read_round,
-    )
+    request = fetch(at(end, 5), high_watermark=state.high_watermark, read_round=read_round)
+    request = replace(request, recovering=recovering)
     sender = ReplicaKey(node_id=THREE, directory_id=DirectoryId(UUID(int=disk)))
     return step(state, RequestReceived(7, sender, request), NOW)
 

@@ -1,6 +1,6 @@
 """Voters that have lost acknowledged records, or their vote, do not vote until this is safe.
 
-The planted bugs at the end show that the simulations find a voter that votes too early.
+tests/sim/quorum/decay_mutants.py shows that the simulator finds a voter that votes too early.
 """
 
 from dataclasses import replace
@@ -32,7 +32,6 @@ from controller.raft.state import (
 from controller.raft.step import step
 from klamm.common.ids import Epoch, NodeId, Offset
 from klamm.common.log.epochs import EpochChain
-from tests.unit.controller.raft.test_world import heal, shake
 from tests.unit.controller.raft.voter import (
     EPOCH,
     FOLLOWER,
@@ -45,11 +44,13 @@ from tests.unit.controller.raft.voter import (
     answer_of,
     ask,
     at,
+    fetch,
+    is_granted,
     key,
     leader,
     voter,
 )
-from tests.unit.controller.raft.world import RaftWorld, config
+from tests.unit.controller.raft.world import config
 
 LATER = Epoch(6)
 
@@ -63,14 +64,10 @@ def recovering(role: Role) -> RaftState:
 def test_a_recovering_voter_grants_no_vote(role: Role, pre_vote: bool) -> None:
     request = VoteRequest(epoch=LATER, log_end=at(99, 5), pre_vote=pre_vote)
     state, effects = ask(recovering(role), 2, request)
-    answer = answer_of(effects)
-    assert isinstance(answer, VoteResponse)
-    assert not answer.vote_granted
+    assert not is_granted(effects)
     assert state.epoch == (EPOCH if pre_vote else LATER)
     sound, effects = ask(voter(role), 2, request)
-    answer = answer_of(effects)
-    assert isinstance(answer, VoteResponse)
-    assert answer.vote_granted
+    assert is_granted(effects)
     assert sound.voted_for == (None if pre_vote and role is not RESIGNED else sound.voted_for)
 
 
@@ -190,15 +187,8 @@ def test_the_end_offset_of_an_earlier_epoch_does_not_count() -> None:
 
 def test_a_leader_does_not_name_a_recovering_voter_as_first_successor() -> None:
     state = leader()
-    fetch = FetchRequest(
-        epoch=EPOCH,
-        log_end=at(6, 5),
-        high_watermark=Offset(6),
-        max_bytes=1,
-        max_wait_ms=0,
-        recovering=True,
-    )
-    state, _ = ask(state, 2, fetch)
+    request = replace(fetch(at(6, 5), high_watermark=6, wait_ms=0), recovering=True)
+    state, _ = ask(state, 2, request)
     assert isinstance(state.role, Leader)
     assert [progress.recovering for progress in state.role.progress] == [True, False]
     far = state.next_deadline_ms + 1_000_000
@@ -212,94 +202,8 @@ STRIDE = 3
 """By how many epochs a voter raises its ceiling."""
 
 
-class LossyDisks(RaftWorld):
-    """Voters whose disks lose records and votes, and know it afterwards."""
-
-    def __init__(self, seed: int, size: int) -> None:
-        self.ceilings = dict.fromkeys(range(1, size + 1), STRIDE)
-        self.losses = 0
-        super().__init__(seed, size)
-
-    def damage(self) -> None:
-        """Damage one voter, after the one before has recovered."""
-        victim = self.rng.choice(list(self.disks))
-        if self.recovery_reason or victim not in self.states:
-            return
-        self.note_ceilings()
-        self.crash(victim)
-        disk = self.disks[victim]
-        if self.rng.random() < 0.7:
-            keep = self.rng.randint(0, len(disk.durable))
-            self.losses += len(disk.durable) - keep
-            del disk.durable[keep:]
-            disk.batches = list(disk.durable)
-            self.lose(victim)
-        if self.rng.random() < 0.5:
-            self.forget(victim)
-        self.start(victim)
-
-    def lose(self, victim: NodeId) -> None:
-        self.recovery_reason[victim] = "lost"
-
-    def forget(self, victim: NodeId) -> None:
-        self.disks[victim].saved = SavedState(epoch=Epoch(self.ceilings[victim] + 1))
-        self.note_ceilings()
-
-    def note_ceilings(self) -> None:
-        """Record above which epoch a voter continues if it loses its vote."""
-        for node, disk in self.disks.items():
-            if disk.saved.epoch > self.ceilings[node]:
-                self.ceilings[node] = disk.saved.epoch + STRIDE
-
-
-class VoteWithoutRecovery(LossyDisks):
-    """A planted bug: a voter that has lost records votes at once."""
-
-    def lose(self, victim: NodeId) -> None:
-        pass
-
-
-def run(kind: type[LossyDisks], seed: int) -> LossyDisks:
-    world = kind(seed, (3, 5)[seed % 2])
-    proposed = 0
-    for _ in range(60):
-        world.run(world.now_ms + world.rng.randint(1, 300))
-        proposed += world.propose(proposed)
-        if world.rng.random() < 0.5:
-            world.damage()
-        else:
-            shake(world)
-    heal(world)
-    world.run(world.now_ms + 8_000)
-    assert world.propose("last"), "no leader after all faults ended"
-    world.run(world.now_ms + 3_000)
-    assert world.committed[-1][1] == "last"
-    assert not world.recovery_reason, "a voter has not recovered"
-    return world
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
-def test_no_committed_record_is_lost_if_one_voter_at_a_time_loses_data(seed: int) -> None:
-    run(LossyDisks, seed)
-
-
-@pytest.mark.slow
-def test_the_simulated_disks_do_lose_data() -> None:
-    assert sum(run(LossyDisks, seed).losses for seed in range(4)) > 20
-
-
-def test_the_planted_bug_is_found() -> None:
-    for seed in range(200):
-        try:
-            run(VoteWithoutRecovery, seed)
-        except AssertionError:
-            return
-    pytest.fail("TrustsAtOnce survived")
-
-
 def test_a_voter_that_has_lost_its_vote_does_not_vote_again_in_the_epoch() -> None:
-    """Two candidates in one epoch are too rare in the simulations above."""
+    """Two candidates in one epoch are rare in simulations."""
     request = VoteRequest(epoch=EPOCH, log_end=LOG.end)
 
     def answered(saved: SavedState) -> VoteResponse:

@@ -63,9 +63,10 @@ from tests.unit.controller.raft.voter import (
     THREE,
     TWO,
     UNATTACHED,
-    answer_of,
     ask,
     at,
+    fetch,
+    is_granted,
     key,
     leader,
     voter,
@@ -130,14 +131,7 @@ def refusal(effects: Effects) -> ChangeRefusal:
 
 
 def fetched(state: RaftState, node: int, end: int, epoch: int = EPOCH) -> Step:
-    request = FetchRequest(
-        epoch=EPOCH,
-        log_end=at(end, epoch),
-        high_watermark=state.high_watermark,
-        max_bytes=1_000,
-        max_wait_ms=500,
-    )
-    return ask(state, node, request)
+    return ask(state, node, fetch(at(end, epoch), high_watermark=state.high_watermark))
 
 
 def test_a_caught_up_learner_becomes_a_voter() -> None:
@@ -394,9 +388,7 @@ def test_a_removed_voter_with_a_later_epoch_does_not_depose_the_leader(role: obj
         )
     request = VoteRequest(epoch=Epoch(EPOCH + 5), log_end=at(99, EPOCH + 4))
     after, effects = ask(state, 4, request)
-    answer = answer_of(effects)
-    assert isinstance(answer, VoteResponse)
-    assert not answer.vote_granted
+    assert not is_granted(effects)
     assert after.epoch == EPOCH
     assert after.role == state.role
 
@@ -405,9 +397,7 @@ def test_a_voter_without_leader_votes_for_a_candidate_that_it_does_not_know_as_v
     """Its own list of voters may be old (Raft's thesis, 4.2.2)."""
     state = replace(voter(UNATTACHED), voter_history=((Offset(1), voters(1, 2, 3)),))
     _, effects = ask(state, 4, VoteRequest(epoch=Epoch(EPOCH + 1), log_end=at(6, EPOCH)))
-    answer = answer_of(effects)
-    assert isinstance(answer, VoteResponse)
-    assert answer.vote_granted
+    assert is_granted(effects)
 
 
 def test_two_disks_with_one_id_are_two_replicas() -> None:

@@ -1,9 +1,8 @@
-"""Random changes of the voters, with crashes and network partitions."""
+"""Consecutive sets of voters share a majority. tests/sim/quorum changes voters under faults."""
 
 from itertools import combinations, pairwise
 from uuid import UUID
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,9 +19,6 @@ from klamm.common.ids import DirectoryId, NodeId
 from klamm.common.metadata.records import Endpoint
 from tests.unit.controller.raft.world import RaftWorld
 
-SEEDS = 10
-ROUNDS = 25
-
 
 def disk(number: int) -> DirectoryId:
     return DirectoryId(UUID(int=number))
@@ -36,25 +32,6 @@ def member(node: int, directory: int | None = None) -> Voter:
     )
 
 
-def random_event(world: RaftWorld) -> None:
-    """Change a voter, or cause a fault."""
-    node = NodeId(world.rng.choice(list(world.disks)))
-    match world.rng.choice(["add", "add", "remove", "remove", "crash", "cut", "heal", "propose"]):
-        case "add":
-            world.change(AddVoter(voter=member(node), readmit=True))
-        case "remove":
-            world.change(RemoveVoter(key=ReplicaKey(node_id=node)))
-        case "crash" if node in world.states:
-            world.crash(node)
-        case "cut":
-            other = NodeId(world.rng.choice(list(world.disks)))
-            world.cut |= {(node, other), (other, node)}
-        case "heal":
-            world.cut.clear()
-        case _:
-            world.propose(world.rng.random())
-
-
 def check(world: RaftWorld) -> None:
     for node, state in world.states.items():
         replayed = tuple(voter for batch in world.disks[node].batches for voter in batch.voters)
@@ -62,36 +39,6 @@ def check(world: RaftWorld) -> None:
         sets = [voters for _, voters in state.voter_history]
         for one, two in pairwise(sets):
             assert share_majority(one, two), f"{node}: {one.ids} and {two.ids} share no majority"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("first", range(0, SEEDS, 10))
-def test_the_voters_are_those_in_the_log_after_any_changes(first: int) -> None:
-    """Commits continue when the faults end, whoever the voters are."""
-    changed = 0
-    for seed in range(first, first + 10):
-        world = RaftWorld(seed, 3, spares=2)
-        for _ in range(ROUNDS):
-            world.run(world.now_ms + world.rng.choice((5, 50, 400, 1_500)))
-            random_event(world)
-            check(world)
-            for node in world.disks:
-                if node not in world.states and world.rng.random() < 0.7:
-                    world.start(node)
-        world.cut.clear()
-        for node in world.disks:
-            if node not in world.states:
-                world.start(node)
-        world.run(world.now_ms + 5_000)
-        check(world)
-        committed = len(world.committed)
-        assert world.propose("after peace"), f"seed {seed}: nobody leads"
-        world.run(world.now_ms + 500)
-        assert len(world.committed) > committed, f"seed {seed}: nothing is committed"
-        leader = world.leader()
-        assert leader is not None
-        changed += len(world.states[leader].voter_history) - 2
-    assert changed >= 10, "too few changes were made"
 
 
 @given(st.sets(st.integers(0, 9), min_size=1, max_size=9), st.integers(0, 9))

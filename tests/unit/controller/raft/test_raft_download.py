@@ -61,6 +61,7 @@ from tests.unit.controller.raft.voter import (
     TWO,
     ask,
     at,
+    fetch,
     voter,
 )
 from tests.unit.controller.raft.world import config, voter_set
@@ -69,15 +70,9 @@ FAR = at(900, 4)
 SIZE_BYTES = 200_000
 
 
-def fetch(end: OffsetAndEpoch) -> FetchRequest:
-    return FetchRequest(
-        epoch=EPOCH, log_end=end, high_watermark=Offset(0), max_bytes=1_000, max_wait_ms=0
-    )
-
-
 def told(snapshot_id: OffsetAndEpoch = FAR, state: RaftState | None = None) -> RaftState:
     """A follower of TWO that got a snapshot's id as response to its fetch."""
-    state = state or voter(replace(FOLLOWER, fetch=fetch(LOG.end)))
+    state = state or voter(replace(FOLLOWER, fetch=fetch(LOG.end, wait_ms=0)))
     assert isinstance(state.role, Follower)
     request = state.role.fetch
     assert isinstance(request, FetchRequest)
@@ -151,7 +146,7 @@ def test_after_a_restart_the_log_continues_at_the_snapshots_end() -> None:
 @pytest.mark.parametrize("snapshot_id", [at(3, 1), at(900, 6), at(900, -1)])
 def test_an_impossible_snapshot_id_is_ignored(snapshot_id: OffsetAndEpoch) -> None:
     """It remains a follower, and fetches again a little later."""
-    state = voter(replace(FOLLOWER, fetch=fetch(LOG.end)))
+    state = voter(replace(FOLLOWER, fetch=fetch(LOG.end, wait_ms=0)))
     state = told(snapshot_id, replace(state, high_watermark=Offset(3)))
     assert isinstance(state.role, Follower)
     assert (state.role.fetch, state.download) == (None, None)
@@ -303,7 +298,7 @@ def test_a_chunk_is_ignored_by_a_voter_that_is_no_follower_any_more() -> None:
 def test_the_download_of_another_snapshot_begins_at_the_start() -> None:
     state, _ = chunk(told(), 150_000)
     assert isinstance(state.role, Follower)
-    request = fetch(LOG.end)
+    request = fetch(LOG.end, wait_ms=0)
     state = replace(state, role=replace(state.role, fetch=request))
     response = FetchResponse(epoch=EPOCH, leader=TWO, snapshot_id=at(950, 5))
     state, effects = step(state, ResponseReceived(TWO, request, response), NOW)

@@ -41,7 +41,6 @@ from controller.raft.messages import (
     Refusal,
     Request,
     VoteRequest,
-    VoteResponse,
 )
 from controller.raft.state import (
     Candidate,
@@ -405,9 +404,7 @@ def test_a_vote_is_granted_only_to_a_candidate_whose_log_is_not_behind(
 ) -> None:
     request = VoteRequest(epoch=EPOCH, log_end=log_end, pre_vote=pre_vote)
     _, effects = ask(voter(UNATTACHED), 2, request)
-    answer = answer_of(effects)
-    assert isinstance(answer, VoteResponse)
-    assert answer.vote_granted is granted
+    assert is_granted(effects) is granted
 
 
 # ── 5.4.2 Committing entries from previous terms ──

@@ -23,7 +23,6 @@ from controller.raft.events import (
     TrimRequested,
 )
 from controller.raft.messages import (
-    FetchRequest,
     FetchResponse,
     FetchSnapshotRequest,
     FetchSnapshotResponse,
@@ -48,6 +47,7 @@ from tests.unit.controller.raft.voter import (
     answer_of,
     ask,
     at,
+    fetch,
     key,
     leader,
 )
@@ -67,12 +67,6 @@ def trimmed(to: OffsetAndEpoch) -> RaftState:
     state, effects = step(holding(leader(), THREE_ONE, FIVE_THREE), TrimRequested(to), NOW)
     assert effects == (TrimLog(to),)
     return state
-
-
-def fetch(end: OffsetAndEpoch) -> FetchRequest:
-    return FetchRequest(
-        epoch=EPOCH, log_end=end, high_watermark=Offset(0), max_bytes=1_000, max_wait_ms=0
-    )
 
 
 # ── own snapshots ────────────────────────────────────────────────────────────────────────────
@@ -164,7 +158,7 @@ POSITIONS = {
 def test_which_fetches_return_a_snapshot_id(name: str) -> None:
     start, end, expected = POSITIONS[name]
     state = holding(leader(), THREE_ONE, FIVE_THREE) if start is None else trimmed(start)
-    after, effects = ask(state, TWO, fetch(end))
+    after, effects = ask(state, TWO, fetch(end, wait_ms=0))
     if expected is None:
         (effect,) = effects
         assert isinstance(effect, SendResponse | SendRecords)
@@ -182,7 +176,7 @@ def test_which_fetches_return_a_snapshot_id(name: str) -> None:
 def test_a_diverging_log_is_truncated_to_the_leaders_log_start() -> None:
     """DIVERGING with an end offset; truncated to the log's start."""
     for end, expected in ((at(9, 3), FIVE_THREE), (at(9, 4), FIVE_THREE), (at(9, 5), at(6, 5))):
-        answer = answer_of(ask(trimmed(FIVE_THREE), TWO, fetch(end))[1])
+        answer = answer_of(ask(trimmed(FIVE_THREE), TWO, fetch(end, wait_ms=0))[1])
         assert isinstance(answer, FetchResponse)
         assert (answer.diverging, answer.snapshot_id) == (expected, None)
 

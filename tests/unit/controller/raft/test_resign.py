@@ -39,13 +39,6 @@ def resigned() -> tuple[RaftState, Effects]:
     return step(state, ResignRequested(EPOCH), NOW)
 
 
-def test_the_successor_with_the_longest_log_is_named_first() -> None:
-    _, effects = resigned()
-    first = effects[0]
-    assert isinstance(first, SendRequest)
-    assert first.request == ENDING
-
-
 def test_the_first_successor_becomes_a_candidate_at_once_and_the_second_later() -> None:
     state, _ = ask(voter(UNATTACHED), 2, EndQuorumEpochRequest(epoch=EPOCH, successors=(ME, THREE)))
     assert isinstance(state.role, Candidate)

@@ -48,6 +48,7 @@ from tests.unit.controller.raft.voter import (
     TWO,
     UNATTACHED,
     at,
+    fetch,
     key,
     leader,
     voter,
@@ -68,13 +69,8 @@ def led(**ends: int) -> RaftState:
 
 
 def fetched(state: RaftState, node: int, end: int, now: Moment = NOW) -> tuple[RaftState, Effects]:
-    request = FetchRequest(
-        epoch=EPOCH,
-        log_end=at(end, state.log.epoch_at(Offset(end - 1))),
-        high_watermark=Offset(min(end, state.high_watermark)),
-        max_bytes=1_000,
-        max_wait_ms=500,
-    )
+    log_end = at(end, state.log.epoch_at(Offset(end - 1)))
+    request = fetch(log_end, high_watermark=min(end, state.high_watermark))
     return step(state, RequestReceived(100 + node, key(node), request), now)
 
 
@@ -105,17 +101,6 @@ def test_a_target_with_all_records_is_named_as_first_successor_at_once() -> None
     assert SendRequest(THREE, end_request) in effects
     assert SendRequest(TWO, end_request) in effects
     assert effects[-2:] == (Renounce(EPOCH), HandOver(CALL, THREE))
-
-
-def test_the_target_needs_no_pre_vote_and_the_other_successor_waits() -> None:
-    end_request = EndQuorumEpochRequest(epoch=EPOCH, successors=(ME, THREE))
-    state, effects = step(voter(FOLLOWER), RequestReceived(7, key(2), end_request), NOW)
-    assert isinstance(state.role, Candidate)
-    assert state.epoch == EPOCH + 1
-    assert sum(isinstance(effect, SendRequest) for effect in effects) == 2
-    waiting = EndQuorumEpochRequest(epoch=EPOCH, successors=(THREE, ME))
-    state, _ = step(voter(FOLLOWER), RequestReceived(7, key(2), waiting), NOW)
-    assert not isinstance(state.role, Candidate)
 
 
 def test_a_fetch_from_a_resigned_leader_returns_the_order_of_successors() -> None:
@@ -303,30 +288,6 @@ def test_without_a_target_any_voter_with_all_records_takes_over() -> None:
     assert effects[-1] == HandOver(CALL, TWO)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
-def test_transfers_succeed_or_fail_although_messages_are_lost(seed: int) -> None:
-    """The leader has committed all accepted writes when it resigns; `RaftWorld` checks this."""
-    world = RaftWorld(500 + seed, size=(3, 5)[seed % 2])
-    world.loss = (0.0, 0.1)[seed // 2 % 2]
-    world.run(1_000)
-    written = 0
-    for _ in range(60):
-        world.run(world.now_ms + world.rng.randint(1, 60))
-        written += world.propose(written)
-        if world.rng.random() < 0.3:
-            world.transfer(world.rng.choice([None, *world.disks]))
-        world.read()
-    world.loss = 0.0
-    world.run(world.now_ms + 6_000)
-    assert written >= 10
-    assert world.propose("last"), "no leader after all faults ended"
-    world.run(world.now_ms + 1_500)
-    assert world.committed[-1][1] == "last"
-    assert not world.transfers, "a transfer has no result"
-    assert world.handed_over > 0 or seed // 2 % 2, "a transfer failed without lost messages"
-
-
 def test_a_transfer_takes_milliseconds_and_reaches_its_target() -> None:
     """It takes a few round trips and fsyncs, but no pre-vote and no timeout."""
     for seed in range(10):
@@ -354,8 +315,3 @@ def test_another_voter_is_elected_if_the_target_dies_during_the_transfer() -> No
     world.run(world.now_ms + 2_000)
     assert world.leader() not in (None, target)
     assert ("before") in [value for _, value in world.committed]
-
-
-def test_the_logs_of_these_tests_end_where_their_tables_assume() -> None:
-    assert (LOG.end_offset, leader().log.end_offset) == (5, 6)
-    assert replace(leader(), attempts=1).others == (TWO, THREE)

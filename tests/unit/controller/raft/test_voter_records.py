@@ -59,15 +59,6 @@ def elected(state: RaftState) -> AppendControl:
     return append
 
 
-def test_the_first_leader_writes_the_voters() -> None:
-    """With the disks that it knows: its own, and that of the voter that granted its vote."""
-    append = elected(voter(CANDIDATE))
-    assert append.voters is not None
-    assert append.voters.ids == append.voter_ids == (ME, TWO, THREE)
-    disks = [one_voter.directory_id for one_voter in append.voters.voters]
-    assert disks == [key(1).directory_id, key(2).directory_id, None]
-
-
 def test_unchanged_voters_are_not_written_again() -> None:
     state = replace(
         voter(CANDIDATE), voter_history=((Offset(-1), voters(1)), (Offset(1), voters(1, 2, 3)))

@@ -206,11 +206,7 @@ def test_a_voter_that_knows_the_leader_of_an_epoch_grants_no_vote_in_it() -> Non
     state = voter(Unattached(deadline_ms=10_100, leader=TWO))
     late = VoteRequest(epoch=EPOCH, log_end=state.log.end)
     after, effects = ask(state, TWO, late)
-    answer = answer_of(effects)
-    assert isinstance(answer, VoteResponse)
-    assert not answer.vote_granted
+    assert not is_granted(effects)
     assert after.voted_for is None
     _, effects = ask(state, TWO, replace(late, epoch=Epoch(EPOCH + 1)))
-    answer = answer_of(effects)
-    assert isinstance(answer, VoteResponse)
-    assert answer.vote_granted, "a vote in the next epoch must be granted"
+    assert is_granted(effects), "a vote in the next epoch must be granted"

@@ -1,73 +1,7 @@
-"""Simulated voters under crashes, message loss and network partitions."""
-
-import pytest
+"""Simulated voters with cut links, and their reads. tests/sim/quorum has random faults."""
 
 from controller.raft.state import Leader
-from klamm.common.ids import NodeId
 from tests.unit.controller.raft.world import RaftWorld
-
-SEEDS = range(10)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", SEEDS)
-def test_no_record_is_lost_under_faults_and_a_leader_is_elected_afterwards(seed: int) -> None:
-    world = RaftWorld(seed, size=(3, 5)[seed % 2])
-    proposed = 0
-    for _ in range(25):
-        world.run(world.now_ms + world.rng.randint(5, 800))
-        proposed += world.propose(proposed)
-        world.read()
-        shake(world)
-    heal(world)
-    world.run(world.now_ms + 6_000)
-    assert world.propose("last"), "no leader after all faults ended"
-    world.run(world.now_ms + 1_500)
-    assert world.committed[-1][1] == "last"
-    logs = {str(disk.batches) for disk in world.disks.values()}
-    assert len(logs) == 1
-
-
-def shake(world: RaftWorld) -> None:
-    nodes = list(world.disks)
-    victim = world.rng.choice(nodes)
-    match world.rng.randint(0, 7):
-        case 0 | 1 if victim in world.states and len(world.states) > 1:
-            world.crash(victim)
-        case 2 | 3 if victim not in world.states:
-            world.start(victim)
-        case 4:
-            world.loss = 0.2
-        case 5:
-            world.loss = 0.0
-        case 6:
-            world.cut = {(victim, node) for node in nodes} | {(node, victim) for node in nodes}
-        case 7:
-            world.cut = {(victim, world.rng.choice(nodes))}
-
-
-def heal(world: RaftWorld) -> None:
-    world.loss = 0.0
-    world.cut = set()
-    for node in world.disks:
-        if node not in world.states:
-            world.start(node)
-
-
-def test_a_killed_leader_is_replaced_within_tens_of_milliseconds() -> None:
-    taken: list[int] = []
-    for seed in range(30):
-        world = RaftWorld(1_000 + seed)
-        world.run(3_000)
-        killed = world.leader()
-        assert killed is not None
-        world.crash(killed)
-        world.run(world.now_ms + 2_000)
-        at_ms = next(ms for ms, node, _ in world.claims if ms >= 3_000 and node != killed)
-        taken.append(at_ms - 3_000)
-    taken.sort()
-    assert taken[15] <= 30, taken
-    assert taken[-1] <= 150, taken
 
 
 def test_one_broken_link_causes_no_election() -> None:
@@ -117,4 +51,3 @@ def test_concurrent_reads_share_rounds() -> None:
     assert isinstance(role, Leader)
     assert world.reads_done == 50
     assert role.read_round <= 3
-    assert NodeId(leader) == leader

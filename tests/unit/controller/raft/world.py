@@ -403,3 +403,29 @@ class _Flush:
     end: Offset
     truncations: int
     batches: list[Batch]
+
+
+def shake(world: RaftWorld) -> None:
+    nodes = list(world.disks)
+    victim = world.rng.choice(nodes)
+    match world.rng.randint(0, 7):
+        case 0 | 1 if victim in world.states and len(world.states) > 1:
+            world.crash(victim)
+        case 2 | 3 if victim not in world.states:
+            world.start(victim)
+        case 4:
+            world.loss = 0.2
+        case 5:
+            world.loss = 0.0
+        case 6:
+            world.cut = {(victim, node) for node in nodes} | {(node, victim) for node in nodes}
+        case 7:
+            world.cut = {(victim, world.rng.choice(nodes))}
+
+
+def heal(world: RaftWorld) -> None:
+    world.loss = 0.0
+    world.cut = set()
+    for node in world.disks:
+        if node not in world.states:
+            world.start(node)
