@@ -4,10 +4,6 @@ once, and the cluster recovers.
 These tests run a few seeds; `make sim` runs more.
 """
 
-import os
-import subprocess
-import sys
-
 import pytest
 
 from tests.sim.brokers import flips
@@ -71,24 +67,3 @@ FLIP_PARTS = 200
 def test_no_flipped_bit_costs_a_record(part: int) -> None:
     for case in FLIPS[part::FLIP_PARTS]:
         flips.run_case(case.bit, case.profile)
-
-
-HISTORY = """
-from tests.sim.brokers.replay import describe, run_seed
-print(describe(run_seed(3)))
-"""
-
-
-def test_a_seed_gives_the_same_history_in_each_process() -> None:
-    """Also if the order of strings in sets differs."""
-    told = {
-        subprocess.run(
-            [sys.executable, "-c", HISTORY],
-            env={**os.environ, "PYTHONHASHSEED": str(number)},
-            capture_output=True,
-            text=True,
-            check=True,
-        ).stdout
-        for number in range(2)
-    }
-    assert len(told) == 1

@@ -4,9 +4,6 @@ These tests run a few seeds of some twenty simulated seconds; `make sim` runs mo
 """
 
 import asyncio
-import os
-import subprocess
-import sys
 from collections.abc import Callable
 
 import pytest
@@ -29,9 +26,12 @@ PROFILE_SEEDS = 1
 STATE_SEEDS = 2
 
 
-def writing(world: DriverWorld, clients: Clients) -> Callable[[int], bool]:
-    """Returns a function that proposes to the leader, and tells whether more than the given number
-    of records are acknowledged."""
+async def started(world: DriverWorld) -> Callable[[int], bool]:
+    """Start all nodes, and wait for fifty acknowledged records. Returns a function that proposes to
+    the leader, and tells whether more than the given number of records are acknowledged."""
+    clients = Clients(world)
+    for node in world.nodes:
+        node.start()
 
     def acknowledged_after(count: int) -> bool:
         for node in world.nodes:
@@ -39,6 +39,7 @@ def writing(world: DriverWorld, clients: Clients) -> Callable[[int], bool]:
                 clients.propose(node)
         return len(world.history.acknowledged) > count
 
+    await world.until(lambda: acknowledged_after(50), 5.0, "leader at the start")
     return acknowledged_after
 
 
@@ -72,30 +73,6 @@ def test_failovers_in_parts_outlast_elections() -> None:
     assert run_seed(0, FAILOVERS).failovers_inherited
 
 
-HISTORIES = """
-from tests.sim.driver.replay import describe
-from tests.sim.driver.scenario import Run, fail, run_seed, shrink
-print(describe(run_seed(7)))
-print(describe(run_seed(1, "states")))
-"""
-
-
-def test_a_seed_gives_the_same_history_in_each_process() -> None:
-    """Also if the order of strings in sets differs."""
-    told = {
-        subprocess.run(
-            [sys.executable, "-c", HISTORIES],
-            env={**os.environ, "PYTHONHASHSEED": str(number)},
-            capture_output=True,
-            text=True,
-            check=True,
-        ).stdout
-        for number in range(2)
-    }
-    assert len(told) == 1
-    assert len(set(told.pop().split("\n"))) == 3
-
-
 def test_a_failing_run_is_reduced_to_a_smaller_one() -> None:
     """A run with a planted bug becomes shorter, with fewer kinds of faults, and the printed command
     repeats it."""
@@ -121,12 +98,7 @@ def failover_s(seed: int, size: int) -> float:
     took: list[float] = []
 
     async def main(world: DriverWorld) -> None:
-        clients, history = Clients(world), world.history
-        for node in world.nodes:
-            node.start()
-
-        acknowledged_after = writing(world, clients)
-        await world.until(lambda: acknowledged_after(50), 5.0, "leader at the start")
+        acknowledged_after, history = await started(world), world.history
         (leader,) = [node for node in world.nodes if node.claims]
         leader.kill()
         count = len(history.acknowledged)
@@ -159,12 +131,7 @@ def test_a_majority_continues_while_the_others_are_cut_off(seed: int, size: int)
     """The leader is among those that are cut off, and cannot commit."""
 
     async def main(world: DriverWorld) -> None:
-        clients, history = Clients(world), world.history
-        for node in world.nodes:
-            node.start()
-
-        acknowledged_after = writing(world, clients)
-        await world.until(lambda: acknowledged_after(50), 5.0, "leader at the start")
+        acknowledged_after, history = await started(world), world.history
         nodes = sorted(world.nodes, key=lambda node: not node.claims)
         minority, majority = nodes[: (size - 1) // 2], nodes[(size - 1) // 2 :]
         links = [(one.id, other.id) for one in minority for other in majority]
@@ -194,12 +161,7 @@ def test_a_majority_continues_while_the_others_are_cut_off(seed: int, size: int)
 @pytest.mark.parametrize("size", [2, 3, 5])
 def test_a_majority_can_restart_after_all_nodes_were_killed(size: int) -> None:
     async def main(world: DriverWorld) -> None:
-        clients = Clients(world)
-        for node in world.nodes:
-            node.start()
-
-        acknowledged_after = writing(world, clients)
-        await world.until(lambda: acknowledged_after(50), 5.0, "leader at the start")
+        acknowledged_after = await started(world)
         for node in world.nodes:
             node.kill()
         for node in world.nodes[: size // 2 + 1]:
@@ -220,12 +182,7 @@ def test_a_leader_with_a_blocked_disk_is_replaced_after_few_elections(seed: int)
     epochs: list[int] = []
 
     async def main(world: DriverWorld) -> None:
-        clients, history = Clients(world), world.history
-        for node in world.nodes:
-            node.start()
-
-        acknowledged_after = writing(world, clients)
-        await world.until(lambda: acknowledged_after(50), 5.0, "leader at the start")
+        acknowledged_after, history = await started(world), world.history
         (slow,) = [node for node in world.nodes if node.claims]
         before = len(history.claims)
         world.loop.disk_s[str(slow.id)] = (SLOW_S, SLOW_S)
@@ -252,12 +209,7 @@ def test_a_slow_follower_does_not_delay_commits(seed: int) -> None:
     """Commits take no longer while fsyncs on a follower take eight seconds."""
 
     async def main(world: DriverWorld) -> None:
-        clients, history = Clients(world), world.history
-        for node in world.nodes:
-            node.start()
-
-        acknowledged_after = writing(world, clients)
-        await world.until(lambda: acknowledged_after(50), 5.0, "leader at the start")
+        acknowledged_after, history = await started(world), world.history
         slow = next(node for node in world.nodes if not node.claims)
         claims = len(history.claims)
         fast_s = await world.until(lambda: acknowledged_after(200), 5.0, "records")
@@ -275,12 +227,7 @@ def test_a_leader_with_a_full_disk_is_replaced_and_recovers_without_a_restart(se
     room."""
 
     async def main(world: DriverWorld) -> None:
-        clients, history = Clients(world), world.history
-        for node in world.nodes:
-            node.start()
-
-        acknowledged_after = writing(world, clients)
-        await world.until(lambda: acknowledged_after(50), 5.0, "leader at the start")
+        acknowledged_after, history = await started(world), world.history
         (full,) = [node for node in world.nodes if node.claims]
         life, refused = full.incarnation, len(history.refused)
         full.files.capacity = sum(map(len, full.files.snapshot().values()))

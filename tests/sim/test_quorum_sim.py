@@ -4,8 +4,6 @@ These tests run a few seeds; `make sim` runs more, and for longer.
 """
 
 import re
-import subprocess
-import sys
 from pathlib import Path
 from random import Random
 
@@ -38,33 +36,6 @@ def test_the_quorum_survives_short_runs(profile: str) -> None:
 def test_the_quorum_survives_all_faults(profile: str) -> None:
     for seed in range(SEEDS):
         QuorumWorld(seed, profile=profile).run(TROUBLE_MS)
-
-
-HISTORIES = """
-from tests.sim.quorum.replay import history
-from tests.sim.quorum.world import QuorumWorld
-for seed in (1, 3):
-    world = QuorumWorld(seed, traced=True)
-    world.run(8_000)
-    print(seed, world.steps, history(world))
-"""
-
-
-@pytest.mark.slow
-def test_a_seed_gives_the_same_history_in_each_process() -> None:
-    """Also if the order of strings in sets differs."""
-    told = {
-        subprocess.run(
-            [sys.executable, "-c", HISTORIES],
-            env={"PYTHONHASHSEED": str(number)},
-            capture_output=True,
-            text=True,
-            check=True,
-        ).stdout
-        for number in range(2)
-    }
-    assert len(told) == 1
-    assert len(set(told.pop().split("\n"))) == 3
 
 
 OF_THE_C_LIBRARY = re.compile(

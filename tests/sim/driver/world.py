@@ -270,18 +270,6 @@ class Node:
         self.files.replace_content(path, content[:at])
         return True
 
-    def empty_log(self) -> None:
-        """End the process and remove its log and snapshots, as an administrator could. Its vote
-        remains, and so does the known end of its log: the node may not vote until it has fetched
-        everything again."""
-        self.kill()
-        self.emptied = True
-        directory = DIRECTORY / METADATA_LOG
-        for path in self.files.snapshot():
-            if path.parent == directory and path.name != QUORUM_STATE:
-                self.files.remove(path)
-        self.files.sync_directory(directory)
-
     def kill(self) -> None:
         """End the process, but not the machine, whose kernel closes its connections."""
         self._end("kill", silently=False)

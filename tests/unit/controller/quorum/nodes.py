@@ -22,7 +22,7 @@ from klamm.common.log.record_batch import build_batch, iter_batches, read_record
 from klamm.common.log.records import NewRecord
 from klamm.common.log.snapshot import format_name
 from klamm.common.metadata.records import Endpoint
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_MS, DEADLINE_S
 
 CLUSTER = "quorum-test"
 PATIENT_MS = 60_000
@@ -249,7 +249,12 @@ class VoterChanges:
                 for wait in waits:
                     wait.cancel()
 
-    async def write(self, member: Member, *values: bytes, timeout_ms: int = 5_000) -> Offset:
+    async def kill_all_but(self, *kept: Member) -> None:
+        for member in self.all:
+            if member not in kept:
+                await member.kill()
+
+    async def write(self, member: Member, *values: bytes, timeout_ms: int = DEADLINE_MS) -> Offset:
         """Commit a batch at the active controller."""
         epoch = member.machine.epoch
         assert epoch is not None

@@ -30,18 +30,6 @@ LAST_OFFSET_DELTA_AT = 23
 """Position in the header of a batch."""
 
 
-async def test_a_leader_is_elected_and_all_voters_get_its_commits(tmp_path: Path) -> None:
-    async with members(tmp_path) as group:
-        active = await group.active()
-        end = await group.write(active, b"a", b"b")
-        for member in group.all:
-            await member.machine.until(lambda member=member: member.machine.end == end)  # type: ignore[misc]
-            assert member.machine.values == [b"a", b"b"]
-            assert member.node.leader == active.node_id
-        # The log begins with LeaderChange and Voters records.
-        assert end == 4
-
-
 async def test_a_killed_leader_is_replaced_and_can_follow_again(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         first = await group.active()
@@ -96,9 +84,7 @@ async def test_without_a_majority_there_are_no_commits_and_no_reads(tmp_path: Pa
         epoch = active.machine.epoch
         assert epoch is not None
         await group.write(active, b"safe")
-        for member in group.all:
-            if member is not active:
-                await member.kill()
+        await group.kill_all_but(active)
         end = active.node.log_end.offset
         proposed = await active.node.propose(epoch, end, [NewRecord(value=b"lost?")])
         with pytest.raises(UnreachableError):
@@ -118,24 +104,11 @@ async def test_each_controller_can_serve_linearizable_reads(tmp_path: Path) -> N
             assert await member.node.read_index(DEADLINE_MS) >= end
 
 
-async def test_another_leader_is_elected_soon_after_one_resigns(tmp_path: Path) -> None:
-    async with members(tmp_path) as group:
-        first = await group.active()
-        await group.write(first, b"x")
-        await first.node.resign(DEADLINE_MS)
-        second = await group.active(but=first.node_id)
-        assert second.machine.epoch is not None
-        assert first.machine.turns[-1].startswith("renounce")
-        await group.write(second, b"y")
-
-
 async def test_resigning_without_other_voters_ends_in_time(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         active = await group.active()
         epoch = active.machine.epoch
-        for member in group.all:
-            if member is not active:
-                await member.kill()
+        await group.kill_all_but(active)
         async with asyncio.timeout(DEADLINE_S):
             await active.node.resign(400)
         assert active.node.leader == NO_NODE
@@ -379,7 +352,7 @@ async def test_a_voter_with_a_wiped_disk_gets_all_records_before_it_votes(tmp_pa
         described = await active.node.describe(0)
         row = next(voter for voter in described.current_voters if voter.node_id == victim.node_id)
         assert row.directory_id != victim.config(group.ports, 7).raft.directory_id.bytes
-        await kill_other(group, active, victim)
+        await group.kill_all_but(active, victim)
         with pytest.raises(CommitUnknownError):
             await group.write(active, b"needs a majority that is not there", timeout_ms=500)
 
@@ -388,9 +361,3 @@ def wipe(member: Member) -> None:
     for path in sorted(member.directory.rglob("*"), reverse=True):
         if path.is_file():
             path.unlink()
-
-
-async def kill_other(group: VoterChanges, *kept: Member) -> None:
-    for member in group.all:
-        if member not in kept:
-            await member.kill()

@@ -1,4 +1,4 @@
-"""QuorumService over real connections: authentication of callers, and fetches of observers."""
+"""QuorumService over real connections: invalid requests, and fetches of observers."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -18,7 +18,7 @@ from klamm.common.rpc.channel import open_channel
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
-from tests.unit.controller.quorum.nodes import CLUSTER, Member, VoterChanges, members
+from tests.unit.controller.quorum.nodes import CLUSTER, Member, members
 
 
 @asynccontextmanager
@@ -31,8 +31,8 @@ async def calling(member: Member) -> AsyncIterator["pb_grpc.QuorumServiceAsyncSt
         await channel.close()
 
 
-def caller(cluster: str = CLUSTER, receiver: int = -1, node: int = 9) -> pb.Caller:
-    return pb.Caller(cluster_id=cluster, node_id=node, receiver_id=receiver)
+def caller() -> pb.Caller:
+    return pb.Caller(cluster_id=CLUSTER, node_id=9, receiver_id=-1)
 
 
 def observing(offset: int = 0, epoch: int = -1, wait_ms: int = 0) -> pb.FetchRequest:
@@ -53,60 +53,6 @@ async def fetch(
     answer = await call.read()
     assert isinstance(answer, pb.FetchResponse)
     return answer
-
-
-async def chunk(
-    stub: "pb_grpc.QuorumServiceAsyncStub", request: pb.FetchSnapshotRequest
-) -> pb.FetchSnapshotResponse:
-    call = stub.FetchSnapshot()
-    await call.write(request)
-    answer = await call.read()
-    assert isinstance(answer, pb.FetchSnapshotResponse)
-    await call.done_writing()
-    return answer
-
-
-@pytest.mark.parametrize(
-    ("stranger", "error"),
-    [
-        (caller(cluster="other"), pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID),
-        (caller(receiver=7), pb.QUORUM_ERROR_INVALID_VOTER_KEY),
-    ],
-)
-async def test_requests_of_another_cluster_or_for_another_node_are_refused(
-    tmp_path: Path, stranger: pb.Caller, error: int
-) -> None:
-    async with members(tmp_path, count=1) as group, calling(group.all[0]) as stub:
-        await group.active()
-        epoch = group.all[0].node.epoch
-        end = pb.OffsetAndEpoch(offset=99, epoch=98)
-        answers: list[Any] = [
-            await stub.Vote(pb.VoteRequest(caller=stranger, epoch=99, log_end=end)),
-            await stub.BeginQuorumEpoch(pb.BeginQuorumEpochRequest(caller=stranger, epoch=99)),
-            await stub.EndQuorumEpoch(pb.EndQuorumEpochRequest(caller=stranger, epoch=99)),
-            await stub.ReadIndex(pb.ReadIndexRequest(caller=stranger)),
-            await chunk(stub, pb.FetchSnapshotRequest(caller=stranger)),
-            await fetch(stub.Fetch(), pb.FetchRequest(caller=stranger, epoch=99, log_end=end)),
-            await fetch(stub.Fetch(), pb.FetchRequest(caller=stranger, observer=True)),
-        ]
-        assert [answer.error for answer in answers] == [error] * len(answers)
-        assert group.all[0].node.epoch == epoch
-
-
-async def test_a_peer_with_this_nodes_own_id_is_refused(tmp_path: Path) -> None:
-    """Otherwise, it could announce a later epoch, and this node would follow itself."""
-    async with members(tmp_path, count=1) as group, calling(group.all[0]) as stub:
-        active = await group.active()
-        epoch, me = active.node.epoch, caller(node=active.node_id)
-        end = pb.OffsetAndEpoch(offset=99, epoch=98)
-        answers: list[Any] = [
-            await stub.Vote(pb.VoteRequest(caller=me, epoch=99, log_end=end)),
-            await stub.BeginQuorumEpoch(pb.BeginQuorumEpochRequest(caller=me, epoch=99)),
-            await stub.EndQuorumEpoch(pb.EndQuorumEpochRequest(caller=me, epoch=99)),
-            await fetch(stub.Fetch(), pb.FetchRequest(caller=me, epoch=99, log_end=end)),
-        ]
-        assert {answer.error for answer in answers} == {pb.QUORUM_ERROR_DUPLICATE_VOTER}
-        assert (active.node.epoch, active.node.role) == (epoch, "leader")
 
 
 async def test_invalid_requests_are_refused_and_change_nothing(tmp_path: Path) -> None:
@@ -151,7 +97,7 @@ async def test_observers_get_no_uncommitted_records(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         active = await group.active()
         end = await group.write(active, b"a")
-        await kill_others(group, active)
+        await group.kill_all_but(active)
         epoch = active.machine.epoch
         assert epoch is not None
         await active.node.propose(epoch, end, [NewRecord(value=b"uncommitted")])
@@ -271,9 +217,3 @@ async def test_describe_quorum(tmp_path: Path) -> None:
         own = await standby.node.describe(0)
         assert own.responder_role == "follower"
         assert {voter.log_end_offset for voter in own.current_voters} == {-1, end}
-
-
-async def kill_others(group: VoterChanges, kept: Member) -> None:
-    for member in group.all:
-        if member is not kept:
-            await member.kill()

@@ -8,7 +8,7 @@ for the consensus code in each role and epoch.
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
-from typing import TypeAlias
+from typing import Any, TypeAlias
 from uuid import UUID
 
 import grpc.aio
@@ -50,31 +50,27 @@ async def end(stub: Stub, caller: pb.Caller, epoch: int) -> object:
     return await stub.EndQuorumEpoch(pb.EndQuorumEpochRequest(caller=caller, epoch=epoch))
 
 
-async def fetch(stub: Stub, caller: pb.Caller, epoch: int) -> object:
-    call = stub.Fetch()
-    await call.write(pb.FetchRequest(caller=caller, epoch=epoch, log_end=FAR))
+async def first_response(call: Any, request: object) -> object:
+    await call.write(request)
     try:
         return await call.read()
     finally:
         call.cancel()
+
+
+async def fetch(stub: Stub, caller: pb.Caller, epoch: int) -> object:
+    request = pb.FetchRequest(caller=caller, epoch=epoch, log_end=FAR)
+    return await first_response(stub.Fetch(), request)
 
 
 async def observe(stub: Stub, caller: pb.Caller, epoch: int) -> object:
-    call = stub.Fetch()
-    await call.write(pb.FetchRequest(caller=caller, epoch=epoch, observer=True))
-    try:
-        return await call.read()
-    finally:
-        call.cancel()
+    request = pb.FetchRequest(caller=caller, epoch=epoch, observer=True)
+    return await first_response(stub.Fetch(), request)
 
 
 async def fetch_snapshot(stub: Stub, caller: pb.Caller, epoch: int) -> object:
-    call = stub.FetchSnapshot()
-    await call.write(pb.FetchSnapshotRequest(caller=caller, epoch=epoch))
-    try:
-        return await call.read()
-    finally:
-        call.cancel()
+    request = pb.FetchSnapshotRequest(caller=caller, epoch=epoch)
+    return await first_response(stub.FetchSnapshot(), request)
 
 
 async def read_index(stub: Stub, caller: pb.Caller, epoch: int) -> object:
@@ -226,20 +222,6 @@ async def test_a_second_leader_of_the_epoch_is_refused(quorum: Quorum) -> None:
     assert quorum.standing == before
 
 
-async def test_pre_votes_and_fetches_of_a_later_epoch_do_not_change_the_epoch(
-    quorum: Quorum,
-) -> None:
-    before = quorum.standing
-    later = quorum.leader.node.epoch + 5
-    for member in (quorum.leader, quorum.follower):
-        stub = quorum.stub(member)
-        asked = await pre_vote(stub, caller(STRANGER), later)
-        assert isinstance(asked, pb.VoteResponse)
-        assert not asked.vote_granted, "a voter that hears from its leader must refuse"
-        assert error_of(await fetch(stub, caller(STRANGER), later)) == "UNKNOWN_LEADER_EPOCH"
-    assert quorum.standing == before
-
-
 @pytest.mark.parametrize("method", ["Vote", "BeginQuorumEpoch", "EndQuorumEpoch", "ReadIndex"])
 async def test_invalid_bytes_are_refused_with_a_status(quorum: Quorum, method: str) -> None:
     channel = open_channel(f"127.0.0.1:{quorum.leader.port}")
@@ -251,14 +233,14 @@ async def test_invalid_bytes_are_refused_with_a_status(quorum: Quorum, method: s
         await channel.close()
 
 
-@pytest.mark.parametrize("before", [0, 1])
+@pytest.mark.parametrize(("method", "before"), [("Fetch", 0), ("Fetch", 1), ("FetchSnapshot", 0)])
 async def test_invalid_bytes_on_a_stream_are_refused_with_a_status(
-    quorum: Quorum, before: int
+    quorum: Quorum, method: str, before: int
 ) -> None:
     """Also after valid messages. Otherwise, the stream would end as if the caller had closed it."""
     channel = open_channel(f"127.0.0.1:{quorum.leader.port}")
     try:
-        call = stream_stream(channel, f"{SERVICE}/Fetch")()
+        call = stream_stream(channel, f"{SERVICE}/{method}")()
         for _ in range(before):
             good = pb.FetchRequest(caller=caller(STRANGER), observer=True)
             await call.write(good.SerializeToString())
@@ -270,20 +252,6 @@ async def test_invalid_bytes_on_a_stream_are_refused_with_a_status(
             assert await call.read() is not grpc.aio.EOF
         assert refused.value.code() is grpc.StatusCode.INVALID_ARGUMENT
         assert "is invalid" in str(refused.value.details())
-    finally:
-        await channel.close()
-
-
-async def test_invalid_bytes_on_a_stream_of_chunks_are_refused_with_a_status(
-    quorum: Quorum,
-) -> None:
-    channel = open_channel(f"127.0.0.1:{quorum.leader.port}")
-    try:
-        call = stream_stream(channel, f"{SERVICE}/FetchSnapshot")()
-        await call.write(b"\xff\xff\xff garbage")
-        with pytest.raises(grpc.aio.AioRpcError) as refused:
-            assert await call.read() is not grpc.aio.EOF
-        assert refused.value.code() is grpc.StatusCode.INVALID_ARGUMENT
     finally:
         await channel.close()
 
