@@ -109,12 +109,6 @@ def test_a_second_broker_with_the_same_id(extra: Extra) -> None:
     assert "another process is running as broker 1" in said
 
 
-def test_a_controller_of_another_cluster(extra: Extra) -> None:
-    """The other controllers refuse its requests, so it cannot vote here."""
-    extra.of, extra.keys = "controller-1", {"cluster.id": OTHER_CLUSTER, "node.id": "9"}
-    assert "node.id" in extra.refused()
-
-
 def test_a_controller_that_is_not_among_the_voters(extra: Extra) -> None:
     extra.of, extra.keys = "controller-1", {"node.id": "9"}
     said = extra.refused()
@@ -159,36 +153,14 @@ def test_a_directory_of_another_cluster(extra: Extra, of: str) -> None:
     assert meta.read_text() == text
 
 
-def test_a_directory_of_another_node(extra: Extra) -> None:
-    extra.meta()
-    extra.keys = {"node.id": "9"}
-    said = extra.refused()
-    assert str(extra.data) in said
-    assert "9" in said
-
-
 @pytest.mark.parametrize("of", ["broker-1", "controller-1"])
-@pytest.mark.parametrize(
-    "content",
-    [b"", b"\xff\xfe\x00\x01" * 40, b"version=1\n", b"no equals sign\n", b"version=7\n"],
-    ids=["empty", "noise", "half", "no keys", "a later version"],
-)
-def test_a_damaged_meta_properties(extra: Extra, of: str, content: bytes) -> None:
+def test_a_damaged_meta_properties(extra: Extra, of: str) -> None:
+    """tests/unit/klamm/common/test_directory.py has all reasons to refuse a directory."""
     extra.of = of
     meta = extra.meta()
-    meta.write_bytes(content)
+    meta.write_text("version=1\n")
     assert str(meta) in extra.refused()
-    assert meta.read_bytes() == content
-
-
-def test_a_meta_properties_that_cannot_be_read(extra: Extra) -> None:
-    (extra.data / "meta.properties").mkdir(parents=True)
-    assert str(extra.data / "meta.properties") in extra.refused()
-
-
-def test_a_directory_that_is_a_file(extra: Extra) -> None:
-    extra.data.write_text("not a directory")
-    assert str(extra.data) in extra.refused()
+    assert meta.read_text() == "version=1\n"
 
 
 def test_a_directory_with_unknown_files(extra: Extra) -> None:

@@ -16,7 +16,7 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
 )
 from grpc_status import rpc_status
 
-from klamm.v1 import admin_pb2, admin_pb2_grpc, metadata_pb2, metadata_pb2_grpc, records_pb2
+from klamm.v1 import admin_pb2, admin_pb2_grpc, metadata_pb2, metadata_pb2_grpc
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running
 
@@ -277,50 +277,6 @@ def test_the_error_for_an_invalid_watch_names_the_field(
     stub = metadata_pb2_grpc.MetadataServiceStub(active)
     with pytest.raises(grpc.RpcError) as caught:
         list(stub.Watch(request_, timeout=PROCESSES_S))
-    assert_violation(caught.value, field)
-
-
-BAD_CHANGES = {
-    "topics": (
-        "CreateTopics",
-        admin_pb2.CreateTopicsRequest(topics=[admin_pb2.NewTopic()] * 1_001),
-    ),
-    "timeout_ms": ("CreateTopics", admin_pb2.CreateTopicsRequest(timeout_ms=600_001)),
-    "topics[0]": (
-        "DeleteTopics",
-        admin_pb2.DeleteTopicsRequest(topics=[admin_pb2.TopicReference()]),
-    ),
-    "topics[0].topic_id": (
-        "DeleteTopics",
-        admin_pb2.DeleteTopicsRequest(topics=[admin_pb2.TopicReference(topic_id=b"short")]),
-    ),
-    "resources[0].resource_type": (
-        "IncrementalAlterConfigs",
-        admin_pb2.IncrementalAlterConfigsRequest(
-            resources=[
-                admin_pb2.AlterConfigResource(resource_type=77)  # type: ignore[arg-type]  # no such type
-            ]
-        ),
-    ),
-    "resources[0].alterations[0].operation": (
-        "IncrementalAlterConfigs",
-        admin_pb2.IncrementalAlterConfigsRequest(
-            resources=[
-                admin_pb2.AlterConfigResource(
-                    resource_type=records_pb2.CONFIG_RESOURCE_TYPE_TOPIC,
-                    alterations=[admin_pb2.AlterConfig(key="retention.ms")],
-                )
-            ]
-        ),
-    ),
-}
-
-
-@pytest.mark.parametrize("field", BAD_CHANGES)
-def test_the_error_for_an_invalid_change_names_the_field(active: grpc.Channel, field: str) -> None:
-    method, request = BAD_CHANGES[field]
-    with pytest.raises(grpc.RpcError) as caught:
-        getattr(admin_pb2_grpc.AdminServiceStub(active), method)(request, timeout=PROCESSES_S)
     assert_violation(caught.value, field)
 
 

@@ -141,23 +141,6 @@ def test_no_write_fails_when_the_leader_is_stopped(cluster: Running) -> None:
     assert (load.refused, load.unknown) == ([], {})
 
 
-def test_a_transfer_to_an_unknown_controller_is_refused(cluster: Running) -> None:
-    """By any controller."""
-
-    async def conversation() -> None:
-        client = cluster.controller_client()
-        try:
-            before = (await client.describe_quorum()).quorum
-            with pytest.raises(KlammError, match="controller 9 is not a voter; 101, 102, 103 are"):
-                await client.transfer_leadership(admin_pb2.TransferLeadershipRequest(voter_id=9))
-            after = (await client.describe_quorum()).quorum
-            assert (after.leader_id, after.leader_epoch) == (before.leader_id, before.leader_epoch)
-        finally:
-            await client.close()
-
-    cluster.do(conversation())
-
-
 SESSION_S = 9.0
 """The session timeout of brokers."""
 

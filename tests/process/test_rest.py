@@ -183,6 +183,8 @@ def test_a_wrong_record_gets_an_error_and_others_are_stored(rest: httpx.Client) 
     create(rest, "wrong")
     value = {"type": "STRING", "data": "a"}
     wrong: list[object] = [
+        {"value": {"type": "BINARY", "data": "no base64!"}},
+        {"value": {"type": "AVRO", "data": 1}},
         {"value": value, "partition_id": 99},
         {"value": value, "partition_id": -5},
         {"value": value, "partition_id": 2**40},
@@ -192,6 +194,8 @@ def test_a_wrong_record_gets_an_error_and_others_are_stored(rest: httpx.Client) 
         [value],
     ]
     receipts = produce(rest, "wrong", *wrong, *[{"value": value}] * 3_000)
+    assert [row["error_code"] for row in receipts[:2]] == [40002, 40002]
+    assert "is not base64" in str(receipts[0]["message"])
     assert all(row["error_code"] != 200 and row["message"] for row in receipts[: len(wrong)])
     assert [row["offset"] for row in receipts[len(wrong) :]] == list(range(3_000))
 
@@ -277,20 +281,6 @@ def test_mistakes_are_named(
     headers = {"content-type": "application/json"}
     answer = rest.request(method, path, content=body, headers=headers)
     assert (answer.status_code, message in answer.json()["message"]) == (status, True), answer.text
-
-
-def test_a_record_that_cannot_be_produced_has_an_error_of_its_own(rest: httpx.Client) -> None:
-    create(rest, "mixed")
-    good = {"value": {"type": "STRING", "data": "good"}}
-    receipts = produce(
-        rest,
-        "mixed",
-        {"value": {"type": "BINARY", "data": "no base64!"}},
-        {"value": {"type": "AVRO", "data": 1}},
-        good,
-    )
-    assert [row["error_code"] for row in receipts] == [40002, 40002, 200]
-    assert "is not base64" in str(receipts[0]["message"])
 
 
 @pytest.mark.parametrize("group", ["team/shop", "shop/lags", "100%2F ü?"])
