@@ -1,9 +1,11 @@
 """Fixtures of the tests with real processes: a shared cluster, and a check of its logs."""
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
+from tests.process.controllers import Quorum
 from tests.process.running import Running, running
 
 
@@ -33,3 +35,13 @@ def no_traceback(request: pytest.FixtureRequest) -> Iterator[None]:
     yield
     told = [] if it is None else it.tracebacks()
     assert not told, "\n".join(told)
+
+
+@pytest.fixture
+def quorum(tmp_path: Path) -> Iterator[Quorum]:
+    it = Quorum(tmp_path)
+    try:
+        it.first()
+        yield it
+    finally:
+        it.close()

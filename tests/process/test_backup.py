@@ -21,9 +21,8 @@ from klamm.common.log.files import SystemFiles
 from klamm.common.metadata.backup import read
 from klamm.local_cluster.processes.node_process import node_environment
 from tests.deadline import PROCESSES_S, until
+from tests.process.controllers import Quorum, register, registered
 from tests.process.running import free_address
-from tests.process.test_members import Quorum, registered
-from tests.process.test_recover import register
 
 pytestmark = pytest.mark.process
 

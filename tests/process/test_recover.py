@@ -4,48 +4,16 @@ refused."""
 import asyncio
 import json
 import shutil
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from klamm.common.controller_client.client import ControllerClient
-from klamm.v1 import records_pb2
 from tests.deadline import until
+from tests.process.controllers import Quorum, register, registered
 from tests.process.running import free_address
-from tests.process.test_members import CALL_MS, Quorum, _registration, registered
 from tests.unit.controller.recovery.test_restore import ID, SOURCE, prepare
 
 pytestmark = pytest.mark.process
-
-
-@pytest.fixture
-def quorum(tmp_path: Path) -> Iterator[Quorum]:
-    it = Quorum(tmp_path)
-    try:
-        it.first()
-        yield it
-    finally:
-        it.close()
-
-
-async def register(quorum: Quorum, *brokers: int, fat: bool = False) -> None:
-    """Register brokers that do not exist. Large registrations have four kilobytes and fill the
-    log."""
-    client = ControllerClient(tuple(quorum.addresses.values()))
-    try:
-        cluster_id = quorum.describe()["cluster_id"]
-        for broker in brokers:
-            request = _registration(cluster_id, broker)
-            if fat:
-                endpoints = [
-                    records_pb2.Endpoint(name=str(number), host="h" * 255, port=9_092)
-                    for number in range(15)
-                ]
-                request.endpoints.extend(endpoints)
-            await client.register_broker(request, timeout_ms=CALL_MS)
-    finally:
-        await client.close()
 
 
 def test_one_of_three_voters_continues_and_an_old_one_with_a_longer_log_is_refused(
