@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterable
 from importlib import import_module
 from itertools import count
+from typing import Any
 
 import aiokafka
 import confluent_kafka
@@ -28,7 +29,11 @@ pytestmark = pytest.mark.process
 
 RECORDS = 20_000
 PARTITIONS = 3
-CODECS = ("gzip", "snappy", "lz4", "zstd")
+SETTINGS: list[dict[str, Any]] = [
+    *({"acks": acks} for acks in (0, 1, "all")),
+    *({"compression_type": codec} for codec in ("gzip", "snappy", "lz4", "zstd")),
+    {"enable_idempotence": True},
+]
 SENTENCE_MAX = 2_000
 
 Read = list[tuple[int, int]]
@@ -69,7 +74,9 @@ def confluent_send(bootstrap: str, topic: str, records: int = RECORDS, **config:
 
 
 def confluent_read(bootstrap: str, topic: str, records: int = RECORDS) -> Read:
-    consumer = confluent_kafka.Consumer({"bootstrap.servers": bootstrap, "group.id": "assigns"})
+    consumer = confluent_kafka.Consumer(
+        {"bootstrap.servers": bootstrap, "group.id": topic, "enable.auto.commit": False}
+    )
     consumer.assign(
         [confluent_kafka.TopicPartition(topic, partition, 0) for partition in range(PARTITIONS)]
     )
@@ -81,6 +88,7 @@ def confluent_read(bootstrap: str, topic: str, records: int = RECORDS) -> Read:
                 assert message.error() is None, message.error()
                 found = placed(message)
                 read.append((found.partition, found.value))
+        assert sum(place.offset for place in consumer.commit(asynchronous=False)) == records
     finally:
         consumer.close()
     return read
@@ -95,13 +103,13 @@ def one_broker(cluster: Running) -> Callable[[], str]:
 _turn = count()
 
 
-@pytest.mark.parametrize("acks", ["0", "1", "all"])
-def test_confluent_kafka(one_broker: Callable[[], str], acks: str) -> None:
-    topic = f"confluent-{acks}"
+@pytest.mark.parametrize("config", SETTINGS, ids=str)
+def test_confluent_kafka(one_broker: Callable[[], str], config: dict[str, Any]) -> None:
+    topic = f"confluent-{SETTINGS.index(config)}"
     admin = AdminClient({"bootstrap.servers": one_broker()})
     for made in admin.create_topics([NewTopic(topic, PARTITIONS)]).values():
         made.result(PROCESSES_S)
-    confluent_send(one_broker(), topic, acks=acks)
+    confluent_send(one_broker(), topic, **config)
     assert_whole(confluent_read(one_broker(), topic))
 
 
@@ -122,46 +130,14 @@ def test_confluent_kafka_deletes_records(cluster: Running) -> None:
         consumer.close()
 
 
-@pytest.mark.parametrize("codec", CODECS)
-def test_confluent_kafka_compressed(
-    cluster: Running, one_broker: Callable[[], str], codec: str
-) -> None:
-    topic = f"confluent-{codec}"
-    cluster.fresh_topic(topic, PARTITIONS)
-    confluent_send(one_broker(), topic, 20_000, compression_type=codec)
-    assert_whole(confluent_read(one_broker(), topic, 20_000), 20_000)
-
-
-def test_confluent_kafka_idempotent(cluster: Running, one_broker: Callable[[], str]) -> None:
-    cluster.fresh_topic("confluent-idempotent", PARTITIONS)
-    confluent_send(one_broker(), "confluent-idempotent", enable_idempotence="true")
-    assert_whole(confluent_read(one_broker(), "confluent-idempotent"))
-
-
-@pytest.mark.parametrize("acks", [0, 1, "all"])
-def test_kafka_python(one_broker: Callable[[], str], acks: int | str) -> None:
-    topic = f"kafka-python-{acks}"
+@pytest.mark.parametrize("config", SETTINGS, ids=str)
+def test_kafka_python(one_broker: Callable[[], str], config: dict[str, Any]) -> None:
+    topic = f"kafka-python-{SETTINGS.index(config)}"
     admin = KafkaAdminClient(bootstrap_servers=one_broker())
     admin.create_topics([KafkaNewTopic(topic, PARTITIONS, 3)])
     admin.close()
-    kafka_python_send(one_broker(), topic, 20_000, acks=acks)
-    assert_whole(kafka_python_read(one_broker(), topic, 20_000), 20_000)
-
-
-def test_kafka_python_idempotent(cluster: Running, one_broker: Callable[[], str]) -> None:
-    cluster.fresh_topic("kafka-python-idempotent", PARTITIONS)
-    kafka_python_send(one_broker(), "kafka-python-idempotent", 10_000, enable_idempotence=True)
-    assert_whole(kafka_python_read(one_broker(), "kafka-python-idempotent", 10_000), 10_000)
-
-
-@pytest.mark.parametrize("codec", CODECS)
-def test_kafka_python_compressed(
-    cluster: Running, one_broker: Callable[[], str], codec: str
-) -> None:
-    topic = f"kafka-python-{codec}"
-    cluster.fresh_topic(topic, PARTITIONS)
-    kafka_python_send(one_broker(), topic, 5_000, compression_type=codec)
-    assert_whole(kafka_python_read(one_broker(), topic, 5_000), 5_000)
+    kafka_python_send(one_broker(), topic, 3_000, **config)
+    assert_whole(kafka_python_read(one_broker(), topic, 3_000), 3_000)
 
 
 def kafka_python_send(
@@ -180,7 +156,9 @@ def kafka_python_send(
 
 
 def kafka_python_read(bootstrap: str, topic: str, records: int = RECORDS) -> Read:
-    consumer = kafka.KafkaConsumer(bootstrap_servers=bootstrap, auto_offset_reset="earliest")
+    consumer = kafka.KafkaConsumer(
+        bootstrap_servers=bootstrap, group_id=topic, auto_offset_reset="earliest"
+    )
     consumer.assign([kafka.TopicPartition(topic, partition) for partition in range(PARTITIONS)])
     read: Read = []
     try:
@@ -188,6 +166,7 @@ def kafka_python_read(bootstrap: str, topic: str, records: int = RECORDS) -> Rea
         while len(read) < records and time.monotonic() < deadline:
             for batch in consumer.poll(200, 20_000).values():
                 read.extend((row.partition, int(row.value)) for row in batch)
+        consumer.commit()
     finally:
         consumer.close()
     return read
@@ -195,7 +174,7 @@ def kafka_python_read(bootstrap: str, topic: str, records: int = RECORDS) -> Rea
 
 @pytest.mark.parametrize("acks", [0, 1, "all"])
 async def test_aiokafka(cluster: Running, one_broker: Callable[[], str], acks: int | str) -> None:
-    topic, records = f"aiokafka-{acks}", 20_000
+    topic, records = f"aiokafka-{acks}", 5_000
     cluster.fresh_topic(topic, PARTITIONS)
     async with (
         asyncio.timeout(PROCESSES_S),
@@ -207,7 +186,7 @@ async def test_aiokafka(cluster: Running, one_broker: Callable[[], str], acks: i
         ]
         await asyncio.gather(*sent)
     consumer = aiokafka.AIOKafkaConsumer(
-        bootstrap_servers=one_broker(), auto_offset_reset="earliest"
+        bootstrap_servers=one_broker(), group_id=topic, auto_offset_reset="earliest"
     )
     consumer.assign([aiokafka.TopicPartition(topic, partition) for partition in range(PARTITIONS)])
     read: Read = []

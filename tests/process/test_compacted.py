@@ -6,10 +6,11 @@ import time
 import aiokafka
 import kafka
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Producer
 
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running
+from tests.process.workload import read_to_the_end
 
 pytestmark = pytest.mark.process
 
@@ -22,22 +23,8 @@ Found = list[tuple[int, bytes, bytes | None]]
 
 
 def by_confluent(cluster: Running) -> Found:
-    consumer = Consumer(
-        {
-            "bootstrap.servers": cluster.bootstrap_servers,
-            "group.id": "c",
-            "enable.partition.eof": True,
-        }
-    )
-    consumer.assign([TopicPartition(TOPIC, 0, 0)])
-    found: Found = []
-    while (message := consumer.poll(PROCESSES_S)) is not None and message.error() is None:
-        offset, key = message.offset(), message.key()
-        assert offset is not None
-        assert key is not None
-        found.append((offset, key, message.value()))
-    consumer.close()
-    return found
+    read = read_to_the_end(cluster.client_settings, TOPIC)
+    return [(message.offset() or 0, message.key() or b"", message.value()) for message in read]
 
 
 def by_kafka_python(cluster: Running) -> Found:

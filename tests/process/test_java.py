@@ -12,11 +12,12 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Producer
 
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command
 from tests.process.running import Running
+from tests.process.workload import read_to_the_end
 
 JARS = Path("build/kafka-jars")
 
@@ -34,26 +35,8 @@ WORDS = ("one", "two", "three", "four", "five")
 
 def counts(cluster: Running, topic: str) -> dict[str, int]:
     """The last count of each word, among committed records."""
-    settings = {
-        "bootstrap.servers": cluster.bootstrap_servers,
-        "group.id": "judge",
-        "isolation.level": "read_committed",
-        "enable.partition.eof": True,
-    }
-    reader = Consumer(settings)
-    reader.assign([TopicPartition(topic, partition, 0) for partition in range(PARTITIONS)])
-    found: dict[str, int] = {}
-    ended = 0
-    deadline_s = time.monotonic() + PROCESSES_S
-    while ended < PARTITIONS:
-        assert time.monotonic() < deadline_s, "the end of the partition was not reached"
-        message = reader.poll(0.5)
-        if message is not None and message.error() is None:
-            found[(message.key() or b"").decode()] = int(message.value() or b"")
-        elif message is not None and message.partition() is not None:
-            ended += 1
-    reader.close()
-    return found
+    read = read_to_the_end(cluster.client_settings, topic, PARTITIONS)
+    return {(message.key() or b"").decode(): int(message.value() or b"") for message in read}
 
 
 def test_kafka_streams_counts_each_word_once(cluster: Running, tmp_path: Path) -> None:
@@ -127,17 +110,8 @@ def test_kafka_reassign_partitions(cluster: Running, tmp_path: Path) -> None:
     plan.write_text(json.dumps({"version": 1, "partitions": [row]}))
 
     def tool(action: str) -> str:
-        tool = "org.apache.kafka.tools.reassign.ReassignPartitionsCommand"
-        command = [
-            "java",
-            "-cp",
-            f"{JARS}/*",
-            tool,
-            "--bootstrap-server",
-            cluster.bootstrap_servers,
-        ]
-        command += [action, "--reassignment-json-file", str(plan)]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+        where = "--bootstrap-server", cluster.bootstrap_servers, "--reassignment-json-file"
+        return kafka_tool("reassign.ReassignPartitionsCommand", *where, str(plan), action)
 
     assert f"Successfully started partition reassignment for {topic}-0" in tool("--execute")
     deadline_s = time.monotonic() + PROCESSES_S
@@ -149,7 +123,8 @@ def test_kafka_reassign_partitions(cluster: Running, tmp_path: Path) -> None:
 
 def kafka_tool(name: str, *options: str) -> str:
     """The output of one of Kafka's tools."""
-    command = ["java", "-cp", f"{JARS}/*", f"org.apache.kafka.tools.{name}", *options]
+    java = "java", "-XX:TieredStopAtLevel=1", "-cp", f"{JARS}/*"  # The option shortens its start.
+    command = [*java, f"org.apache.kafka.tools.{name}", *options]
     return subprocess.run(
         command, capture_output=True, text=True, timeout=PROCESSES_S, check=True
     ).stdout

@@ -2,7 +2,6 @@
 
 import asyncio
 import ssl
-import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -34,7 +33,7 @@ from klamm.v1.admin_pb2_grpc import AdminServiceStub
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import kafka_command, klamm
 from tests.process.secured import MECHANISMS, REAUTHENTICATE_MS, SecuredNode
-from tests.process.test_java import JARS, needs_java
+from tests.process.test_java import kafka_tool, needs_java
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("security")]
 
@@ -272,10 +271,7 @@ def test_kafkas_own_tools(node: SecuredNode) -> None:
     where = as_admin(node)
 
     def tool(name: str, *words: str) -> str:
-        command = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{JARS}/*"]
-        command += [f"org.apache.kafka.tools.{name}"]
-        command += [*where, *words]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+        return kafka_tool(name, *where, *words)
 
     rule = ["--allow-principal", "User:carol", "--topic", "carols", "--producer"]
     assert "operation=CREATE, permissionType=ALLOW" in tool("AclCommand", "--add", *rule)

@@ -14,13 +14,14 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Producer
 
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running
+from tests.process.workload import read_to_the_end
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
 
@@ -72,27 +73,8 @@ def coordinator(cluster: Running, topic: str, key: str) -> str:
 
 def results(cluster: Running, topic: str) -> list[int]:
     """All results that are committed by now."""
-    reader = Consumer(
-        {
-            **cluster.client_settings,
-            "group.id": "judge",
-            "isolation.level": "read_committed",
-            "enable.partition.eof": True,
-        }
-    )
-    reader.assign([TopicPartition(topic, partition, 0) for partition in range(PARTITIONS)])
-    values: list[int] = []
-    ended: set[int] = set()
-    deadline_s = time.monotonic() + PROCESSES_S
-    while len(ended) < PARTITIONS:
-        assert time.monotonic() < deadline_s, "the end of the partition was not reached"
-        message = reader.poll(0.5)
-        if message is not None and message.error() is None:
-            values.append(int(message.value() or b""))
-        elif message is not None and (partition := message.partition()) is not None:
-            ended.add(partition)
-    reader.close()
-    return values
+    read = read_to_the_end(cluster.client_settings, topic, PARTITIONS)
+    return [int(message.value() or b"") for message in read]
 
 
 def test_each_record_is_processed_exactly_once(cluster: Running, tmp_path: Path) -> None:

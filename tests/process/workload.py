@@ -11,6 +11,7 @@ value after a greater one is out of order. A record that was not acknowledged ma
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Any, Self
@@ -230,3 +231,20 @@ def _ends(consumer: Consumer, partition: TopicPartition) -> tuple[int, int]:
                 raise
         else:
             return low, high
+
+
+def read_to_the_end(clients: Settings, topic: str, partitions: int = 1) -> list[Message]:
+    """The records of a topic, by default the committed ones, until each partition has ended."""
+    messages: list[Message] = []
+    ended: set[int | None] = set()
+    settings = {"group.id": "judge", "enable.partition.eof": True, **clients}
+    with closing(Consumer(settings)) as reader:
+        reader.assign([TopicPartition(topic, number, 0) for number in range(partitions)])
+        while len(ended) < partitions:
+            message = reader.poll(PROCESSES_S)
+            assert message is not None, "the end of a partition was not reached"
+            if (error := message.error()) is None:
+                messages.append(message)
+            elif error.code() == KafkaError._PARTITION_EOF:
+                ended.add(message.partition())
+    return messages

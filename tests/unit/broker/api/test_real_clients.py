@@ -16,11 +16,10 @@ import kafka.admin
 import pytest
 
 from tests.deadline import DEADLINE_S
+from tests.process.workload import read_to_the_end
 from tests.unit.broker.api.one_broker import OneBroker
 
 pytestmark = pytest.mark.slow  # Each test starts clients in threads.
-
-COUNT = 500
 
 
 @pytest.fixture
@@ -74,57 +73,8 @@ class TestConfluentKafka:
         assert configs["retention.ms"].value == "1000"
         assert configs["segment.bytes"].is_default
 
-    @pytest.mark.parametrize("idempotent", [False, True])
-    async def test_records_with_and_without_a_group_id(
-        self, broker: OneBroker, idempotent: bool
-    ) -> None:
-        def work() -> tuple[list[bytes], int]:
-            servers = {"bootstrap.servers": broker.address}
-            producer = confluent_kafka.Producer({**servers, "enable.idempotence": idempotent})
-            for number in range(COUNT):
-                producer.produce("orders", str(number).encode(), partition=0)
-            assert producer.flush(DEADLINE_S) == 0
-            consumer = confluent_kafka.Consumer(
-                {**servers, "group.id": "g", "auto.offset.reset": "earliest"}
-            )
-            consumer.assign([confluent_kafka.TopicPartition("orders", 0)])
-            values: list[bytes] = []
-            while len(values) < COUNT:
-                for message in consumer.consume(COUNT, DEADLINE_S):
-                    assert message.error() is None
-                    values.append(message.value() or b"")
-            (committed,) = consumer.commit(asynchronous=False)
-            consumer.close()
-            return values, committed.offset
-
-        values, committed = await asyncio.to_thread(work)
-        assert values == [str(number).encode() for number in range(COUNT)]
-        assert committed == COUNT
-
 
 class TestKafkaPython:
-    async def test_records_with_a_group_id(self, broker: OneBroker) -> None:
-        def work() -> list[bytes]:
-            producer = kafka.KafkaProducer(bootstrap_servers=broker.address)
-            for number in range(COUNT):
-                producer.send("orders", str(number).encode(), partition=0)
-            producer.close(DEADLINE_S)
-            consumer = kafka.KafkaConsumer(
-                bootstrap_servers=broker.address,
-                group_id="g",
-                enable_auto_commit=False,
-                auto_offset_reset="earliest",
-                consumer_timeout_ms=DEADLINE_S * 1_000,
-            )
-            consumer.assign([kafka.TopicPartition("orders", 0)])
-            values = [next(consumer).value for _ in range(COUNT)]
-            consumer.commit()
-            consumer.close()
-            return values
-
-        values = await asyncio.to_thread(work)
-        assert values == [str(number).encode() for number in range(COUNT)]
-
     async def test_admin(self, broker: OneBroker) -> None:
         def work() -> tuple[Any, Any]:
             admin = kafka.admin.KafkaAdminClient(bootstrap_servers=broker.address)
@@ -138,27 +88,6 @@ class TestKafkaPython:
         assert cluster["cluster_id"] == "test-cluster"
         assert groups == []
         assert not broker.metadata.image.topics.by_name
-
-
-class TestAiokafka:
-    async def test_records_with_a_group_id(self, broker: OneBroker) -> None:
-        producer = aiokafka.AIOKafkaProducer(bootstrap_servers=broker.address)
-        await producer.start()
-        for number in range(COUNT):
-            await producer.send("orders", str(number).encode(), partition=0)
-        await producer.stop()
-        consumer = aiokafka.AIOKafkaConsumer(
-            bootstrap_servers=broker.address,
-            group_id="g",
-            enable_auto_commit=False,
-            auto_offset_reset="earliest",
-        )
-        consumer.assign([aiokafka.TopicPartition("orders", 0)])
-        await consumer.start()
-        async with asyncio.timeout(DEADLINE_S):
-            values = [(await consumer.getone()).value for _ in range(COUNT)]
-        await consumer.stop()
-        assert values == [str(number).encode() for number in range(COUNT)]
 
 
 async def test_clients_get_the_addresses_of_their_listener(broker: OneBroker) -> None:
@@ -217,20 +146,8 @@ def aio_transactions(servers: str, transactional_id: str) -> None:
 @pytest.mark.parametrize("client", [confluent_transactions, python_transactions, aio_transactions])
 async def test_transactions(broker: OneBroker, client: Callable[[str, str], None]) -> None:
     def read(isolation_level: str) -> list[str]:
-        consumer = confluent_kafka.Consumer(
-            {
-                "bootstrap.servers": broker.address,
-                "group.id": "readers",
-                "isolation.level": isolation_level,
-                "enable.partition.eof": True,
-            }
-        )
-        consumer.assign([confluent_kafka.TopicPartition("orders", 0, 0)])
-        found: list[str] = []
-        while (message := consumer.poll(DEADLINE_S)) is not None and not message.error():
-            found.append((message.value() or b"").decode())
-        consumer.close()
-        return found
+        settings = {"bootstrap.servers": broker.address, "isolation.level": isolation_level}
+        return [(one.value() or b"").decode() for one in read_to_the_end(settings, "orders")]
 
     await asyncio.to_thread(client, broker.address, "payments")
     await asyncio.to_thread(client, broker.address, "payments")
