@@ -34,8 +34,7 @@ def led(replicas: Replicas, *isr: NodeId, **configs: str) -> None:
     """A partition with three committed records, and an uncommitted one if there is a follower."""
     own = {key.replace("_", "."): value for key, value in configs.items()}
     replicas.publish(partition_image(replicas=isr), configs=own)
-    held = replicas.manager.partition(TOPIC, 0)
-    assert held is not None
+    held = replicas.partition()
     for _ in range(3):
         held.append_as_leader(batch(b"v"), needs_in_sync=False)
     if TWO in isr:
@@ -44,8 +43,7 @@ def led(replicas: Replicas, *isr: NodeId, **configs: str) -> None:
 
 def fetched(replicas: Replicas, offset: int, start: int) -> None:
     """Fetch as the follower, whose log begins at `start`."""
-    held = replicas.manager.partition(TOPIC, 0)
-    assert held is not None
+    held = replicas.partition()
     row = FetchRow(
         fetch_offset=Offset(offset),
         max_bytes=1,

@@ -9,7 +9,6 @@ from uuid import UUID
 import pytest
 
 from broker.api import fetch
-from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset
 from klamm.common.log.record_batch import iter_batches
@@ -41,16 +40,10 @@ def replicas(tmp_path: Path) -> Replicas:
     made = Replicas(tmp_path)
     made.publish(partition_image(replicas=(ME, TWO)))
     for value in (b"a", b"b", b"c"):
-        leading(made).append_as_leader(batch(value), needs_in_sync=False)
+        made.partition().append_as_leader(batch(value), needs_in_sync=False)
     ask(made, 2, replica=True, last_epoch=1, wait_ms=0)
-    assert leading(made).high_watermark == 2
+    assert made.partition().high_watermark == 2
     return made
-
-
-def leading(replicas: Replicas) -> Partition:
-    partition = replicas.manager.partition(TOPIC, 0)
-    assert partition is not None
-    return partition
 
 
 def ask(
@@ -124,7 +117,7 @@ def test_fetch_max_bytes_limits_the_response(tmp_path: Path) -> None:
     made = Replicas(tmp_path, fetch_max_bytes="1024")
     made.publish(partition_image(replicas=(ME,)))
     for _ in range(4):
-        leading(made).append_as_leader(batch(b"v" * 400), needs_in_sync=False)
+        made.partition().append_as_leader(batch(b"v" * 400), needs_in_sync=False)
     assert offsets(ask(made, 0, max_bytes=1 << 30)) == [0, 1]
 
 
@@ -160,7 +153,7 @@ def test_a_diverging_epoch_is_returned_at_once(replicas: Replicas) -> None:
         diverging = row(ask(replicas, offset, replica=True, last_epoch=last_epoch)).diverging_epoch
         assert diverging is not None
         assert (diverging.epoch, diverging.end_offset) == (epoch, end)
-    assert leading(replicas).high_watermark == 2, (
+    assert replicas.partition().high_watermark == 2, (
         "a fetch beyond the end must not acknowledge records"
     )
 
@@ -180,13 +173,13 @@ async def test_a_consumer_waits_for_committed_records(replicas: Replicas) -> Non
     ask(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
     assert offsets(await waiting) == [2]
     assert replicas.manager.purgatory.fetches == 0
-    assert leading(replicas).watchers == {}
+    assert replicas.partition().watchers == {}
 
 
 async def test_a_follower_waits_for_appended_records(replicas: Replicas) -> None:
     waiting = ask(replicas, 3, replica=True, last_epoch=1)
     for value in (b"d", b"e"):
-        leading(replicas).append_as_leader(batch(value), needs_in_sync=False)
+        replicas.partition().append_as_leader(batch(value), needs_in_sync=False)
     assert offsets(await waiting) == [3, 4], (
         "batches that are appended together must be returned together"
     )
@@ -194,11 +187,11 @@ async def test_a_follower_waits_for_appended_records(replicas: Replicas) -> None
 
 async def test_a_follower_learns_of_a_new_log_start_at_once(replicas: Replicas) -> None:
     """Because it may be the next leader."""
-    leading(replicas).delete_before(Offset(1))
+    replicas.partition().delete_before(Offset(1))
     assert row(ask(replicas, 3, replica=True, last_epoch=1, start=0)).log_start_offset == 1
     waiting = ask(replicas, 3, replica=True, last_epoch=1, start=1)
     assert not waiting.done()
-    leading(replicas).delete_before(Offset(2))
+    replicas.partition().delete_before(Offset(2))
     assert row(await waiting).log_start_offset == 2
 
 
@@ -207,7 +200,7 @@ async def test_only_committed_bytes_count_for_min_bytes(replicas: Replicas) -> N
     waiting = ask(replicas, 2, min_bytes=3 * size)
     ask(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
     for value in (b"d", b"e"):
-        leading(replicas).append_as_leader(batch(value), needs_in_sync=False)
+        replicas.partition().append_as_leader(batch(value), needs_in_sync=False)
         await asyncio.sleep(0)
     await asyncio.sleep(0)
     assert not waiting.done(), "records must not be returned before they are committed"
@@ -236,7 +229,7 @@ async def test_a_fetch_of_many_partitions_waits_in_pieces(
     while not purgatory.rows:
         await asyncio.sleep(0)
     await ask(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
-    leading(replicas).append_as_leader(batch(b"d"), needs_in_sync=False)
+    replicas.partition().append_as_leader(batch(b"d"), needs_in_sync=False)
     await asyncio.sleep(0)
     assert not waiting.done()
     await ask(replicas, 4, replica=True, last_epoch=1, wait_ms=0)
@@ -246,14 +239,14 @@ async def test_a_fetch_of_many_partitions_waits_in_pieces(
         await asyncio.sleep(0)
     replicas.publish(partition_image(leader=TWO, leader_epoch=2, replicas=(ME, TWO), isr=(TWO,)))
     assert row(await moved).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
-    assert (purgatory.fetches, purgatory.rows, leading(replicas).watchers) == (0, 0, {})
+    assert (purgatory.fetches, purgatory.rows, replicas.partition().watchers) == (0, 0, {})
 
 
 async def test_a_cancelled_fetch_is_removed(replicas: Replicas) -> None:
     for _ in range(1_000):
         ask(replicas, 2).cancel()
     await asyncio.sleep(0)
-    assert (replicas.manager.purgatory.fetches, leading(replicas).watchers) == (0, {})
+    assert (replicas.manager.purgatory.fetches, replicas.partition().watchers) == (0, {})
 
 
 def test_a_refused_replica_can_fetch_again_and_join_the_isr(tmp_path: Path) -> None:

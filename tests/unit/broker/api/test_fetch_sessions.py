@@ -120,14 +120,8 @@ class Client:
             self.offsets[index] = header.next_offset
             self._changed.add(index)
         if row.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
-            self.offsets[index] = partition(self._replicas, index).log_start_offset
+            self.offsets[index] = self._replicas.partition(index).log_start_offset
             self._changed.add(index)
-
-
-def partition(replicas: Replicas, index: int) -> Partition:
-    found = replicas.manager.partition(TOPIC, index)
-    assert found is not None
-    return found
 
 
 class LeaderWithClient:
@@ -157,13 +151,13 @@ class LeaderWithClient:
 
     def produce(self, index: int) -> None:
         if self.leads:
-            partition(self.replicas, index).append_as_leader(batch(b"v"), needs_in_sync=False)
+            self.replicas.partition(index).append_as_leader(batch(b"v"), needs_in_sync=False)
 
     def replicate(self, index: int) -> None:
         """The follower fetches everything, which moves the high watermark."""
         if not self.leads:
             return
-        it = partition(self.replicas, index)
+        it = self.replicas.partition(index)
         row = FetchRow(
             fetch_offset=it.log.end_offset,
             max_bytes=0,
@@ -175,7 +169,7 @@ class LeaderWithClient:
         it.read(row, at_least_one_batch=False)
 
     def delete_records(self, index: int) -> None:
-        it = partition(self.replicas, index)
+        it = self.replicas.partition(index)
         it.delete_before(it.high_watermark)
 
     def another_leads(self) -> None:
@@ -252,7 +246,7 @@ def test_idle_partitions_are_not_read(replicas: Replicas, monkeypatch: pytest.Mo
 
     monkeypatch.setattr(Partition, "read", reading)
     assert client.fetch() == 0
-    partition(replicas, 1).append_as_leader(batch(b"v"), needs_in_sync=False)
+    replicas.partition(1).append_as_leader(batch(b"v"), needs_in_sync=False)
     client.fetch()
     assert (looked_at, client.offsets) == ([1], {0: 0, 1: 1, 2: 0})
 
@@ -346,9 +340,9 @@ async def test_a_replaced_session_is_not_notified_any_more(tmp_path: Path) -> No
     assert isinstance(parked, Awaitable)
     replica = ReplicaState(replica_id=TWO, replica_epoch=EPOCHS[TWO])
     assert ask(made, {0: 0}, session_epoch=0, replica_state=replica).session_id > 0
-    partition(made, 0).delete_before(Offset(0))
+    made.partition(0).delete_before(Offset(0))
     assert (await parked).session_id == 0
-    assert len(partition(made, 0).watchers) == 1
+    assert len(made.partition(0).watchers) == 1
 
 
 def test_a_fetch_from_a_followers_former_connection_is_ignored() -> None:

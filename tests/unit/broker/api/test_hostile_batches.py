@@ -17,7 +17,6 @@ from crc32c import crc32c
 
 from broker.api import list_offsets, produce
 from broker.api.context import ConnectionState
-from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from klamm.common.log import timestamp_lookup
 from klamm.common.log.compression import Compression, compress
@@ -97,12 +96,6 @@ def looked_up(replicas: Replicas, timestamp: int) -> ListOffsetsPartitionRespons
     return row
 
 
-def the_partition(replicas: Replicas) -> Partition:
-    partition = replicas.manager.partition(TOPIC, 0)
-    assert partition is not None
-    return partition
-
-
 @pytest.mark.parametrize(
     ("records", "code"),
     [
@@ -119,7 +112,7 @@ def test_batches_with_an_invalid_header_are_refused(
     answer = sent(replicas, records)
     assert (answer.error_code, answer.base_offset) == (code, -1)
     assert answer.error_message
-    assert the_partition(replicas).log.end_offset == 0
+    assert replicas.partition().log.end_offset == 0
 
 
 def varint(value: int) -> bytes:
@@ -160,7 +153,7 @@ def test_invalid_records_make_searches_fail_but_not_the_partition(
     """Once, the partition was offline until the broker's next start."""
     assert sent(replicas, STORED[name](), is_exact=is_exact).error_code == 0
     assert looked_up(replicas, timestamp).error_code == ErrorCode.CORRUPT_MESSAGE
-    partition = the_partition(replicas)
+    partition = replicas.partition()
     assert partition.offline is None
     assert sent(replicas, batch(b"more")).base_offset == 1
     assert looked_up(replicas, LATEST).offset == 2
@@ -184,7 +177,7 @@ def test_records_that_changed_on_the_disk_count_as_damaged(
         file.seek(HEADER_BYTES)
         file.write(b"\xff" * 4)
     assert looked_up(replicas, NOW_MS).error_code == ErrorCode.CORRUPT_MESSAGE
-    assert the_partition(replicas).log.damaged_from == 0
+    assert replicas.partition().log.damaged_from == 0
 
 
 def test_a_search_opens_a_limited_number_of_batches_with_false_timestamps(
@@ -241,4 +234,4 @@ def test_a_search_in_a_highly_compressed_batch_is_done_in_steps(
     assert len(steps) == 12
     monkeypatch.setattr(timestamp_lookup, "LOOKUP_BYTES_MAX", len(many) - 1)
     assert looked_up(replicas, NOW_MS).error_code == ErrorCode.CORRUPT_MESSAGE
-    assert the_partition(replicas).offline is None
+    assert replicas.partition().offline is None

@@ -91,8 +91,7 @@ def test_invalid_requests_are_refused(
 
 def test_a_new_leader_refuses_until_its_high_watermark_is_valid(replicas: Replicas) -> None:
     """It may be lower than its predecessor's for a while (KIP-207)."""
-    partition = replicas.manager.partition(TOPIC, 0)
-    assert partition is not None
+    partition = replicas.partition()
     two = (ME, TWO)
     replicas.publish(partition_image(leader_epoch=4, partition_epoch=4, replicas=two))
     partition.append_as_leader(batch(b"y", timestamp_ms=400), needs_in_sync=False)
@@ -105,8 +104,7 @@ def test_a_new_leader_refuses_until_its_high_watermark_is_valid(replicas: Replic
 def test_uncommitted_offsets_are_not_returned(replicas: Replicas) -> None:
     two = (ME, TWO)
     replicas.publish(partition_image(leader_epoch=4, partition_epoch=4, replicas=two))
-    partition = replicas.manager.partition(TOPIC, 0)
-    assert partition is not None
+    partition = replicas.partition()
     partition.append_as_leader(batch(b"y", timestamp_ms=999), needs_in_sync=False)
     assert find(replicas, 500).offset == -1
     assert find(replicas, -1).offset == 3

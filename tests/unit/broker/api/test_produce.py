@@ -91,8 +91,7 @@ def row(response: ProduceResponse) -> PartitionProduceResponse:
 
 def follow(replicas: Replicas, broker: NodeId, offset: int, last_epoch: int = 1) -> Any:
     """Fetch as the follower from `offset`, which acknowledges all records before it."""
-    partition = replicas.manager.partition(TOPIC, 0)
-    assert partition is not None
+    partition = replicas.partition()
     asked = FetchPartition(
         partition=0,
         current_leader_epoch=partition.leader_epoch,
@@ -246,8 +245,7 @@ def test_invalid_batches_are_refused(
     answer = row(send(replicas, request(records, acks=1)))
     assert (answer.error_code, answer.base_offset) == (code, -1)
     assert answer.error_message
-    partition = replicas.manager.partition(TOPIC, 0)
-    assert partition is not None
+    partition = replicas.partition()
     assert partition.log.end_offset == 0
     assert (partition.counters.appends, partition.counters.refused_appends) == (0, 1)
 
@@ -325,8 +323,7 @@ async def test_records_with_acks_0_are_appended_though_the_client_has_disconnect
 ) -> None:
     replicas.publish(partition_image(), configs={"cleanup.policy": "compact"})
     asyncio.ensure_future(send(replicas, request(keyed(20_000), acks=0))).cancel()
-    partition = replicas.manager.partition(TOPIC, 0)
-    assert partition is not None
+    partition = replicas.partition()
     await wait_until(lambda: partition.log.end_offset >= 20000)
 
 
@@ -354,8 +351,7 @@ async def test_records_are_stored_with_the_topics_compression(
     values = [b"a" * 1_000, b"b" * 70_000]
     answer = await answer_to(replicas, batch(*values, compression=produced))
     assert answer.error_code == ErrorCode.NONE
-    partition = replicas.manager.partition(TOPIC, 0)
-    assert partition is not None
+    partition = replicas.partition()
     data = partition.log.read_verified(Offset(0), 1)
     header = read_header(data)
     assert header is not None

@@ -7,7 +7,6 @@ which then have the present one.
 
 import asyncio
 from collections.abc import Awaitable
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -42,17 +41,10 @@ YEAR_MS = 365 * 24 * HOUR_MS
 NEWEST = list_offsets.MAX_TIMESTAMP
 
 
-@pytest.fixture
-def replicas(tmp_path: Path) -> Replicas:
-    return Replicas(tmp_path)
-
-
 def topic(replicas: Replicas, **configs: str) -> Partition:
     own = {key.replace("_", "."): value for key, value in configs.items()}
     replicas.publish(partition_image(replicas=(ME,)), configs=own)
-    partition = replicas.manager.partition(TOPIC, 0)
-    assert partition is not None
-    return partition
+    return replicas.partition()
 
 
 def produced(

@@ -12,6 +12,7 @@ from broker.long_work import LongWork
 from broker.quotas.clients import ClientQuotas
 from broker.replica.isr import IsrAnswer, IsrChange
 from broker.replica.manager import ReplicaManager
+from broker.replica.partition import Partition
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId
 from klamm.common.log.files import SystemFiles
@@ -120,6 +121,12 @@ class Replicas:
             use_lease=lambda: self.has_lease,
         )
         self.image = MetadataImage(brokers=Map({epoch: broker(epoch) for epoch in EPOCHS}))
+
+    def partition(self, index: int = 0, topic: str = TOPIC) -> Partition:
+        """A partition of which the broker must have a replica."""
+        found = self.manager.partition(topic, index)
+        assert found is not None
+        return found
 
     def publish(
         self,

@@ -23,7 +23,7 @@ from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.snapshot_batches import SnapshotReader
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1.quorum_pb2_grpc import QuorumServiceServicer, add_QuorumServiceServicer_to_server
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.klamm.common.metadata.histories import history
 from tests.unit.klamm.common.metadata.test_metadata_snapshot import snapshot_of
 
@@ -245,9 +245,7 @@ async def test_a_restored_metadata_log_ends_the_broker_with_an_explanation() -> 
         for controller in it.controllers:
             controller.another = True
         it.log.commit()
-        async with asyncio.timeout(DEADLINE_S):
-            while not it.follower.divergence:
-                await asyncio.sleep(0)
+        await wait_until(lambda: it.follower.divergence)
         assert "to offset 2" in it.follower.divergence
         assert "restart the broker" in it.follower.divergence
         assert it.loader.end.offset == 2, "a part of the response was applied"

@@ -139,9 +139,7 @@ async def test_the_session_continues_at_the_next_active_controller() -> None:
         await world.serve()
         await world.controllers[1].server.stop(grace_ms=0)
         world.quorum.elect(3)
-        async with asyncio.timeout(DEADLINE_S):
-            while not world.controllers[3].heartbeats:
-                await asyncio.sleep(0.001)
+        await wait_until(lambda: world.controllers[3].heartbeats)
         assert world.registrations() == 1
 
 
@@ -151,9 +149,7 @@ async def test_the_session_leaves_a_paused_controller_when_another_is_active() -
         world.controllers[1].hang.clear()
         world.quorum.elect(2)
         world.client.controllers.learn_leader(NodeId(2), world.quorum.epoch)
-        async with asyncio.timeout(DEADLINE_S):
-            while not world.controllers[2].heartbeats:
-                await asyncio.sleep(0.001)
+        await wait_until(lambda: world.controllers[2].heartbeats)
         world.controllers[1].hang.set()
 
 
@@ -172,9 +168,7 @@ async def test_a_broker_keeps_its_stream_after_a_pause_of_its_process(
         for _ in range(3):
             before = len(heartbeats)
             paused_s += 2 * DEADLINE_S
-            async with asyncio.timeout(DEADLINE_S):
-                while len(heartbeats) < before + 3:
-                    await asyncio.sleep(0.001)
+            await wait_until(lambda: len(heartbeats) >= before + 3)  # noqa: B023 - called at once
         opened.assert_not_called()
 
 
@@ -183,9 +177,7 @@ async def test_a_broker_with_an_unknown_epoch_registers_again() -> None:
         await world.serve()
         before = world.session.broker_epoch
         world.quorum.broker_epochs.clear()
-        async with asyncio.timeout(DEADLINE_S):
-            while world.session.broker_epoch == before:
-                await asyncio.sleep(0.001)
+        await wait_until(lambda: world.session.broker_epoch != before)
         assert world.registrations() == 2
         world.session.on_applied(Offset(world.session.broker_epoch + 1))
         await world.session.wait_unfenced()

@@ -1,6 +1,5 @@
 """Faults of requests at one broker: what clients get, what was carried out, and what is counted."""
 
-import asyncio
 from base64 import b64decode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -23,7 +22,7 @@ from klamm.common.protocol.api import ApiKey
 from klamm.local_cluster.processes.fault_service import FaultService, InjectedFault
 from klamm.local_cluster.processes.state import socket_path
 from klamm.v1 import admin_pb2 as pb
-from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
+from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.broker.api.asking import message
 from tests.unit.broker.api.one_broker import OneBroker, RawClient
 from tests.unit.broker.api.worlds import batch as producers_batch
@@ -199,9 +198,7 @@ async def test_a_held_request_is_handled_even_if_its_client_has_gone(world: Faul
     await reached(fault, hits=1)
     await client.close()
     await world.service.release(fault)
-    async with asyncio.timeout(DEADLINE_S):
-        while world.end_offset("t") == 0:
-            await asyncio.sleep(0)
+    await wait_until(lambda: world.end_offset("t") != 0)
 
 
 async def test_faults_follow_each_other(world: FaultyBroker) -> None:

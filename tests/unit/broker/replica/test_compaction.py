@@ -103,9 +103,7 @@ class CompactedPartition:
 
     @property
     def partition(self) -> Partition:
-        found = self.replicas.manager.partition(TOPIC, 0)
-        assert found is not None
-        return found
+        return self.replicas.partition()
 
     def produce(self, rng: Random, batches: int) -> None:
         for _ in range(batches):

@@ -17,15 +17,10 @@ from klamm.common.log.files import SystemFiles
 from klamm.common.log.record_batch import LENGTH_END, MAGIC_AT
 from tests.deadline import wait_until
 from tests.unit.broker.api.worlds import EPOCHS, ME, THREE, TOPIC, TWO, Replicas, partition_image
-from tests.unit.broker.replica.test_manager import OTHER_ID, append, partition, restarted, started
+from tests.unit.broker.replica.test_manager import OTHER_ID, append, restarted, started
 
 DELTA_AT = 23
 """The position of `last_offset_delta` in a batch."""
-
-
-@pytest.fixture
-def replicas(tmp_path: Path) -> Replicas:
-    return Replicas(tmp_path)
 
 
 class TestLosses:
@@ -37,7 +32,7 @@ class TestLosses:
         await replicas.manager.load()
         replicas.publish(partition_image(isr=(ME,)), configs={"min.insync.replicas": "1"})
         append(replicas, *values)
-        assert partition(replicas).high_watermark == len(values)
+        assert replicas.partition().high_watermark == len(values)
         storage = PartitionStorage(SystemFiles(), replicas.directory, replicas.clock)
         storage.write_high_watermarks({TopicPartition(TOPIC, 0): Offset(len(values))})
 
@@ -50,7 +45,7 @@ class TestLosses:
         await self.broker_with(replicas, b"1", b"2")
         again = await self.back(replicas)
         assert again.losses.reported == []
-        assert partition(again).high_watermark == 2
+        assert again.partition().high_watermark == 2
 
     @pytest.mark.parametrize("what", ["orders-0", "."])
     async def test_a_missing_log_is_reported(self, replicas: Replicas, what: str) -> None:
@@ -69,7 +64,7 @@ class TestLosses:
             path.unlink()
         again = await self.back(replicas)
         assert again.losses.reported == []
-        assert partition(again).log.end_offset == 2
+        assert again.partition().log.end_offset == 2
 
     async def test_a_missing_log_without_a_checkpoint_is_not_reported(
         self, replicas: Replicas
@@ -90,7 +85,7 @@ class TestLosses:
             again = await started(replicas)
             again.publish(partition_image(leader=TWO), topic_id=OTHER_ID)
             assert again.losses.reported == []
-            assert (partition(again).log.end_offset, partition(again).high_watermark) == (1, 0)
+            assert (again.partition().log.end_offset, again.partition().high_watermark) == (1, 0)
 
     async def test_a_missing_log_outside_of_the_isr_matters_only_without_a_leader(
         self, replicas: Replicas
@@ -114,7 +109,7 @@ class TestLosses:
         path.write_bytes(data)
         again = await self.back(replicas)
         assert again.losses.reported == [(0, None, False)]
-        assert partition(again).log.end_offset == partition(again).high_watermark < 9
+        assert again.partition().log.end_offset == again.partition().high_watermark < 9
         assert (await self.back(replicas)).losses.reported == [(0, None, False)]
 
     async def test_a_log_without_its_first_segment_is_fetched_again(
@@ -122,12 +117,12 @@ class TestLosses:
     ) -> None:
         """As a leader it would tell the followers to delete these records, too."""
         await self.broker_with(replicas, b"1", b"2")
-        partition(replicas).log.roll()
+        replicas.partition().log.roll()
         append(replicas, b"3")
         min((replicas.directory / "orders-0").glob("*.log")).unlink()
         again = await self.back(replicas)
         assert again.losses.reported == [(0, None, False)]
-        held = partition(again)
+        held = again.partition()
         again.publish(partition_image(isr=(), leader=NO_NODE, leader_epoch=2))
         assert held.log.end_offset == 3, "nothing may be deleted while there is no leader"
         again.publish(partition_image(isr=(TWO,), leader=TWO, leader_epoch=3))
@@ -142,7 +137,7 @@ class TestLosses:
         path.write_bytes(data)
         again = await self.back(replicas)
         assert again.losses.reported == [(0, None, False)]
-        assert partition(again).log.end_offset == partition(again).high_watermark == 1
+        assert again.partition().log.end_offset == again.partition().high_watermark == 1
 
     async def test_an_unfinished_write_is_a_possible_loss(self, tmp_path: Path) -> None:
         """It cannot be told from a damaged length that is followed by one. After a possible loss,
@@ -157,7 +152,7 @@ class TestLosses:
             await after.manager.load()
             after.publish(partition_image(leader=NO_NODE))
             assert after.losses.reported == [(0, None, True)]
-            assert partition(after).log.end_offset == partition(after).high_watermark == 2
+            assert after.partition().log.end_offset == after.partition().high_watermark == 2
 
     @pytest.mark.parametrize("clean", [True, False])
     async def test_unsynced_records_may_be_lost_when_the_machine_restarts(
@@ -190,7 +185,7 @@ class TestDamage:
 
     def read(self, replicas: Replicas, offset: int, by: NodeId = NO_NODE) -> bytes:
         row = FetchRow(fetch_offset=Offset(offset), max_bytes=1, replica_id=by)
-        return bytes(partition(replicas).read(row, at_least_one_batch=True).records)
+        return bytes(replicas.partition().read(row, at_least_one_batch=True).records)
 
     async def test_the_only_replica_in_sync_serves_its_undamaged_records(
         self, replicas: Replicas
@@ -202,7 +197,7 @@ class TestDamage:
         assert raised.value.code is ErrorCode.CORRUPT_MESSAGE
         assert self.read(again, 2)
         assert again.losses.reported == [(0, None, False)]
-        partition(again).on_time_passed(0)
+        again.partition().on_time_passed(0)
         assert again.losses.reported == [(0, None, False)] * 2, (
             "the loss must be reported again, because other replicas may be back"
         )
@@ -223,7 +218,7 @@ class TestDamage:
         path.write_bytes(data)
         again.publish(partition_image(isr=(ME,)))
         assert [self.read(again, number) for number in range(3)] == whole
-        partition(again).on_time_passed(0)
+        again.partition().on_time_passed(0)
         assert set(again.losses.reported) == {(0, None, False)}
 
     async def test_with_other_replicas_a_damaged_leader_resigns_and_fetches_again(
@@ -233,7 +228,7 @@ class TestDamage:
         with pytest.raises(ApiError) as raised:
             self.read(again, 1, by=TWO)
         assert raised.value.code is ErrorCode.NOT_LEADER_OR_FOLLOWER
-        held = partition(again)
+        held = again.partition()
         again.publish(partition_image(isr=(ME, TWO), leader=TWO, leader_epoch=2))
         assert held.log.end_offset == 3, (
             "the log must not be deleted while the replica is in the ISR"
@@ -258,7 +253,7 @@ class TestDamage:
         await other.manager.load()
         image = partition_image(isr=(ME,), replicas=(ME, TWO), leader_epoch=1)
         other.publish(image)
-        follower, leader = partition(other), partition(again)
+        follower, leader = other.partition(), again.partition()
         while follower.log.end_offset < leader.log.end_offset:
             records = self.read(again, follower.log.end_offset, by=TWO)
             position = follower.fetch_position()
@@ -283,7 +278,7 @@ class TestDamage:
         only copy of what is not damaged."""
         again = await self.damaged(replicas, ME)
         again.publish(partition_image(isr=(ME,), leader=NO_NODE, leader_epoch=1))
-        held = partition(again)
+        held = again.partition()
         again.losses.reported.clear()
         held.verify_from(held.verify_from(Offset(0), 1), 1)
         held.on_time_passed(again.clock.monotonic_ms())
@@ -295,7 +290,7 @@ class TestDamage:
 
     async def test_damage_is_found_by_reading_the_whole_log(self, replicas: Replicas) -> None:
         again = await self.damaged(replicas, ME, TWO)
-        held, at = partition(again), Offset(0)
+        held, at = again.partition(), Offset(0)
         while at < held.log.end_offset:
             at = held.verify_from(at, 1)
         assert again.losses.reported == [(0, None, False)]
@@ -304,7 +299,7 @@ class TestDamage:
 async def test_a_leader_whose_disk_has_failed_asks_for_another_one(replicas: Replicas) -> None:
     replicas.publish(partition_image(isr=(ME, TWO)))
     append(replicas, b"1")
-    held = partition(replicas)
+    held = replicas.partition()
     replicas.losses.reported.clear()  # A new replica has nothing.
     held.on_flush_failed(StorageError("gone"))
     held.on_time_passed(0)

@@ -12,7 +12,6 @@ from broker.api import fetch
 from broker.replica.fetcher import Fetcher
 from broker.replica.follower import FetchPosition
 from broker.replica.link import FETCH_VERSION, Link
-from broker.replica.partition import Partition
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId, TopicPartition
@@ -28,7 +27,6 @@ from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.worlds import (
     EPOCHS,
     ME,
-    TOPIC,
     TWO,
     Replicas,
     batch,
@@ -145,13 +143,13 @@ async def test_idle_partitions_are_sent_only_once(tmp_path: Path) -> None:
     )
     epochs = [EPOCHS[TWO]]
     for index in range(50):
-        fetcher.follow(_partition(follower, index))
+        fetcher.follow(follower.partition(index))
     running = asyncio.create_task(fetcher.run())
     for value in (b"a", b"b"):
-        _partition(leader, 7).append_as_leader(batch(value), needs_in_sync=False)
-        async with asyncio.timeout(DEADLINE_S):
-            while _partition(leader, 7).high_watermark != _partition(leader, 7).log.end_offset:
-                await asyncio.sleep(0.001)
+        leader.partition(7).append_as_leader(batch(value), needs_in_sync=False)
+        await wait_until(
+            lambda: leader.partition(7).high_watermark == leader.partition(7).log.end_offset
+        )
     rows = [sum(len(topic.partitions) for topic in request.topics) for request in asked]
     assert rows[0] == 50
     assert sum(rows[1:]) <= 4, "partitions without new records were fetched again and again"
@@ -166,12 +164,6 @@ async def test_idle_partitions_are_sent_only_once(tmp_path: Path) -> None:
     )
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
-
-
-def _partition(world: Replicas, index: int) -> Partition:
-    found = world.manager.partition(TOPIC, index)
-    assert found is not None
-    return found
 
 
 class SlowClock(FakeClock):
@@ -214,9 +206,7 @@ async def test_refused_partitions_are_sent_again() -> None:
     it.on_fetch_answered = lambda answer, records: answer.error
     fetcher.follow(it)
     running = asyncio.create_task(fetcher.run())
-    async with asyncio.timeout(DEADLINE_S):
-        while len(asked) < 2:
-            await asyncio.sleep(0)
+    await wait_until(lambda: len(asked) >= 2)
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
     assert [len(request.topics) for request in asked[:2]] == [1, 1]

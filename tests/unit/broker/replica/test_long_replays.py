@@ -12,7 +12,7 @@ from broker.replica.producer_state_manager import PIECE_BYTES, ProducerStateMana
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset, OffsetAndEpoch
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
-from tests.unit.broker.replica.test_manager import partition, restarted
+from tests.unit.broker.replica.test_manager import restarted
 
 
 def send(held: Partition, producer_id: int, sequence: int) -> None:
@@ -37,10 +37,10 @@ async def test_before_a_truncation(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     before = Replicas(tmp_path)
     before.publish(partition_image(replicas=(ME, TWO)))
     for producer_id in (1, 2, 3, 4):
-        send(partition(before), producer_id, 0)
+        send(before.partition(), producer_id, 0)
     again = await restarted(before)
     again.publish(partition_image(replicas=(ME, TWO), leader=TWO, leader_epoch=2))
-    held, work = partition(again), list[Iterator[None]]()
+    held, work = again.partition(), list[Iterator[None]]()
     held._context.in_pieces = work.append
     position = held.fetch_position()
     assert position is not None

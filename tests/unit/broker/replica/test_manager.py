@@ -13,7 +13,6 @@ from broker.api import fetch
 from broker.replica import maintenance
 from broker.replica.isr import IsrAnswer
 from broker.replica.link import Link
-from broker.replica.partition import Partition
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, Epoch, NodeId, TopicId, TopicPartition
 from klamm.common.metadata.records import ResourceType
@@ -38,20 +37,9 @@ from tests.unit.broker.api.worlds import (
 OTHER_ID = TopicId(UUID(int=0xDEF))
 
 
-@pytest.fixture
-def replicas(tmp_path: Path) -> Replicas:
-    return Replicas(tmp_path)
-
-
-def partition(replicas: Replicas, index: int = 0, topic: str = TOPIC) -> Partition:
-    found = replicas.manager.partition(topic, index)
-    assert found is not None
-    return found
-
-
 def append(replicas: Replicas, *values: bytes, **producer: int) -> None:
     for value in values:
-        partition(replicas).append_as_leader(batch(value, **producer), needs_in_sync=False)
+        replicas.partition().append_as_leader(batch(value, **producer), needs_in_sync=False)
 
 
 def directories(replicas: Replicas) -> list[str]:
@@ -78,9 +66,9 @@ class TestRoles:
             partition_image(2, leader=NO_NODE),
             partition_image(3, replicas=(TWO, THREE), leader=TWO),
         )
-        assert partition(replicas, 0).leader is not None
-        assert partition(replicas, 1).follower is not None
-        assert partition(replicas, 2).fetch_position() is None
+        assert replicas.partition(0).leader is not None
+        assert replicas.partition(1).follower is not None
+        assert replicas.partition(2).fetch_position() is None
         assert replicas.manager.partition(TOPIC, 3) is None
         assert replicas.manager.following == 1
         assert directories(replicas) == ["orders-0", "orders-1", "orders-2"]
@@ -92,13 +80,13 @@ class TestRoles:
         assert len(replicas.manager) == 0
         replicas.broker_epoch = EPOCHS[ME]
         replicas.publish(partition_image())
-        assert partition(replicas).leader is not None
+        assert replicas.partition().leader is not None
 
     def test_a_new_isr_does_not_begin_a_new_epoch(self, replicas: Replicas) -> None:
         replicas.publish(partition_image())
-        before = partition(replicas).leader
+        before = replicas.partition().leader
         replicas.publish(partition_image(isr=(ME, TWO), partition_epoch=2))
-        after = partition(replicas).leader
+        after = replicas.partition().leader
         assert before is not None
         assert after is not None
         assert after.epoch_state.isr == (ME, TWO)
@@ -108,12 +96,12 @@ class TestRoles:
         replicas.publish(partition_image())
         append(replicas, b"of the former life")
         replicas.publish(partition_image(), topic_id=OTHER_ID)
-        assert partition(replicas).topic_id == OTHER_ID
-        assert partition(replicas).log.end_offset == 0
+        assert replicas.partition().topic_id == OTHER_ID
+        assert replicas.partition().log.end_offset == 0
 
     def test_the_log_of_a_deleted_topic_is_removed(self, replicas: Replicas) -> None:
         replicas.publish(partition_image())
-        gone = partition(replicas)
+        gone = replicas.partition()
         replicas.remove()
         assert len(replicas.manager) == 0
         assert directories(replicas) == [f"orders-0.{TOPIC_ID.hex}-delete"]
@@ -158,7 +146,7 @@ class TestRoles:
 
     def test_a_disk_that_fails_takes_the_partition_offline(self, replicas: Replicas) -> None:
         replicas.publish(partition_image())
-        broken = partition(replicas)
+        broken = replicas.partition()
         broken.log._failure.record("write to", OSError(5, "Input/output error"))
         for _ in range(2):
             with pytest.raises(ApiError) as refused:
@@ -177,7 +165,7 @@ class TestRestart:
         again = await restarted(replicas)
         assert again.manager.clean_shutdown_epoch == EPOCHS[ME]
         again.publish(partition_image(replicas=(ME, TWO), isr=(ME, TWO), leader_epoch=2))
-        kept = partition(again)
+        kept = again.partition()
         assert (kept.log.end_offset, kept.high_watermark) == (1, 1)
         retried = batch(b"a", producer_id=3, producer_epoch=0, base_sequence=0)
         assert kept.append_as_leader(retried, needs_in_sync=False).base_offset == 0
@@ -206,9 +194,9 @@ class TestRestart:
         assert again.manager.clean_shutdown_epoch == -1
         again.publish(partition_image(leader_epoch=2))
         retried = batch(b"a", producer_id=3, producer_epoch=0, base_sequence=0)
-        appended = partition(again).append_as_leader(retried, needs_in_sync=False)
+        appended = again.partition().append_as_leader(retried, needs_in_sync=False)
         assert appended.base_offset == 0
-        assert partition(again).high_watermark == 0, (
+        assert again.partition().high_watermark == 0, (
             "the high watermark must come from the followers"
         )
 
@@ -219,7 +207,7 @@ class TestRestart:
         append(replicas, b"a")
         again = await restarted(replicas)
         again.publish(partition_image(), topic_id=TopicId(UUID(int=5)))
-        assert partition(again).log.end_offset == 0
+        assert again.partition().log.end_offset == 0
         assert again.manager.partition("gone", 0) is None
         assert directories(again) == [
             f"gone-0.{OTHER_ID.hex}-delete",
@@ -238,7 +226,7 @@ class TestRestart:
         again = await started(replicas)
         again.publish(partition_image(leader_epoch=2))
         assert directories(again) == ["orders-0", "orders-0.0-stray"]
-        assert partition(again).log.end_offset == 0
+        assert again.partition().log.end_offset == 0
 
 
 class LocalLink:
@@ -316,10 +304,10 @@ class TestReplication:
             one, two = both
             lead(both, ME, 1)
             append(one, b"a", b"b")
-            await wait_until(lambda: partition(one).high_watermark == 2)
-            assert partition(two).log.end_offset == 2
+            await wait_until(lambda: one.partition().high_watermark == 2)
+            assert two.partition().log.end_offset == 2
             append(one, b"c")
-            await wait_until(lambda: partition(two).high_watermark >= 2)
+            await wait_until(lambda: two.partition().high_watermark >= 2)
 
     async def test_a_new_partition_is_fetched_at_once(self, tmp_path: Path) -> None:
         long_ms = str(10 * DEADLINE_MS)
@@ -329,8 +317,8 @@ class TestReplication:
             lead(both, ME, 1, 0)
             await wait_until(lambda: one.manager.purgatory.fetches == 1)
             lead(both, ME, 1, 0, 1)
-            partition(one, 1).append_as_leader(batch(b"x"), needs_in_sync=True)
-            await wait_until(lambda: partition(one, 1).high_watermark == 1)
+            one.partition(1).append_as_leader(batch(b"x"), needs_in_sync=True)
+            await wait_until(lambda: one.partition(1).high_watermark == 1)
 
     async def test_a_leader_that_does_not_know_its_role_yet_is_asked_again_soon(
         self, tmp_path: Path
@@ -342,7 +330,7 @@ class TestReplication:
             one.publish(partition_image(leader=ME, replicas=(ME, TWO)))
             append(one, b"a")
             two.clock.now_ms += 5
-            await wait_until(lambda: partition(one).high_watermark == 1)
+            await wait_until(lambda: one.partition().high_watermark == 1)
 
     async def test_a_former_leader_truncates_records_that_no_other_replica_has(
         self, tmp_path: Path
@@ -351,7 +339,7 @@ class TestReplication:
             one, two = both
             lead(both, ME, 1)
             append(one, b"a")
-            await wait_until(lambda: partition(one).high_watermark == 1)
+            await wait_until(lambda: one.partition().high_watermark == 1)
             # TWO leads, but ONE does not know it yet.
             image = partition_image(
                 leader=TWO, leader_epoch=2, partition_epoch=2, replicas=(ME, TWO)
@@ -360,10 +348,10 @@ class TestReplication:
             append(one, b"lost", producer_id=9, producer_epoch=0, base_sequence=0)
             append(two, b"kept")
             one.publish(image)
-            await wait_until(lambda: partition(two).high_watermark == 2)
-            assert partition(one).log.epochs == partition(two).log.epochs
-            assert partition(one).log.epochs.last_epoch == 2
-            assert 9 not in partition(one).producers.table, (
+            await wait_until(lambda: two.partition().high_watermark == 2)
+            assert one.partition().log.epochs == two.partition().log.epochs
+            assert one.partition().log.epochs.last_epoch == 2
+            assert 9 not in one.partition().producers.table, (
                 "the producer's state must be removed with its records"
             )
 
@@ -376,13 +364,13 @@ class TestReplication:
             append(one, b"a")
             await wait_until(lambda: one.manager.purgatory.fetches == 0)
             one.clock.now_ms += 60_000
-            partition(one).on_time_passed(one.clock.now_ms)
+            one.partition().on_time_passed(one.clock.now_ms)
             ((change, answered),) = one.proposals.asked
             assert change.isr == (ME,)
             answered(
                 IsrAnswer(error=ErrorCode.NONE, leader_epoch=Epoch(1), partition_epoch=2, isr=(ME,))
             )
-            assert partition(one).high_watermark == 1
+            assert one.partition().high_watermark == 1
             two.publish(
                 partition_image(leader=ME, leader_epoch=3, partition_epoch=3, replicas=(ME, TWO))
             )
@@ -450,8 +438,7 @@ def test_changed_configs_apply_to_partitions_at_once(replicas: Replicas) -> None
         2_000_000
     ] * 2 + [3_000_000]
     replicas.publish(partition_image(), topic="c", topic_id=TopicId(UUID(int=9)))
-    made_again = replicas.manager.partition("c", 0)
-    assert made_again is not None
+    made_again = replicas.partition(0, "c")
     assert made_again.config == partitions.pop().config
     partitions.append(made_again)
     configure("a", "b", "c")
@@ -463,7 +450,7 @@ def test_changed_configs_apply_to_partitions_at_once(replicas: Replicas) -> None
 
 async def test_producers_expire_after_the_time_that_is_set_now(replicas: Replicas) -> None:
     replicas.publish(partition_image(isr=(ME,)))
-    held = partition(replicas)
+    held = replicas.partition()
     held.append_as_leader(batch(b"a", producer_id=5, producer_epoch=0, base_sequence=0), False)
     ticking = asyncio.create_task(maintenance.tick([held], replicas.config, held._context))
     replicas.config.dynamic.update({"producer.id.expiration.ms": "1"})

@@ -163,8 +163,7 @@ def test_deleting_a_topic_needs_no_sync(tmp_path: Path) -> None:
     files = CountedFiles()
     replicas = Replicas(tmp_path, files=files)
     replicas.publish(*map(partition_image, range(MANY)))
-    found = replicas.manager.partition("orders", 0)
-    assert found is not None
+    found = replicas.partition()
     found.append_as_leader(batch(b"gone"), needs_in_sync=False)
     files.counts.clear()
     replicas.remove()

@@ -20,7 +20,7 @@ from klamm.common.ids import Offset, TopicId
 from klamm.common.log.index import NO_TIMESTAMP
 from tests.deadline import wait_until
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
-from tests.unit.broker.replica.test_manager import OTHER_ID, partition, restarted
+from tests.unit.broker.replica.test_manager import OTHER_ID, restarted
 
 HOUR_MS = 3_600_000
 
@@ -69,17 +69,12 @@ def test_which_segments_are_deleted(
     assert found == start
 
 
-@pytest.fixture
-def replicas(tmp_path: Path) -> Replicas:
-    return Replicas(tmp_path)
-
-
 def filled(replicas: Replicas, *ages_ms: int, **configs: str) -> Partition:
     """A partition that only this broker has, with one record in each segment."""
     own = {key.replace("_", "."): value for key, value in configs.items()}
     own |= {"min.insync.replicas": "1", "internal.segment.bytes": "100"}
     replicas.publish(partition_image(isr=(ME,)), configs=own)
-    held = partition(replicas)
+    held = replicas.partition()
     for age_ms in ages_ms:
         record = batch(b"v", timestamp_ms=replicas.clock.wall_ms() - age_ms)
         held.append_as_leader(record, needs_in_sync=False)
@@ -108,7 +103,7 @@ async def test_the_log_start_after_retention_is_kept_over_a_restart(replicas: Re
     assert (held.log_start_offset, held.log.end_offset, files(replicas)) == (3, 3, [3])
     again = await restarted(replicas)
     again.publish(partition_image(isr=(ME,)))
-    assert partition(again).log_start_offset == partition(again).log.end_offset == 3
+    assert again.partition().log_start_offset == again.partition().log.end_offset == 3
 
 
 async def test_expired_segments_that_cannot_be_deleted_take_only_the_partition_offline(
@@ -156,7 +151,7 @@ async def test_damaged_segments_have_the_age_of_their_file(tmp_path: Path, at: i
     written_s = again.clock.wall_ms() / 1_000 - 9
     os.utime(path, (written_s, written_s))
     again.publish(partition_image(isr=(ME,)), configs={"retention.ms": "5000"})
-    held = partition(again)
+    held = again.partition()
     expire(held)
     assert (held.log_start_offset, held.log.end_offset) == (2, 3)
 
@@ -170,7 +165,7 @@ def test_retention_does_not_apply_to_compacted_topics(replicas: Replicas) -> Non
 async def test_records_deleted_from_a_part_of_a_segment_stay_deleted(replicas: Replicas) -> None:
     await replicas.manager.load()
     replicas.publish(partition_image(isr=(ME,)), configs={"min.insync.replicas": "1"})
-    held = partition(replicas)
+    held = replicas.partition()
     for _ in range(5):
         held.append_as_leader(batch(b"v"), needs_in_sync=False)
     held.retention.raise_to(Offset(3))
@@ -178,7 +173,7 @@ async def test_records_deleted_from_a_part_of_a_segment_stay_deleted(replicas: R
     assert (held.log_start_offset, files(replicas)) == (3, [0])
     again = await restarted(replicas)
     again.publish(partition_image(isr=(ME,)))
-    assert partition(again).log_start_offset == 3
+    assert again.partition().log_start_offset == 3
 
 
 @pytest.mark.parametrize("is_down", [True, False])
@@ -190,14 +185,14 @@ async def test_the_log_of_a_new_topic_begins_at_0(replicas: Replicas, is_down: b
     if not is_down:
         again.publish(partition_image(), topic="other", topic_id=OTHER_ID)
     again.publish(partition_image(isr=(ME,)), topic_id=TopicId(UUID(int=5)))
-    partition(again).append_as_leader(batch(b"v"), needs_in_sync=False)
-    assert partition(again).log_start_offset == 0
+    again.partition().append_as_leader(batch(b"v"), needs_in_sync=False)
+    assert again.partition().log_start_offset == 0
 
 
 def test_a_follower_has_the_log_start_offset_of_its_leader(replicas: Replicas) -> None:
     """If this is within a batch, the follower gets the whole batch."""
     replicas.publish(partition_image(leader=TWO))
-    held = partition(replicas)
+    held = replicas.partition()
 
     def answer(start: int, **more: Any) -> FetchAnswer:
         position = held.fetch_position()
@@ -216,7 +211,7 @@ def test_a_follower_has_the_log_start_offset_of_its_leader(replicas: Replicas) -
 
 def test_segment_ms_limits_the_time_between_a_segments_records(replicas: Replicas) -> None:
     replicas.publish(partition_image(isr=(ME,)), configs={"segment.ms": "1000"})
-    held = partition(replicas)
+    held = replicas.partition()
     for age_ms in (5_000, 4_500, 3_900, 10):
         record = batch(b"v", timestamp_ms=replicas.clock.wall_ms() - age_ms)
         held.append_as_leader(record, needs_in_sync=False)

@@ -25,7 +25,7 @@ from klamm.common.log.record_batch import assign_offsets
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image
-from tests.unit.broker.replica.test_manager import append, partition, restarted, started
+from tests.unit.broker.replica.test_manager import append, restarted, started
 
 SHORT = pytest.mark.parametrize("code", [errno.ENOSPC, errno.EMFILE])
 
@@ -45,12 +45,6 @@ def replicas_on(tmp_path: Path, files: SimFiles) -> Replicas:
     return Replicas(tmp_path, files=files, replica_lag_time_max_ms="100")
 
 
-def the_one(replicas: Replicas) -> Partition:
-    found = replicas.manager.partition(TOPIC, 0)
-    assert found is not None
-    return found
-
-
 def refused(partition: Partition) -> None:
     with pytest.raises(ApiError) as caught:
         partition.append_as_leader(batch(b"too much"), needs_in_sync=False)
@@ -63,7 +57,7 @@ def test_a_leader_refuses_records_until_there_is_space(
     replicas: Replicas, files: SimFiles, code: int
 ) -> None:
     replicas.publish(partition_image(replicas=(ME,)))
-    leads = the_one(replicas)
+    leads = replicas.partition()
     leads.append_as_leader(batch(b"first"), needs_in_sync=False)
     files.fail("append", code, once=False)
     refused(leads)
@@ -81,7 +75,7 @@ async def test_a_broker_with_a_full_disk_syncs_its_logs_when_it_stops(
 ) -> None:
     """Once, it ended with an error before that."""
     replicas.publish(partition_image(replicas=(ME,)))
-    the_one(replicas).append_as_leader(batch(b"first"), needs_in_sync=False)
+    replicas.partition().append_as_leader(batch(b"first"), needs_in_sync=False)
     running = asyncio.create_task(replicas.manager.run())
     await wait_until(lambda: files.exists(replicas.directory / HIGH_WATERMARKS))
     running.cancel()
@@ -103,7 +97,7 @@ def test_a_follower_continues_when_there_is_space(
     replicas: Replicas, files: SimFiles, code: int
 ) -> None:
     replicas.publish(partition_image(leader=TWO))
-    follows = the_one(replicas)
+    follows = replicas.partition()
     position = follows.fetch_position()
     assert position is not None
     records = batch(b"first")
@@ -138,8 +132,7 @@ def test_a_new_partition_is_created_when_there_is_space(
     replicas.manager._pending.look_for_room()
     replicas.manager.create_some()
     for index in range(2):
-        found = replicas.manager.partition(TOPIC, index)
-        assert found is not None
+        found = replicas.partition(index)
         assert found.append_as_leader(batch(b"first"), needs_in_sync=False).base_offset == 0
     assert not replicas.manager._pending._waiting
     assert {path.parent.name for path in files.snapshot()} == {"orders-0", "orders-1"}
@@ -150,7 +143,7 @@ def test_records_that_cannot_be_flushed_are_not_acknowledged(
 ) -> None:
     """With `flush.messages`. The next successful flush makes both records durable."""
     replicas.publish(partition_image(replicas=(ME,)), configs={"flush.messages": "1"})
-    leads = the_one(replicas)
+    leads = replicas.partition()
     files.fail("sync_directory", errno.EMFILE, once=False)
     refused(leads)
     files.heal()
@@ -163,7 +156,7 @@ async def test_a_failed_flush_in_the_background_is_repeated(
 ) -> None:
     """With `flush.ms`."""
     replicas.publish(partition_image(replicas=(ME,)), configs={"flush.ms": "10"})
-    leads = the_one(replicas)
+    leads = replicas.partition()
     leads.append_as_leader(batch(b"first"), needs_in_sync=False)
     now_ms = replicas.clock.monotonic_ms() + 10
     assert leads.begins_flush(now_ms)
@@ -185,7 +178,7 @@ async def test_files_that_cannot_be_opened_yet_do_not_take_a_partition_offline(
     append(before, b"1", b"2")
     again = await restarted(before)
     again.publish(partition_image(replicas=(ME,)))
-    held = partition(again)
+    held = again.partition()
 
     def refused(*_: object) -> int:
         raise OSError(errno.EMFILE, "Too many open files")
@@ -268,7 +261,7 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     running.cancel()
     await asyncio.wait([running])
     append(again, b"3")
-    assert (the_one(again).log.end_offset, the_one(again).high_watermark) == (3, 2)
+    assert (again.partition().log.end_offset, again.partition().high_watermark) == (3, 2)
     assert not again.manager._storage.waiting
     assert {perhaps for _, _, perhaps in again.losses.reported} == {True}
 
@@ -282,7 +275,7 @@ async def test_segments_that_expired_without_a_checkpoint_are_not_taken_for_lost
     """Retention deletes segments even if it cannot write down the new log start offset."""
     image = partition_image(replicas=(ME,))
     replicas.publish(image)
-    held = the_one(replicas)
+    held = replicas.partition()
     for value in (b"1", b"2"):
         append(replicas, value)
         held.log.roll()
@@ -298,7 +291,7 @@ async def test_segments_that_expired_without_a_checkpoint_are_not_taken_for_lost
         again = replicas_on(replicas.directory, files)
         await again.manager.load()
         again.publish(image)
-        log = the_one(again).log
+        log = again.partition().log
         assert (log.log_start_offset, log.damaged_from) == (deleted, None)
         append(again, b"3")
         files.kill()

@@ -24,7 +24,7 @@ from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.broker.api.worlds import ME, THREE, TOPIC, TOPIC_ID, TWO, Replicas, context
 from tests.unit.broker.api.worlds import partition_image as image
 from tests.unit.broker.replica.test_leader import epoch_state
-from tests.unit.broker.replica.test_manager import append, lead, partition, two_brokers
+from tests.unit.broker.replica.test_manager import append, lead, two_brokers
 
 FOUR = NodeId(4)
 LONG_MS = str(10 * DEADLINE_MS)
@@ -97,7 +97,7 @@ async def test_the_leader_names_the_replica_in_the_rack(
         one, _ = both
         lead(both, ME, 1)
         append(one, b"a")
-        await wait_until(lambda: partition(one).high_watermark == 1)
+        await wait_until(lambda: one.partition().high_watermark == 1)
         answered = row(ask(one, rack=TWO))
         assert answered.preferred_read_replica == preferred
         assert bool(answered.records) == (preferred == NO_NODE)
@@ -115,7 +115,7 @@ async def test_a_consumer_waits_at_a_follower_for_the_high_watermark(tmp_path: P
         one, two = both
         lead(both, ME, 1)
         append(one, b"a")
-        await wait_until(lambda: partition(one).high_watermark == 1)
+        await wait_until(lambda: one.partition().high_watermark == 1)
         assert row(ask(one, rack=TWO)).preferred_read_replica == TWO
         for offset in range(3):
             waiting = ask(two, offset, wait_ms=DEADLINE_MS)

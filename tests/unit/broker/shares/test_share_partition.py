@@ -13,7 +13,7 @@ from broker.shares.share_partition import Readable, Services, SharePartition, St
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
 from tests.deadline import DEADLINE_MS, wait_until
-from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image
+from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
 
 GROUP = "workers"
 
@@ -57,8 +57,7 @@ class PartitionLeader:
     async def begin(self) -> SharePartition:
         await self.replicas.manager.load()
         self.replicas.publish(partition_image(isr=(ME,)))
-        found = self.replicas.manager.partition(TOPIC, 0)
-        assert found is not None
+        found = self.replicas.partition()
         for number in range(10):
             found.append_as_leader(batch(b"%d" % number), needs_in_sync=False)
         return await self.loaded(found)

@@ -22,7 +22,7 @@ from klamm.common.log.record_batch import build_batch, iter_batches, read_record
 from klamm.common.log.records import NewRecord
 from klamm.common.log.snapshot import format_name
 from klamm.common.metadata.records import Endpoint
-from tests.deadline import DEADLINE_MS, DEADLINE_S
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 
 CLUSTER = "quorum-test"
 PATIENT_MS = 60_000
@@ -212,9 +212,7 @@ class Member:
     async def trim(self, to: OffsetAndEpoch) -> None:
         """Delete the log before this offset, also on the disk."""
         assert self.node.trim(to)
-        async with asyncio.timeout(DEADLINE_S):
-            while self.node.log_start_offset < to.offset or self._older(to):
-                await asyncio.sleep(0)
+        await wait_until(lambda: not (self.node.log_start_offset < to.offset or self._older(to)))
 
     def _older(self, than: OffsetAndEpoch) -> bool:
         """Whether an older snapshot or a complete older segment is left."""

@@ -21,7 +21,7 @@ from klamm.common.errors import (
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
 from klamm.common.log.files import SystemFiles
 from klamm.common.log.records import NewRecord
-from tests.deadline import DEADLINE_MS, DEADLINE_S
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.controller.quorum.nodes import SILENCE_MS, Member, VoterChanges, members
 
 pytestmark = pytest.mark.slow  # Each test waits for elections between real nodes.
@@ -69,9 +69,8 @@ async def test_a_proposal_is_appended_at_its_base_offset_or_refused(tmp_path: Pa
         with pytest.raises(NotControllerError):
             await active.node.propose(Epoch(epoch - 1), end, [NewRecord(value=b"x")])
         standby = next(member for member in group.all if member is not active)
-        async with asyncio.timeout(DEADLINE_S):
-            while standby.node.leader != active.node_id:
-                await asyncio.sleep(0.001)  # It may have no leader for a moment.
+        # It may have no leader for a moment.
+        await wait_until(lambda: standby.node.leader == active.node_id)
         with pytest.raises(NotControllerError) as refused:
             await standby.node.propose(epoch, end, [NewRecord(value=b"x")])
         assert refused.value.leader == active.node_id

@@ -18,7 +18,7 @@ from klamm.common.rpc.channel import open_channel
 from klamm.common.rpc.status import CompactedError
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.controller.quorum.nodes import CLUSTER, Member, VoterChanges, members
 
 pytestmark = pytest.mark.slow  # Each test waits for elections between real nodes.
@@ -122,9 +122,8 @@ async def test_the_log_can_be_trimmed_as_soon_as_a_download_has_ended(tmp_path: 
         await filled(group, active)
         await everywhere(group, active.machine.end)
         newer = await active.snapshot()
-        async with asyncio.timeout(DEADLINE_S):
-            while not active.node.trim(newer):
-                await asyncio.sleep(0.001)  # The follower's next fetch is still on its way.
+        # The follower's next fetch is still on its way.
+        await wait_until(lambda: active.node.trim(newer))
 
 
 async def test_all_voters_restart_from_their_snapshots(tmp_path: Path) -> None:
@@ -274,9 +273,7 @@ async def test_a_damaged_first_snapshot_is_fetched_from_another_voter(tmp_path: 
         await group.write(active, b"meanwhile")
         await everywhere(group, active.machine.end)
         assert victim.machine.values == active.machine.values
-        async with asyncio.timeout(DEADLINE_S):
-            while victim.node.recovering:
-                await asyncio.sleep(0)
+        await wait_until(lambda: not victim.node.recovering)
         # The follower votes like any other: without it there is no majority.
         await other.kill()
         await filled(group, await group.active(), 1)

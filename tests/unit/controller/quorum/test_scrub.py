@@ -9,7 +9,7 @@ from controller.quorum.disk.scrub import SnapshotScrub
 from klamm.common.ids import OffsetAndEpoch
 from klamm.common.log import snapshot
 from klamm.common.log.snapshot import SnapshotFiles, format_name
-from tests.deadline import DEADLINE_S
+from tests.deadline import wait_until
 from tests.unit.controller.quorum.test_installs import DIRECTORY, at, data_of, disk, put
 
 
@@ -31,9 +31,7 @@ class Scrub:
         goal = self.taken + count
         for _ in range(count):
             self._turns.release()
-        async with asyncio.timeout(DEADLINE_S):
-            while self.taken < goal:
-                await asyncio.sleep(0)
+        await wait_until(lambda: self.taken >= goal)
 
 
 LARGE = at(400)

@@ -15,7 +15,7 @@ from klamm.cli.app import run
 from klamm.common.ids import NodeId
 from klamm.common.metadata.image import PartitionImage
 from klamm.common.metadata.records import PartitionChange, PartitionChangeRecord
-from tests.deadline import DEADLINE_S
+from tests.deadline import wait_until
 from tests.unit.broker.api.one_broker import ME, OneBroker
 from tests.unit.broker.api.test_reassignments_admin import create, nodes
 
@@ -65,9 +65,7 @@ def target(partition: PartitionImage) -> tuple[NodeId, ...]:
 async def finish(broker: OneBroker, topic: str, replicas: tuple[NodeId, ...] = ()) -> None:
     """End the reassignment of all partitions as soon as they have one: with its replicas, or with
     others."""
-    async with asyncio.timeout(DEADLINE_S):
-        while not all(partition.moves for partition in partitions(broker, topic)):
-            await asyncio.sleep(0)
+    await wait_until(lambda: all(partition.moves for partition in partitions(broker, topic)))
     found = broker.metadata.image.topics.named(topic)
     assert found is not None
     changes = []

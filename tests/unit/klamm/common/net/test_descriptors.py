@@ -13,7 +13,7 @@ import pytest
 
 from klamm.common import node
 from klamm.common.net import descriptors
-from tests.deadline import DEADLINE_S
+from tests.deadline import wait_until
 
 
 def transport(number: int) -> asyncio.BaseTransport:
@@ -102,8 +102,6 @@ async def test_a_lack_of_descriptors_is_found_once_a_second(
         server = await descriptors.accept(asyncio.Protocol, sock, 10)
         monkeypatch.setattr(socket.socket, "accept", accept)
         client.connect(sock.getsockname())
-        async with asyncio.timeout(DEADLINE_S):
-            while not errors:
-                await asyncio.sleep(0)
+        await wait_until(lambda: errors)
         server.close()
     assert tried == len(errors) == 1

@@ -14,7 +14,7 @@ from klamm.common.security import tls
 from klamm.common.telemetry import http
 from klamm.common.telemetry.http import HealthServer, Pages
 from klamm.local_cluster.processes.certificate_authority import Authority
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, wait_until
 
 
 class Node:
@@ -142,9 +142,7 @@ def test_a_request_when_the_node_ends_leaves_no_traceback(
         port = await server.start("127.0.0.1", 0)
         _, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET /readyz")
-        async with asyncio.timeout(DEADLINE_S):
-            while server._open == 0:
-                await asyncio.sleep(0)
+        await wait_until(lambda: server._open != 0)
 
     asyncio.run(main())
     assert [record for record in caplog.records if record.levelname == "ERROR"] == []
