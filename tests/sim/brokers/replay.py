@@ -7,22 +7,21 @@ Without a profile the search takes all in turn.
 """
 
 import argparse
-import itertools
 import logging
 import random
 import shlex
 import sys
-import time
+from functools import partial
 
 from klamm.common.errors import KlammError
 from tests.sim.brokers import copies, fault_profiles, groups, outages, records, shares
 from tests.sim.brokers.world import BrokersWorld, FaultProfile, Scenario
 from tests.sim.loop import SimulatedLoop
+from tests.sim.searching import search
 
 ROUNDS = 25
 """Number of faults in a run, each up to 1.5 simulated seconds after the one before."""
 
-PROGRESS_S = 10.0
 
 PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "": (copies.Copies, fault_profiles.ApplicationFaults),
@@ -76,28 +75,10 @@ def describe(scenario: Scenario) -> str:
     return f"{loop.steps} steps, {loop.time():.1f} s, {scenario.describe()}, history {trace}"
 
 
-def search(seconds: float, profile: str | None) -> int:
-    """Run one seed after the other, until the time is over or one fails. Without a profile, use all
-    in turn."""
-    profiles = sorted(PROFILES) if profile is None else [profile]
-    first = random.randrange(1 << 40)
-    began = told = time.monotonic()
-    for seed in itertools.count(first):
-        now = time.monotonic()
-        if now - told > PROGRESS_S or now - began > seconds:
-            told = now
-            print(
-                f"{now - began:6.0f} s  {seed - first} seeds from {first}, nothing found",
-                flush=True,
-            )
-        if now - began > seconds:
-            return 0
-        try:
-            run_seed(seed, profiles[seed % len(profiles)])
-        except AssertionError as error:
-            print(error)
-            return 1
-    return 0
+def _counts(profile: str | None, seed: int) -> dict[str, int]:
+    """Without a profile, seeds take all in turn."""
+    run_seed(seed, sorted(PROFILES)[seed % len(PROFILES)] if profile is None else profile)
+    return {}
 
 
 def main() -> int:
@@ -108,7 +89,7 @@ def main() -> int:
     arguments = parser.parse_args()
     logging.disable()
     if arguments.seed is None:
-        return search(arguments.seconds, arguments.profile)
+        return search(partial(_counts, arguments.profile), None, arguments.seconds)
     try:
         print(describe(run_seed(arguments.seed, arguments.profile or "")))
     except AssertionError as error:

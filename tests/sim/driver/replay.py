@@ -6,27 +6,23 @@ python -m tests.sim.driver.replay --seconds 600    run seeds from a random one o
 """
 
 import argparse
-import itertools
 import logging
-import random
 import sys
-import time
+from functools import partial
 
 from tests.sim.driver.failovers import FAILOVERS
 from tests.sim.driver.fault_schedule import KINDS, PROFILES
 from tests.sim.driver.scenario import TROUBLE_S, Run, run_seed, shrink
 from tests.sim.driver.states import STATES
 from tests.sim.driver.world import DriverWorld
-
-PROGRESS_S = 10.0
-"""Interval at which `search` prints its progress."""
+from tests.sim.searching import search
 
 
 def main() -> int:
     arguments = _parser().parse_args()
     logging.disable()
     if arguments.seed is None:
-        return search(arguments.first, arguments.seconds, arguments.profile)
+        return search(partial(_counts, arguments.profile), arguments.first, arguments.seconds)
     run = Run(
         arguments.seed,
         arguments.size,
@@ -62,30 +58,9 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def search(first: int | None, seconds: float, profile: str = "") -> int:
-    """Run seed after seed until one fails or the time is over. Returns the exit code."""
-    first = random.randrange(1 << 40) if first is None else first
-    began = told = time.monotonic()
-    acknowledged = reads = 0
-    for seed in itertools.count(first):
-        now = time.monotonic()
-        if now - told > PROGRESS_S or now - began > seconds:
-            told = now
-            print(
-                f"{now - began:6.0f} s  {seed - first} seeds from {first}, {acknowledged} records "
-                f"acknowledged, {reads} reads, nothing found",
-                flush=True,
-            )
-        if now - began > seconds:
-            return 0
-        try:
-            history = run_seed(seed, profile).history
-        except AssertionError as error:
-            print(error)
-            return 1
-        acknowledged += len(history.acknowledged)
-        reads += history.reads
-    return 0
+def _counts(profile: str, seed: int) -> dict[str, int]:
+    history = run_seed(seed, profile).history
+    return {"records acknowledged": len(history.acknowledged), "reads": history.reads}
 
 
 def describe(world: DriverWorld) -> str:

@@ -8,19 +8,15 @@ python -m tests.sim.quorum.replay --failovers      measure how many failovers ar
 
 import argparse
 import ast
-import itertools
-import random
 import sys
-import time
 from dataclasses import replace
+from functools import partial
 
 from tests.sim.quorum import failover
 from tests.sim.quorum.faults import PROFILES, Faults, of_seed
 from tests.sim.quorum.shrink import Run, shrink
 from tests.sim.quorum.world import TROUBLE_MS, QuorumWorld
-
-PROGRESS_S = 10.0
-"""Interval at which `search` prints its progress."""
+from tests.sim.searching import search
 
 
 def main() -> int:
@@ -29,7 +25,9 @@ def main() -> int:
         print(failover.measure(arguments.seconds or 20.0))
         return 0
     if arguments.seed is None:
-        return search(arguments.first, arguments.seconds or 600.0, arguments.profile)
+        return search(
+            partial(_counts, arguments.profile), arguments.first, arguments.seconds or 600.0
+        )
     run = Run(arguments.seed, _faults(arguments), arguments.profile, arguments.ms)
     world = run.world(traced=True)
     try:
@@ -64,31 +62,11 @@ def _faults(arguments: argparse.Namespace) -> Faults:
     return replace(faults, **{name: ast.literal_eval(value) for name, _, value in pairs})
 
 
-def search(first: int | None, seconds: float, profile: str | None) -> int:
-    """Run seed after seed until one fails or the time is over. Returns the exit code."""
-    first = random.randrange(1 << 40) if first is None else first
-    began = told = time.monotonic()
-    elections = operations = 0
-    for seed in itertools.count(first):
-        now = time.monotonic()
-        if now - told > PROGRESS_S or now - began > seconds:
-            told = now
-            print(
-                f"{now - began:6.0f} s  {seed - first} seeds from {first}, {elections} elections, "
-                f"{operations} operations judged, nothing found",
-                flush=True,
-            )
-        if now - began > seconds:
-            return 0
-        world = QuorumWorld(seed, profile=profile)
-        try:
-            world.run()
-        except AssertionError as error:
-            print(error)
-            return 1
-        elections += world.invariants.elections
-        operations += len(world.clients.operations)
-    return 0
+def _counts(profile: str | None, seed: int) -> dict[str, int]:
+    world = QuorumWorld(seed, profile=profile)
+    world.run()
+    judged = len(world.clients.operations)
+    return {"elections": world.invariants.elections, "operations judged": judged}
 
 
 def describe(world: QuorumWorld) -> str:
