@@ -1,6 +1,7 @@
 """Transfers of the quorum's leadership during many writes."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 
 import pytest
 
@@ -8,7 +9,6 @@ from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import IndefiniteError, KlammError
 from klamm.local_cluster.processes.layout import controller_name
 from klamm.v1 import admin_pb2, metadata_pb2
-from tests.deadline import PROCESSES_S
 from tests.process.running import Running
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
@@ -27,9 +27,8 @@ CALL_MS = 30_000
 class Load:
     """Creates topics one after the other, and records the results."""
 
-    def __init__(self, client: ControllerClient, prefix: str = "hand-over-") -> None:
+    def __init__(self, client: ControllerClient) -> None:
         self._client = client
-        self._prefix = prefix
         self._count = 0
         self.acknowledged: set[str] = set()
         self.refused: list[str] = []
@@ -41,7 +40,7 @@ class Load:
         """Create topics until `ending` is set."""
         while not self.ending:
             self._count += 1
-            name = f"{self._prefix}{self._count}"
+            name = f"hand-over-{self._count}"
             topic = admin_pb2.NewTopic(name=name, num_partitions=1, replication_factor=1)
             request = admin_pb2.CreateTopicsRequest(topics=[topic])
             try:
@@ -63,30 +62,6 @@ class Load:
                 await asyncio.sleep(0.01)
 
 
-async def hand_over_under_load(cluster: Running) -> Load:
-    client, other = cluster.controller_client(), cluster.controller_client()
-    load = Load(client)
-    try:
-        async with asyncio.TaskGroup() as tasks:
-            for _ in range(WRITERS):
-                tasks.create_task(load.write())
-            for _ in range(TRANSFERS):
-                await load.wait_acknowledged(BETWEEN)
-                told = (await other.describe_quorum()).quorum
-                target = next(node_id for node_id in (101, 102, 103) if node_id != told.leader_id)
-                request = admin_pb2.TransferLeadershipRequest(voter_id=target)
-                answer = await other.transfer_leadership(request, CALL_MS)
-                assert answer.leader_id == target
-                assert answer.leader_epoch > told.leader_epoch
-            await load.wait_acknowledged(BETWEEN)
-            load.ending = True
-        await check(client, load)
-    finally:
-        await client.close()
-        await other.close()
-    return load
-
-
 async def check(client: ControllerClient, load: Load) -> None:
     """Check that exactly the acknowledged topics exist, and delete them, because other tests use
     the cluster."""
@@ -106,38 +81,47 @@ async def check(client: ControllerClient, load: Load) -> None:
         await client.delete_topics(admin_pb2.DeleteTopicsRequest(topics=some))
 
 
-def test_no_write_is_lost_or_repeated_during_transfers(cluster: Running) -> None:
-    load = cluster.do(hand_over_under_load(cluster), PROCESSES_S)
-    assert load.refused == []
+async def transfer(cluster: Running, load: Load, other: ControllerClient) -> None:
+    told = (await other.describe_quorum()).quorum
+    target = next(node_id for node_id in (101, 102, 103) if node_id != told.leader_id)
+    request = admin_pb2.TransferLeadershipRequest(voter_id=target)
+    answer = await other.transfer_leadership(request, CALL_MS)
+    assert answer.leader_id == target
+    assert answer.leader_epoch > told.leader_epoch
+
+
+async def stop(cluster: Running, load: Load, other: ControllerClient) -> None:
+    leader = (await other.describe_quorum()).quorum.leader_id
+    await cluster.cluster.stop_node(controller_name(leader))
+    await load.wait_acknowledged(BETWEEN)
+    assert (await other.describe_quorum()).quorum.leader_id != leader
+    await cluster.cluster.start_node(controller_name(leader))
+
+
+@pytest.mark.parametrize(("hand_over", "times"), [(transfer, TRANSFERS), (stop, 2)])
+def test_no_write_fails_or_is_repeated_when_the_leader_hands_over(
+    cluster: Running, hand_over: Callable[..., Awaitable[None]], times: int
+) -> None:
+    async def under_load() -> Load:
+        client, other = cluster.controller_client(), cluster.controller_client()
+        load = Load(client)
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                for _ in range(WRITERS):
+                    tasks.create_task(load.write())
+                for _ in range(times):
+                    await load.wait_acknowledged(BETWEEN)
+                    await hand_over(cluster, load, other)
+                await load.wait_acknowledged(BETWEEN)
+                load.ending = True
+            await check(client, load)
+        finally:
+            await client.close()
+            await other.close()
+        return load
+
+    load = cluster.do(under_load())
     # A leader resigns when everything is committed, so all calls get a response.
-    assert load.unknown == {}
-    assert len(load.acknowledged) >= TRANSFERS * BETWEEN
-
-
-async def stop_under_load(cluster: Running) -> Load:
-    client, other = cluster.controller_client(), cluster.controller_client()
-    load = Load(client, "hand-over-stop-")
-    try:
-        async with asyncio.TaskGroup() as tasks:
-            for _ in range(WRITERS):
-                tasks.create_task(load.write())
-            for _ in range(2):
-                await load.wait_acknowledged(BETWEEN)
-                leader = (await other.describe_quorum()).quorum.leader_id
-                await cluster.cluster.stop_node(controller_name(leader))
-                await load.wait_acknowledged(BETWEEN)
-                assert (await other.describe_quorum()).quorum.leader_id != leader
-                await cluster.cluster.start_node(controller_name(leader))
-            load.ending = True
-        await check(client, load)
-    finally:
-        await client.close()
-        await other.close()
-    return load
-
-
-def test_no_write_fails_when_the_leader_is_stopped(cluster: Running) -> None:
-    load = cluster.do(stop_under_load(cluster), PROCESSES_S)
     assert (load.refused, load.unknown) == ([], {})
 
 

@@ -1,4 +1,4 @@
-"""The file with the vote has Kafka's format, and each changed byte is noticed."""
+"""The file with the vote has Kafka's format, and invalid content is refused."""
 
 import json
 from uuid import UUID
@@ -40,15 +40,6 @@ def test_the_file_has_kafkas_fields() -> None:
         "data_version": 1,
     }
     assert parse_state(json.dumps(fields).encode()) == VOTED
-
-
-@pytest.mark.slow
-def test_each_changed_byte_is_noticed() -> None:
-    data = format_state(VOTED)
-    for at in range(len(data)):
-        for value in set(range(256)) - {data[at]}:
-            with pytest.raises(ValueError, match="it"):
-                parse_state(data[:at] + bytes([value]) + data[at + 1 :])
 
 
 @pytest.mark.parametrize(

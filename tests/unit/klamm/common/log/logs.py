@@ -78,3 +78,14 @@ def youngest_record(log: Log) -> FoundRecord | None:
 def last(steps: Iterator[FoundRecord | None]) -> FoundRecord | None:
     """The result of a search."""
     return next((step for step in steps if step), None)
+
+
+def sealed(base: int, count: int = 2, epoch: int = 3) -> bytes:
+    """A batch whose checksum covers its epoch, as in the metadata log."""
+    return build_batch(
+        [NewRecord(value=b"v%d" % number) for number in range(base, base + count)],
+        base_offset=Offset(base),
+        leader_epoch=Epoch(epoch),
+        timestamp_ms=NOW_MS,
+        base_sequence=epoch,
+    )

@@ -8,11 +8,10 @@ from random import Random
 import pytest
 
 from klamm.common.errors import CorruptLogError
-from klamm.common.ids import LOG_START, Epoch, Offset
+from klamm.common.ids import LOG_START, Offset
 from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT, decode
 from klamm.common.log.log import Log, LogConfig
-from klamm.common.log.record_batch import MAGIC, MAGIC_AT, build_batch, iter_batches
-from klamm.common.log.records import NewRecord
+from klamm.common.log.record_batch import MAGIC, MAGIC_AT, iter_batches
 from klamm.common.log.recovery import Cut
 from klamm.common.log.segment import log_path
 from tests.sim.disk import PowerCutError, SimFiles
@@ -26,6 +25,7 @@ from tests.unit.klamm.common.log.logs import (
     fill,
     offset_for_timestamp,
     open_log,
+    sealed,
     youngest_record,
 )
 
@@ -140,7 +140,7 @@ def test_the_metadata_log_notices_each_changed_byte() -> None:
     config = replace(REFUSE, epochs_checksummed=True)
     files = SimFiles()
     log = open_log(files, config)
-    batches = [sealed_batch(at, epoch=3) for at in range(4)]
+    batches = [sealed(at, count=1) for at in range(4)]
     for one_batch in batches:
         log.append(one_batch)
     log.close()
@@ -155,16 +155,6 @@ def test_the_metadata_log_notices_each_changed_byte() -> None:
             else:
                 assert at >= 3 * size
                 assert everything(log_or_error) == batches[:3]
-
-
-def sealed_batch(base: int, epoch: int) -> bytes:
-    return build_batch(
-        [NewRecord(value=b"sealed")],
-        base_offset=Offset(base),
-        leader_epoch=Epoch(epoch),
-        timestamp_ms=NOW_MS,
-        base_sequence=epoch,
-    )
 
 
 def test_the_log_of_a_partition_is_truncated_at_a_changed_bit() -> None:

@@ -5,25 +5,13 @@ from dataclasses import replace
 import pytest
 
 from klamm.common.errors import CorruptLogError, StorageError
-from klamm.common.ids import Epoch, Offset
+from klamm.common.ids import Offset
 from klamm.common.log.log import Log
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
 from klamm.common.log.segment import log_path
 from tests.sim.disk import SimFiles
-from tests.unit.klamm.common.log.logs import DIRECTORY, NOW_MS, REFUSE, open_log
+from tests.unit.klamm.common.log.logs import DIRECTORY, REFUSE, open_log, sealed
 
 CONFIG = replace(REFUSE, segment_bytes=300, epochs_checksummed=True)
-
-
-def sealed(base: int, count: int = 2, epoch: int = 3) -> bytes:
-    return build_batch(
-        [NewRecord(value=b"v%d" % number) for number in range(base, base + count)],
-        base_offset=Offset(base),
-        leader_epoch=Epoch(epoch),
-        timestamp_ms=NOW_MS,
-        base_sequence=epoch,
-    )
 
 
 def filled() -> tuple[SimFiles, Log, bytes]:
