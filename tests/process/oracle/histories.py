@@ -1,10 +1,12 @@
 """Gives both nodes the same random events, and compares their decisions after each.
 
-A history has four imitated brokers and one topic of its own. It ends at the first difference.
+A history has four imitated brokers and one topic of its own. It ends at the first difference, or
+when its heartbeats were late.
 """
 
 import asyncio
 import random
+import time
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -94,6 +96,7 @@ class Side:
         self._heartbeats = asyncio.Lock()
         self._described: Any = None
         self._partition_epochs: Counter[int] = Counter()
+        self._renewed_s, self._was_late = time.monotonic(), False
 
     async def begin(self, min_insync: int) -> None:
         ids = list(self._brokers)
@@ -107,9 +110,17 @@ class Side:
         """Repeat the heartbeats of the unfenced brokers, until cancelled."""
         while True:
             await asyncio.sleep(self._node.SESSION_MS / 5_000)
+            began_s = time.monotonic()
             async with self._heartbeats:
                 for broker_id in tuple(self._unfenced):
                     await self._node.heartbeat(self._brokers[broker_id])
+            self._renewed_s, self._was_late = began_s, self.was_late
+
+    @property
+    def was_late(self) -> bool:
+        """Whether a busy machine has delayed heartbeats so long that a session may have expired.
+        Then the node has decided on an event that the history does not have."""
+        return self._was_late or time.monotonic() - self._renewed_s > self._node.SESSION_MS / 1_000
 
     def close(self) -> None:
         """End the brokers' sessions: a connection to Klamm can have only so many streams."""
@@ -268,7 +279,7 @@ def _is_possible(event: Event, partitions: list[Partition], stopped: set[int]) -
 
 
 async def run(klamm: Node, kafka: Node, seed: int, done: Counter[str]) -> Difference | None:
-    """Run one history, and return its first difference. Counts the kinds of events in `done`."""
+    """Run one history, and return its first difference. Counts compared events in `done`."""
     rng, ids = random.Random(seed), [100 + 4 * seed + number for number in range(4)]
     sides = [Side(node, seed, ids) for node in (klamm, kafka)]
     async with asyncio.TaskGroup() as tasks:
@@ -307,8 +318,10 @@ async def _compare(
         elif kind == "reassign" and now[event.partition].moves:
             retargeted.add(event.partition)
         events.append(event)
-        done[kind] += 1
         ours, theirs = await asyncio.gather(*(side.outcome(event) for side in sides))
+        if any(side.was_late for side in sides):
+            return None
+        done[kind] += 1
         if ours != theirs:
             return Difference(seed, events, now, ours, theirs, retargeted)
         now = ours.partitions
