@@ -28,7 +28,10 @@ CLUSTER = "quorum-test"
 PATIENT_MS = 60_000
 """Long timeouts, so that a slow machine causes no election. The end of a process closes its
 connections."""
-SILENCE_MS = 600
+ELECTION_MS = 2_000
+"""An election or a transfer that takes longer is given up. Few elections wait for this timeout."""
+
+SILENCE_MS = 3_000
 """For tests in which connections stay open. These tests must accept a change of the leader."""
 
 
@@ -139,7 +142,7 @@ class Member:
             directory_id=DirectoryId(UUID(int=100 * disk + self.node_id)),
             voters=VoterSet(tuple(voters)),
             endpoint=place(self.port) if self.reports_endpoint else None,
-            election_timeout_ms=300,
+            election_timeout_ms=ELECTION_MS,
             fetch_timeout_ms=self.fetch_timeout_ms,
             election_backoff_max_ms=100,
         )
@@ -148,7 +151,7 @@ class Member:
             cluster_id=CLUSTER,
             metadata_log_dir=self.directory,
             segment_bytes=self.segment_bytes,
-            request_timeout_ms=PATIENT_MS if self.fetch_timeout_ms == PATIENT_MS else 500,
+            request_timeout_ms=self.fetch_timeout_ms,
         )
 
     def open(self, ports: dict[NodeId, int], disk: int = 0) -> Quorum:

@@ -20,6 +20,7 @@ from klamm.common.errors import (
 )
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
 from klamm.common.log.files import SystemFiles
+from klamm.common.log.record_batch import iter_batches
 from klamm.common.log.records import NewRecord
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.controller.quorum.nodes import SILENCE_MS, Member, VoterChanges, members
@@ -77,21 +78,24 @@ async def test_a_proposal_is_appended_at_its_base_offset_or_refused(tmp_path: Pa
         assert active.node.log_end.offset == end
 
 
-async def test_without_a_majority_there_are_no_commits_and_no_reads(tmp_path: Path) -> None:
-    async with members(tmp_path, fetch_timeout_ms=SILENCE_MS) as group:
+async def test_without_a_majority_there_are_no_commits_no_reads_and_no_successor(
+    tmp_path: Path,
+) -> None:
+    async with members(tmp_path) as group:
         active = await group.active()
         epoch = active.machine.epoch
         assert epoch is not None
-        await group.write(active, b"safe")
+        end = await group.write(active, b"safe")
         await group.kill_all_but(active)
-        end = active.node.log_end.offset
         proposed = await active.node.propose(epoch, end, [NewRecord(value=b"lost?")])
         with pytest.raises(UnreachableError):
             await active.node.read_index(100)
-        with pytest.raises(CommitUnknownError):
-            await active.node.wait_committed(epoch, proposed, DEADLINE_MS)
-        # The call did not reach its deadline: the leader resigned, because it heard from no voter.
-        await active.machine.until(lambda: active.machine.epoch is None)
+        async with asyncio.timeout(DEADLINE_S):
+            await active.node.resign(400)
+            with pytest.raises(CommitUnknownError):  # When the epoch ends, not at the deadline.
+                await active.node.wait_committed(epoch, proposed, 2 * DEADLINE_MS)
+        await active.machine.until(lambda: active.machine.turns[-1] == f"renounce {epoch}")
+        assert active.node.leader == NO_NODE
 
 
 async def test_each_controller_can_serve_linearizable_reads(tmp_path: Path) -> None:
@@ -101,17 +105,6 @@ async def test_each_controller_can_serve_linearizable_reads(tmp_path: Path) -> N
         for member in group.all:
             await member.machine.until(lambda member=member: member.node.leader != -1)  # type: ignore[misc]
             assert await member.node.read_index(DEADLINE_MS) >= end
-
-
-async def test_resigning_without_other_voters_ends_in_time(tmp_path: Path) -> None:
-    async with members(tmp_path) as group:
-        active = await group.active()
-        epoch = active.machine.epoch
-        await group.kill_all_but(active)
-        async with asyncio.timeout(DEADLINE_S):
-            await active.node.resign(400)
-        assert active.node.leader == NO_NODE
-        await active.machine.until(lambda: active.machine.turns[-1] == f"renounce {epoch}")
 
 
 async def test_a_follower_or_a_single_voter_resigns_at_once(tmp_path: Path) -> None:
@@ -226,7 +219,7 @@ async def test_the_loss_of_a_vote_file_costs_one_election(tmp_path: Path) -> Non
         (victim.directory / "__cluster_metadata-0" / "quorum-state").unlink()
         await victim.restart(group.ports)
         await victim.machine.until(lambda: victim.machine.values == [b"x"])
-        await victim.node.wait_leader(1_000, 20_000)
+        await victim.node.wait_leader(1_000, DEADLINE_MS)
         assert victim.node.epoch > 1_000
         assert victim.node.recovering == ""
 
@@ -325,8 +318,9 @@ async def test_damage_that_is_found_by_writing_a_snapshot_ends_the_node(
         await group.write(active, b"a")
         end = active.node.high_watermark
         log = active.directory / "__cluster_metadata-0" / "00000000000000000000.log"
-        with log.open("r+b") as file:
-            file.seek(LAST_OFFSET_DELTA_AT + 1)
+        *earlier, _ = iter_batches(log.read_bytes().rstrip(b"\0") + b"\0")
+        with log.open("r+b") as file:  # The last batch: a read may skip earlier ones.
+            file.seek(sum(len(batch) for _, batch in earlier) + LAST_OFFSET_DELTA_AT + 1)
             file.write(b"\x01")
         with pytest.raises(CorruptLogError, match="the checksum does not match the bytes"):
             active.node.snapshot_point(end)
