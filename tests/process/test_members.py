@@ -33,6 +33,7 @@ def test_the_first_controller_does_not_begin_a_new_cluster_with_an_empty_disk(
     assert quorum.voters() == [1, 2, 3]
 
 
+@pytest.mark.long
 def test_a_removed_controller_without_its_vote_file_says_what_to_do(
     quorum: Quorum, tmp_path: Path
 ) -> None:

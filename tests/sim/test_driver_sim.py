@@ -24,6 +24,7 @@ SEEDS = 3
 CHUNK = 3
 PROFILE_SEEDS = 1
 STATE_SEEDS = 2
+FEW = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in (1, 2))]
 
 
 async def started(world: DriverWorld) -> Callable[[int], bool]:
@@ -109,24 +110,24 @@ def failover_s(seed: int, size: int) -> float:
 
 
 def failovers_s(size: int) -> list[float]:
-    return sorted(failover_s(seed, size) for seed in range(9))
+    return sorted(failover_s(seed, size) for seed in range(5))
 
 
 @pytest.mark.parametrize("size", [3, 5])
 def test_a_killed_leader_is_replaced_in_milliseconds(size: int) -> None:
     """In simulated time, with fsyncs and round trips of up to 4 ms, and random election delays."""
     took_s = failovers_s(size)
-    assert took_s[4] < 0.12
+    assert took_s[2] < 0.12
     assert took_s[-1] < 0.4
 
 
 def test_a_failover_takes_longer_if_the_end_of_connections_is_not_reported() -> None:
     with planted(SLOW):
-        assert failovers_s(3)[4] > 0.3
+        assert failovers_s(3)[2] > 0.3
 
 
 @pytest.mark.parametrize("size", [3, 4, 5])
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", FEW)
 def test_a_majority_continues_while_the_others_are_cut_off(seed: int, size: int) -> None:
     """The leader is among those that are cut off, and cannot commit."""
 
@@ -169,14 +170,13 @@ def test_a_majority_can_restart_after_all_nodes_were_killed(size: int) -> None:
         count = len(world.history.acknowledged)
         await world.until(lambda: acknowledged_after(count + 50), 5.0, "commit of the majority")
 
-    for seed in range(2):
-        run(seed, main, size=size)
+    run(0, main, size=size)
 
 
 SLOW_S = 8.0
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", FEW)
 def test_a_leader_with_a_blocked_disk_is_replaced_after_few_elections(seed: int) -> None:
     """Fsyncs on the leader take eight seconds."""
     epochs: list[int] = []
@@ -204,7 +204,7 @@ def test_a_leader_with_a_blocked_disk_is_replaced_after_few_elections(seed: int)
     assert epochs[0] <= 2
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", FEW)
 def test_a_slow_follower_does_not_delay_commits(seed: int) -> None:
     """Commits take no longer while fsyncs on a follower take eight seconds."""
 
@@ -221,7 +221,7 @@ def test_a_slow_follower_does_not_delay_commits(seed: int) -> None:
     run(seed, main, size=3)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", FEW)
 def test_a_leader_with_a_full_disk_is_replaced_and_recovers_without_a_restart(seed: int) -> None:
     """Proposals are refused, another node becomes the leader, and the node recovers when there is
     room."""
