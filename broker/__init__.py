@@ -21,5 +21,5 @@
     advanced_clock  the coordinators' clock, which a test can advance
     boot_id         detects a restart of the machine
 
-`python -m klamm.server` starts brokers and controllers.
+`kafka-server-start` starts brokers and controllers.
 """

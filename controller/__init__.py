@@ -12,5 +12,5 @@
     first_start  finds the first voters, and keeps an empty disk from beginning a second cluster
     recovery/    offline: recovers a lost quorum, and restores backups
 
-README.md says where to begin. `python -m klamm.server` starts controllers and brokers.
+README.md says where to begin. `kafka-server-start` starts controllers and brokers.
 """

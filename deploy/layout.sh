@@ -6,6 +6,8 @@ entrypoint=/opt/klamm/share/entrypoint.sh
 
 link() { mkdir -p "${2%/*}/" && ln -s "$1" "$2"; }
 
+# The image's own kafka-server-start also reads the variables of other images.
+rm /opt/klamm/bin/kafka-server-start
 for name in kafka-server-start zookeeper-server-start zookeeper-shell zkServer zkCli cub; do
   link $entrypoint /opt/klamm/bin/$name
 done

@@ -55,7 +55,7 @@ cluster, as for Kafka's tools. It is not needed for local clusters of `klamm up 
 
 ## Exit status
 
-| status | `klamm` | a node (`python -m klamm.server`) |
+| status | `klamm` | a node (`kafka-server-start`) |
 |---|---|---|
 | 0 | success | stopped gracefully |
 | 1 | failure; the reason is on standard error | did not start, or stopped because of an error |

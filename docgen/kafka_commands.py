@@ -40,6 +40,8 @@ clients, with the defaults of these clients, and warn of those that librdkafka l
 - Python limits the performance tests: compare their results only with each other.
 
 [`klamm`](command-line.md) has the commands that Kafka lacks.
+`kafka-server-start FILE [--override KEY=VALUE]…` [runs a node](../how-to/three-hosts.md) in the
+foreground; it has no `-daemon`.
 
 This page is generated from `klamm/kafka_cli` by `make docs`.
 """

@@ -1,5 +1,5 @@
-"""`python -m klamm.server [server.properties] [--override key=value]…`: runs the roles that
-`process.roles` sets.
+"""`kafka-server-start [server.properties] [--override key=value]…`: runs the roles that
+`process.roles` sets. `python -m klamm.server` is the same.
 
     controller, broker    runs in this process
     broker,controller     a process for each, which start and end together:
@@ -37,8 +37,9 @@ STOP_TIMEOUT_S = 30.0
 """A process that has not stopped after this time is killed."""
 
 
-def main(argv: Sequence[str]) -> int:
+def main() -> int:
     """Run until SIGTERM, or until one of the processes ends. Returns the exit code."""
+    argv = sys.argv[1:]
     arguments = parse_arguments(argv)
     try:
         given = gather(arguments, os.environ)
@@ -47,7 +48,7 @@ def main(argv: Sequence[str]) -> int:
             os.execv(sys.executable, run_node.command(*roles, *argv))  # noqa: S606
         by_role = commands(given, argv)
     except StartError as error:
-        print(f"klamm server: {error}", file=sys.stderr)  # noqa: T201 - for who started it
+        print(f"kafka-server-start: {error}", file=sys.stderr)  # noqa: T201 - for who started it
         return 1
 
     async def serve() -> int:
@@ -162,4 +163,4 @@ async def _stop(process: Process) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(main())

@@ -206,7 +206,8 @@ def test_kafkas_commands_are_where_other_images_have_them() -> None:
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
     paths = [
         f"{directory}/{name}{suffix}"
-        for name in (*(name for name in scripts if name.startswith("kafka-")), "kafka-server-start")
+        for name in scripts
+        if name.startswith("kafka-")
         for directory in ("/usr/bin", "/bin", "/opt/kafka/bin", "/opt/bitnami/kafka/bin")
         for suffix in ("", ".sh")
     ]

@@ -1,4 +1,4 @@
-"""`python -m klamm.server` runs a controller and a broker with a common configuration file."""
+"""`kafka-server-start` runs a controller and a broker with a common configuration file."""
 
 import os
 import subprocess

@@ -68,7 +68,7 @@ def create(
         ) from error
     return (
         f"{where} is formatted: controller {node_id} of cluster {config.cluster_id}, at {address}."
-        f"\nStart it:  python -m klamm.server {path}"
+        f"\nStart it:  kafka-server-start {path}"
     )
 
 

@@ -1,6 +1,6 @@
 """Reads a node's configuration from its command line, file and environment.
 
-    python -m klamm.server [server.properties] [--override key=value]…
+    kafka-server-start [server.properties] [--override key=value]…
 
 The file is optional: in a container, everything can be in the environment.
 """
@@ -36,7 +36,7 @@ def parse_arguments(argv: Sequence[str]) -> Arguments:
     """Parse `argv`, without the program's name. Exits with status 2 and a usage line if it is
     invalid."""
     parser = argparse.ArgumentParser(
-        prog="python -m klamm.server",
+        prog="kafka-server-start",
         description="Runs a controller, a broker, or both, until SIGTERM.",
         epilog="The keys are Kafka's. Environment variables KAFKA_* set them, too. See "
         "docs/reference/configuration.md.",

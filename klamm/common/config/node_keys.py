@@ -8,7 +8,7 @@ NODE_KEYS: KeyTable = table(
     _node.members(
         "process.roles",
         None,
-        "The roles that `python -m klamm.server` runs, each in its own process.",
+        "The roles that `kafka-server-start` runs, each in its own process.",
         allowed=("broker", "controller"),
     ),
     _node.integer(

@@ -55,6 +55,18 @@ class Firewall:
             return f"iptables -w -A OUTPUT -d {address} -j DROP"
         return f"nft add rule inet faults out ip daddr {address} drop"
 
+    def accept_only(self, ports: Sequence[int]) -> Sequence[str]:
+        """Drop connections from other machines to any other TCP port."""
+        listed = ",".join(map(str, ports))
+        if self.tool == "iptables":
+            other = f"-p tcp --syn -m multiport ! --dports {listed}"
+            return (f"iptables -w -A INPUT -i eth0 {other} -j DROP",)
+        other = f"tcp flags == syn tcp dport != {{ {listed} }}"
+        return (
+            "nft add chain inet faults in { type filter hook input priority 0 ; }",
+            f"nft add rule inet faults in iif eth0 {other} drop",
+        )
+
     def lose(self, percent: int) -> str:
         if self.tool == "iptables":
             chance = f"--probability {percent / 100}"
@@ -102,6 +114,11 @@ class Network:
     def cut(self, node: int, to: int) -> None:
         """Drop all packets from `node` to `to`. The other direction still works."""
         self._inside(node, self._firewall.drop(self.address(to)))
+
+    def accept_only(self, node: int, ports: Sequence[int]) -> None:
+        """Give `node` a firewall with these open ports. `heal` may remove it."""
+        for command in self._firewall.accept_only(ports):
+            self._inside(node, command)
 
     def lose(self, node: int, percent: int) -> None:
         """Drop this share of the packets that `node` sends."""
