@@ -256,13 +256,17 @@ def http_tls(settings: Settings, problems: Problems) -> TlsConfig | None:
     return config
 
 
+def are_nodes_strangers(authorizer: AuthorizerConfig, tls: TlsConfig | None) -> bool:
+    """Whether nodes are ANONYMOUS to the controllers, and that is no super user."""
+    is_known = tls is not None and tls.client_auth == "required"
+    return not is_known and ANONYMOUS not in authorizer.super_users
+
+
 def check_nodes_known(
     authorizer: AuthorizerConfig | None, tls: TlsConfig | None, problems: Problems
 ) -> None:
-    """With an authorizer, nodes must authenticate to the controllers."""
-    if authorizer is None or (tls is not None and tls.client_auth == "required"):
-        return
-    if ANONYMOUS not in authorizer.super_users:
+    """With an authorizer, nodes must authenticate to the controllers, unless all are allowed."""
+    if authorizer and are_nodes_strangers(authorizer, tls) and not authorizer.allows_without_acls:
         problems.add(
             "authorizer.class.name: nodes must authenticate to controllers. Set the protocol of "
             "the controllers' listener to SSL, and ssl.client.auth=required; or allow everything "

@@ -152,3 +152,8 @@ def test_settings_that_controllers_do_not_support_are_refused(
     with pytest.raises(StartError) as refused:
         ControllerConfig.for_tests(**keys)
     assert said in str(refused.value)
+
+
+def test_a_controller_starts_with_an_authorizer_that_allows_everyone() -> None:
+    config = ControllerConfig.for_tests(**AUTHORIZER, allow_everyone_if_no_acl_found="true")
+    assert config.authorizer is not None
