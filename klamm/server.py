@@ -8,7 +8,7 @@
 
 Both get the same configuration, and ignore each other's listeners. A controller that is the only
 voter creates a new cluster only if neither role has data. If only the broker has data, the
-controller has lost its disk.
+controller has lost its disk. A node that gives up one role keeps the directory of the other.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from klamm import run_node
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.config.load import META_PROPERTIES, gather, parse_arguments
-from klamm.common.config.node import data_directories
+from klamm.common.config.node import data_directories, log_dirs
 from klamm.common.config.settings import Problems, resolve
 from klamm.common.config.sources import Given
 from klamm.common.errors import StartError
@@ -84,8 +84,13 @@ def commands(given: Sequence[Given], argv: Sequence[str] = ()) -> dict[str, Sequ
 
 
 def _overrides(config: BrokerConfig) -> dict[str, list[str]]:
-    """The additional configuration of each role."""
-    directories = data_directories(config.settings)
+    """The additional configuration of each role. Raises: StartError: It had one role before."""
+    directories, base = data_directories(config.settings), log_dirs(config.settings)[0]
+    if Path(base, META_PROPERTIES).exists() and Path(base) not in map(Path, directories.values()):
+        raise StartError(
+            f"{base} has the data of a node with one role. For both roles, move all its files into "
+            f"{base}/broker or {base}/controller, by the role that it had."
+        )
     has_data = any(Path(path, META_PROPERTIES).exists() for path in directories.values())
     keys = {
         role: {"log.dirs": path, "cluster.id": config.cluster_id}

@@ -12,7 +12,7 @@ from pathlib import Path
 from klamm.common.config import node
 from klamm.common.config.controller import controller_listeners
 from klamm.common.config.listeners import QuorumVoter, parse_voters
-from klamm.common.config.load import META_PROPERTIES, read_file
+from klamm.common.config.load import META_PROPERTIES, read_file, with_former_directory
 from klamm.common.config.settings import Problems, Settings, resolve
 from klamm.common.directory import DataDirectory, InitialUsers, parse_meta
 from klamm.common.ids import parse_uuid, random_cluster_id
@@ -126,7 +126,7 @@ def _add_format_options(format_: argparse.ArgumentParser) -> None:
 def _settings(options: argparse.Namespace) -> Settings:
     """The node's configuration. Raises: StartError: It cannot be read, or is invalid."""
     problems = Problems()
-    settings = resolve(read_file(Path(options.config)), problems)
+    settings = resolve(with_former_directory(read_file(Path(options.config))), problems)
     if not settings.members("process.roles"):
         problems.add("process.roles is required.")
     node.node_id(settings, problems)

@@ -104,6 +104,13 @@ def test_one_node_is_a_cluster_and_keeps_its_data(server: Server) -> None:
         assert not server.nodes()
 
 
+def test_a_node_with_the_data_of_one_role_does_not_take_both(server: Server) -> None:
+    (server.file.parent / "data").mkdir()
+    (server.file.parent / "data/meta.properties").touch()
+    assert server.start().wait(PROCESSES_S) == 1
+    assert "has the data of a node with one role" in server.log.read_text()
+
+
 def test_a_user_of_kafka_storage_is_the_first_to_log_in(server: Server) -> None:
     login = 'org.apache.kafka.common.security.scram.ScramLoginModule required username="ada" '
     with server.file.open("a") as file:

@@ -6,6 +6,7 @@ The file is optional: in a container, everything can be in the environment.
 """
 
 import argparse
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -77,9 +78,21 @@ def gather(arguments: Arguments, environment: Mapping[str, str]) -> tuple[Given,
     """
     file = () if arguments.file is None else read_file(arguments.file)
     given = (*file, *from_environment(environment), *from_overrides(arguments.overrides))
+    given = with_former_directory(given)
     if any(source.key == CLUSTER_ID and source.text for source in given):
         return given
     return (*given, *_formatted_cluster_id(resolve(given, Problems())))
+
+
+def with_former_directory(given: tuple[Given, ...]) -> tuple[Given, ...]:
+    """A node with one role that has had both keeps the directory of that role, LOG_DIR/ROLE."""
+    settings = resolve(given, Problems())
+    roles, base = settings.members("process.roles"), node.log_dirs(settings)[0]
+    if len(roles) == 1 and not os.path.exists(f"{base}/{META_PROPERTIES}"):
+        own = f"{base}/{roles[0]}"
+        if os.path.exists(f"{own}/{META_PROPERTIES}"):
+            return (*given, Given("log.dirs", own, "the node's former roles"))
+    return given
 
 
 def _formatted_cluster_id(settings: Settings) -> Iterator[Given]:

@@ -302,3 +302,17 @@ def test_messages_contain_no_passwords(line: str) -> None:
     said = "\n".join(problems(line))
     assert f"{line.partition('=')[0]}=[hidden]" in said
     assert "geheim" not in said
+
+
+@pytest.mark.parametrize(
+    ("formatted", "used"), [((), ""), (("broker", "controller"), "broker"), (("", "broker"), "")]
+)
+def test_a_node_that_gives_up_a_role_keeps_the_data_of_the_other(
+    tmp_path: Path, formatted: tuple[str, ...], used: str
+) -> None:
+    for name in formatted:
+        (tmp_path / name).mkdir(exist_ok=True)
+        (tmp_path / name / "meta.properties").touch()
+    overrides = (*BROKER, "process.roles=broker", f"log.dirs={tmp_path}")
+    config = load_broker(Arguments(overrides=overrides), {})
+    assert config.settings.members("log.dirs") == (str(tmp_path / used),)
