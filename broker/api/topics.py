@@ -73,6 +73,12 @@ async def create(
         request_id=request_id(context),
         charge=charge(context, strict=context.api_version >= STRICT_CREATE_VERSION),
     )
+    if services.config.forward_topic_defaults:
+        for new in (new for new in wire.topics if not new.assignments):
+            if new.num_partitions == -1:
+                new.num_partitions = services.config.num_partitions
+            if new.replication_factor == -1:
+                new.replication_factor = services.config.default_replication_factor
 
     async def call(timeout_ms: int) -> pb.CreateTopicsResponse:
         wire.timeout_ms = timeout_ms

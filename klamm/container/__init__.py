@@ -10,7 +10,7 @@ Pure:
     listeners         derives listeners as other images do
     credentials       TLS stores, JAAS files and users, from the variables of other images
     ensemble          the controllers, from ZooKeeper's variables and files
-    membership        what these controllers and their brokers tell each other
+    membership        what brokers ask on ZooKeeper's port, and the response
 
 With processes and sockets:
 
@@ -18,6 +18,7 @@ With processes and sockets:
     machine           looks at the real container
     nodes             runs a plan
     zookeeper_server  answers on ZooKeeper's port, and runs the controller behind it
-    zookeeper_client  asks there
+    own_controller    what it asks that controller
+    zookeeper_client  asks on ZooKeeper's port
     checks            `cub` and `zkServer.sh status`, which health checks call
 """

@@ -5,8 +5,7 @@
     Bitnami's image      ZOO_SERVER_ID=1        ZOO_SERVERS=a:2888:3888,b:2888:3888
     zoo.cfg              DATA_DIR/myid          server.1=a:2888:3888
 
-A controller listens on the first port of its entry. On the second port, and on the client port,
-its container answers the requests of `membership`.
+A controller listens on the first port of its entry. The second port is not used.
 """
 
 import re
@@ -23,7 +22,7 @@ from klamm.container.configuration import (
     with_parents,
 )
 
-CLIENT_PORT, QUORUM_PORT, ELECTION_PORT = 2181, 2888, 3888
+CLIENT_PORT, QUORUM_PORT = 2181, 2888
 
 NODE_ID_OFFSET = 3_000
 """A controller's node.id is ZooKeeper's id plus this, as in Kafka's guide to the migration. With
@@ -76,7 +75,6 @@ class Member:
     node_id: int
     host: str
     quorum_port: int = QUORUM_PORT
-    election_port: int = ELECTION_PORT
 
     @property
     def controller(self) -> str:
@@ -170,7 +168,7 @@ def _members(config: Configuration, hostname: str) -> tuple[Member, tuple[Member
             client_port = int(match["client"] or CLIENT_PORT)
             # Brokers have to reach it, too, so a single server's `localhost` will not do.
             host = hostname if host in _OWN_HOSTS or len(servers) == 1 else host
-        members[node_id] = Member(node_id, host, int(match["quorum"]), int(match["election"]))
+        members[node_id] = Member(node_id, host, int(match["quorum"]))
     if len(members) <= 1:
         me = next(iter(members.values()), Member(own, hostname))
         return me, (me,), client_port

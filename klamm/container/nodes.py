@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
 from functools import partial
+from pathlib import Path
 
 from klamm import server
 from klamm.common.config.broker import BrokerConfig
@@ -24,7 +25,7 @@ from klamm.common.node import end, while_running
 from klamm.container import zookeeper_client
 from klamm.container.credentials import ScramUser
 from klamm.container.machine import controllers_file
-from klamm.container.membership import Response, State
+from klamm.container.membership import Response
 from klamm.container.plan import Node, Undecided, ZooKeeper, joined, node_environment
 from klamm.container.zookeeper_server import ZooKeeperServer
 
@@ -45,7 +46,7 @@ async def run(plan: Node | ZooKeeper | Undecided, environment: Mapping[str, str]
             return await _run_broker(plan, stop, environment)
         return await _run_node(plan, plan.settings, stop, environment)
     zookeeper = plan.zookeeper if isinstance(plan, Undecided) else plan
-    member = ZooKeeperServer(zookeeper)
+    member = ZooKeeperServer(zookeeper, partial(_has_topics, plan))
     async with AsyncExitStack() as stack:
         if isinstance(plan, Undecided):
             with suppress(StartError):  # A cluster of one node does not need that port.
@@ -57,6 +58,11 @@ async def run(plan: Node | ZooKeeper | Undecided, environment: Mapping[str, str]
             await stack.enter_async_context(member.listening())
         stack.enter_context(_announced([each.controller for each in zookeeper.ensemble.members]))
         return await member.run(stop, environment)
+
+
+def _has_topics(plan: ZooKeeper | Undecided) -> bool:
+    """Whether the container's own broker has the directory of a partition."""
+    return isinstance(plan, Undecided) and any(Path(plan.node.directory).glob("broker/*-[0-9]*/"))
 
 
 async def _run_node_until(
@@ -73,7 +79,7 @@ async def _run_broker(node: Node, stop: asyncio.Event, environment: Mapping[str,
     """A broker with zookeeper.connect."""
     assert node.connect is not None, "the caller has checked it"
     # A broker that cannot start must not begin a cluster.
-    example = Response(member=State(cluster_id="example"), broker_id=1)
+    example = Response(cluster_id="example", broker_id=1)
     config = BrokerConfig.from_sources(joined(node, example, "localhost:1"))
     timeout_ms = config.initial_broker_registration_timeout_ms
     finding = asyncio.create_task(
@@ -84,9 +90,8 @@ async def _run_broker(node: Node, stop: asyncio.Event, environment: Mapping[str,
         finding.cancel()
         return 0
     response, address = finding.result()
-    assert response.member is not None, "`ask` has checked it"
     watching = asyncio.create_task(
-        zookeeper_client.watch_cluster(node.connect, response.member.cluster_id, node.directory)
+        zookeeper_client.watch_cluster(node.connect, response.cluster_id, node.directory)
     )
     watching.add_done_callback(lambda _: stop.set())
     code = await _run_node(node, joined(node, response, address), stop, environment)

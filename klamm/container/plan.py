@@ -103,12 +103,12 @@ class Node:
 class ZooKeeper:
     ensemble: Ensemble
     settings: tuple[Given, ...]
-    """The container's own settings for the controller, which override those of brokers."""
+    """The container's own settings for the controller."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Undecided:
-    """`node` runs until a broker asks for a cluster on ZooKeeper's port; then `zookeeper` does."""
+    """`node` runs until a broker asks on ZooKeeper's port while it has no topic."""
 
     node: Node
     zookeeper: ZooKeeper
@@ -172,9 +172,9 @@ def joined(node: Node, response: Response, address: str) -> tuple[Given, ...]:
         address: host:port of the responding controller, with the host of zookeeper.connect.
     """
     assert node.connect is not None, "the broker has asked"
-    assert response.member is not None, "a member has responded"
     config, origin = Configuration(node.settings), node.connect.given.origin
-    config.set("cluster.id", response.member.cluster_id, origin)
+    config.set("cluster.id", response.cluster_id, origin)
+    config.set_default("klamm.forward.topic.defaults", "true")
     config.set_default("node.id", str(response.broker_id), origin)
     servers = dict.fromkeys((address, *response.controllers))
     config.set("controller.quorum.bootstrap.servers", ",".join(servers), origin)
@@ -279,6 +279,8 @@ def _node(
         _default_to_one_broker(config)
     if connect is None:
         _choose_cluster_id(config, stored)
+        if roles == ["controller"] and stored is None:  # Other images format an empty directory.
+            config.set_default("klamm.quorum.begin.alone", "true")
         arguments = () if stored else _format_arguments(environment)
         return Node(
             settings=tuple(config.given),

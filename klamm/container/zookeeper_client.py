@@ -1,4 +1,4 @@
-"""Asks on ZooKeeper's ports: the messages of `membership`, and four-letter commands."""
+"""Asks on ZooKeeper's client port: the messages of `membership`, and four-letter commands."""
 
 import asyncio
 from contextlib import closing, suppress
@@ -10,10 +10,9 @@ from klamm.container import membership
 from klamm.container.membership import COMMAND, MESSAGE_BYTES_MAX, Request, Response
 from klamm.container.plan import Connect
 
-MEMBER_TIMEOUT_S = 1.0
-"""How long a member waits for another one."""
+PROBE_TIMEOUT_S = 0.5
 TIMEOUT_S = 5.0
-"""How long others wait for a member, which may first have to ask the other members."""
+"""How long to wait for a member, which may first have to ask its controller."""
 RETRY_S = 0.2
 WATCH_S = 2.0
 """Between two checks whether a running broker's cluster still exists."""
@@ -21,12 +20,12 @@ WATCH_S = 2.0
 _log = logger(__name__)
 
 
-async def send(host: str, port: int, data: bytes, timeout_s: float = TIMEOUT_S) -> bytes:
+async def send(host: str, port: int, data: bytes) -> bytes:
     """Everything that the server sends before it closes the connection; empty if it does not do so
     in time, or cannot be reached."""
     received = b""
     try:
-        async with asyncio.timeout(timeout_s):
+        async with asyncio.timeout(TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port)
             with closing(writer):
                 writer.write(data)
@@ -37,14 +36,21 @@ async def send(host: str, port: int, data: bytes, timeout_s: float = TIMEOUT_S) 
     return received
 
 
-async def ask(
-    host: str, port: int, request: Request, timeout_s: float = TIMEOUT_S
-) -> Response | None:
+async def is_open(host: str, port: int) -> bool:
+    """Whether the port accepts a connection within PROBE_TIMEOUT_S."""
+    with suppress(OSError, UnicodeError):
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
+            (await asyncio.open_connection(host, port))[1].close()
+            return True
+    return False
+
+
+async def ask(host: str, port: int, request: Request) -> Response | None:
     """None if no container of Klamm responds there."""
     with suppress(ValueError):
-        data = await send(host, port, COMMAND + membership.encode(request), timeout_s)
+        data = await send(host, port, COMMAND + membership.encode(request))
         response = membership.decode(Response, data)
-        return None if response.member is None else response
+        return response if response.cluster_id else None
     return None
 
 
@@ -72,13 +78,21 @@ async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tup
                         continue
                     membership.check_response(connect.request, response, connect.given, directory)
                     if response.controllers:
+                        _warn_of_settings(connect.request, response)
                         return response, format_address(host, response.own_port)
-                    obstacle = f"No cluster has begun at {where}"
-                    advice = "see the log of that service"
-                    if response.silent:
-                        advice = f"start {' and '.join(response.silent)} too, with Klamm's image"
+                    obstacle = f"The controllers at {where} have elected no leader"
+                    advice = "start all ZooKeeper services with Klamm's image, and see their logs"
                 await asyncio.sleep(RETRY_S)
     raise StartError(f"{obstacle} within {timeout_ms / 1_000:g} s: {advice}.")
+
+
+def _warn_of_settings(request: Request, response: Response) -> None:
+    if keys := membership.without_effect(request.settings, response.settings):
+        _log.warning(
+            "settings of this broker do not reach the controllers: set them on the ZooKeeper "
+            "services, too; or with kafka-configs, if they can change while the cluster runs",
+            keys=", ".join(keys),
+        )
 
 
 async def _refuse_zookeeper(host: str, port: int, connect: Connect) -> None:
@@ -98,7 +112,7 @@ async def watch_cluster(connect: Connect, cluster_id: str, directory: str) -> No
     Raises:
         StartError: They have lost it.
     """
-    request = Request(cluster_id=cluster_id, chroot=connect.request.chroot)
+    request = Request(cluster_id=cluster_id)
     while True:
         for host, port in connect.addresses:
             await asyncio.sleep(WATCH_S)

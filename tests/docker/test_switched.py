@@ -112,9 +112,8 @@ def test_three_zookeepers_become_a_quorum(up: Callable[[str], Project]) -> None:
     admin.create_topics([NewTopic("bills")], request_timeout=PROCESSES_S)["bills"].result()
 
     project.run("up", "-d", "--no-deps", leader)
-    check = ["docker", "exec", container(leader), "python", "-S", "/opt/klamm/share/healthcheck.py"]
-    until(lambda: "controller started" in docker("logs", container(leader)), "its controller")
-    until(lambda: not subprocess.run(check, check=False).returncode, "its empty disk to get a vote")
+    until(lambda: health(container(leader)) == "healthy", "its empty disk to get a vote")
+    docker("exec", container(leader), "python", "-S", "/opt/klamm/share/healthcheck.py")
     assert "3003" in docker("exec", container("kafka"), "klamm", "status")
 
 

@@ -71,6 +71,13 @@ BROKER_KEYS: KeyTable = table(
     _shared.integer(
         "default.replication.factor", 1, "The default number of replicas of a partition.", low=1
     ),
+    _broker.flag(
+        "klamm.forward.topic.defaults",
+        False,
+        "Whether CreateTopics gets num.partitions and default.replication.factor from this broker, "
+        "as with ZooKeeper, and not from the active controller. The image sets it for a broker "
+        "with zookeeper.connect.",
+    ),
     # The listener and its limits.
     _broker.integer(
         "socket.request.max.bytes", 104_857_600, "The maximum size of a request.", low=1

@@ -15,6 +15,8 @@ services:
     environment: {<<: *servers, ZOOKEEPER_SERVER_ID: 1, ZOOKEEPER_CLIENT_PORT: 2181}
   zoo2:
     <<: *zookeeper
+    depends_on:
+      zoo1: {condition: service_healthy}
     environment: {<<: *servers, ZOOKEEPER_SERVER_ID: 2, ZOOKEEPER_CLIENT_PORT: 2182}
   zoo3:
     <<: *zookeeper

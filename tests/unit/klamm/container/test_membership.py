@@ -1,9 +1,9 @@
-"""How a cluster begins in ZooKeeper's place, and how brokers find it. No controller runs here."""
+"""How brokers find their cluster in ZooKeeper's place. The controllers are fakes."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import replace
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import pytest
@@ -11,9 +11,9 @@ import pytest
 from klamm import server
 from klamm.common.config.sources import Given
 from klamm.common.errors import StartError
-from klamm.container import membership
+from klamm.container import membership, own_controller
 from klamm.container.ensemble import Ensemble, Member
-from klamm.container.membership import Request, Response, State
+from klamm.container.membership import Request, Response
 from klamm.container.plan import Connect, ZooKeeper
 from klamm.container.zookeeper_client import ask, find_cluster, send, watch_cluster
 from klamm.container.zookeeper_server import ZooKeeperServer
@@ -25,48 +25,56 @@ NEW = Request(starts=True, needs_id=True)
 CONNECT = Given("zookeeper.connect", "zk:2181", "KAFKA_ZOOKEEPER_CONNECT")
 
 
-LOCKS = PortLocks()
-
-
-@pytest.fixture(autouse=True)
-def unlocks_ports() -> Iterator[None]:
-    yield
-    LOCKS.close()
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports that no other test gets, and that Linux does not pick for outgoing connections."""
-    return [*choose_ports(0, count, LOCKS)[:count]]
-
-
+@dataclass
 class Servers:
-    """An ensemble whose controllers only format their directories."""
+    """Containers in ZooKeeper's place, and what their controllers say."""
 
-    def __init__(self, directory: Path, size: int) -> None:
-        self.directory, ports = directory, free_ports(2 * size)
-        self.ports = ports[:size]
-        self.members = tuple(Member(3001 + n, HOST, 1 + n, ports[size + n]) for n in range(size))
-        self.started: asyncio.Queue[dict[str, str]] = asyncio.Queue()
-        """The variables of each controller that has started."""
+    directory: Path
+    ports: tuple[int, ...]
+    """Three client ports, and three for the controllers."""
+    leader: int | None = 3001
+    registered: list[int] = field(default_factory=list)
+    of_all: dict[str, str] = field(default_factory=dict)
 
-    async def run_controller(self, _: object, stop: asyncio.Event, given: dict[str, str]) -> int:
+    async def leader_if_ready(self) -> int | None:
+        return self.leader
+
+    async def brokers(self) -> list[int]:
+        return self.registered
+
+    async def settings_of_all_brokers(self) -> dict[str, str]:
+        return self.of_all
+
+    async def set_for_all_brokers(self, settings: Mapping[str, str]) -> None:
+        self.of_all |= settings
+
+    async def close(self) -> None: ...
+
+    async def run(self, _: object, stop: asyncio.Event, given: dict[str, str]) -> int:
         meta = Path(given["KAFKA_LOG_DIRS"], "meta.properties")
-        meta.parent.mkdir(exist_ok=True)
+        meta.parent.mkdir(parents=True, exist_ok=True)
         meta.write_text(f"cluster.id={given['KAFKA_CLUSTER_ID']}")  # noqa: ASYNC240
-        self.started.put_nowait(given)
         await stop.wait()
         return 0
 
-    @asynccontextmanager
-    async def running(self, index: int, volume: str = "first") -> AsyncIterator[None]:
+    def member(
+        self, index: int = 0, size: int = 1, volume: str = "first", has_topics: bool = False
+    ) -> ZooKeeperServer:
+        members = tuple(Member(3001 + n, HOST, self.ports[3 + n]) for n in range(size))
         ensemble = Ensemble(
-            me=self.members[index],
-            members=self.members,
+            me=members[index],
+            members=members,
             client_port=self.ports[index],
             directory=str(self.directory / volume / str(index)),
             is_confluents=False,
         )
-        member, stop = ZooKeeperServer(ZooKeeper(ensemble=ensemble, settings=())), asyncio.Event()
+        return ZooKeeperServer(ZooKeeper(ensemble=ensemble, settings=()), lambda: has_topics)
+
+    @asynccontextmanager
+    async def running(
+        self, index: int = 0, size: int = 1, volume: str = "first"
+    ) -> AsyncIterator[None]:
+        member, stop = self.member(index, size, volume), asyncio.Event()
         async with member.listening():
             task = asyncio.create_task(member.run(stop, {}))
             try:
@@ -76,124 +84,105 @@ class Servers:
                 assert await task == 0
 
     async def find(self, request: Request = NEW, index: int = 0) -> Response:
-        connect = connect_to(self.ports[index], request)
-        return (await find_cluster(connect, "/data", round(DEADLINE_S * 1_000)))[0]
+        return (await find_cluster(connect_to(self.ports[index], request), "/data", DEADLINE_MS))[0]
 
 
 def connect_to(port: int, request: Request = NEW) -> Connect:
     return Connect(given=CONNECT, addresses=((HOST, port),), request=request, is_confluents=False)
 
 
-def cluster_of(response: Response | None) -> str:
-    assert response is not None
-    assert response.member is not None
-    return response.member.cluster_id
-
-
 @pytest.fixture
-def servers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[int], Servers]:
-    monkeypatch.setattr("klamm.container.zookeeper_client.RETRY_S", 0.005)
+def servers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Servers]:
+    locks = PortLocks()
+    made = Servers(tmp_path, choose_ports(0, 3, locks))
     monkeypatch.setattr("klamm.container.zookeeper_client.WATCH_S", 0.005)
-
-    def make(size: int) -> Servers:
-        made = Servers(tmp_path, size)
-        monkeypatch.setattr(server, "run", made.run_controller)
-        return made
-
-    return make
+    monkeypatch.setattr(server, "run", made.run)
+    monkeypatch.setattr(own_controller, "OwnController", lambda _: made)
+    yield made
+    locks.close()
 
 
-async def test_a_cluster_and_its_ids_outlast_a_restart(servers: Callable[[int], Servers]) -> None:
-    one = servers(1)
-    async with one.running(0):
-        first = await one.find()
-    async with one.running(0):
-        second = await one.find()
-    assert (first.broker_id, second.broker_id) == (1001, 1002)
-    assert cluster_of(first) == cluster_of(second)
+async def test_brokers_join_only_the_cluster_in_the_volume(servers: Servers) -> None:
+    async with servers.running():
+        old = Request(starts=True, cluster_id=(await servers.find()).cluster_id)
+    async with servers.running(volume="second"):
+        with pytest.raises(StartError, match=r"deletes nothing.*volume back"):
+            await servers.find(old)
+        with pytest.raises(StartError, match="deletes nothing"):
+            await watch_cluster(connect_to(servers.ports[0]), old.cluster_id, "/data")
+    async with servers.running(size=3):
+        assert (await servers.find(old)).cluster_id == old.cluster_id, "the stored id wins"
 
 
-async def test_brokers_do_not_join_after_the_volume_is_lost(
-    servers: Callable[[int], Servers],
+async def test_three_members_have_one_cluster_and_issue_different_ids(servers: Servers) -> None:
+    servers.registered = [1, 1002]
+    async with servers.running(0, 3), servers.running(1, 3), servers.running(2, 3):
+        found = await asyncio.gather(*(servers.find(index=index % 3) for index in range(6)))
+    assert len({response.cluster_id for response in found}) == 1
+    assert {response.broker_id for response in found} == set(range(1003, 1009))
+
+
+async def test_only_the_first_broker_decides_path_and_settings(
+    servers: Servers, caplog: pytest.LogCaptureFixture
 ) -> None:
-    one = servers(1)
-    async with one.running(0):
-        old = Request(starts=True, cluster_id=cluster_of(await one.find()))
-    async with one.running(0, "second"):
-        with pytest.raises(StartError, match=r"has no cluster.*deletes nothing.*volume back"):
-            await one.find(old)
-        with pytest.raises(StartError, match="has no cluster"):
-            await watch_cluster(connect_to(one.ports[0]), old.cluster_id, "/data")
-        assert not (one.directory / "second").exists(), "such a broker begins no cluster"
-        new = cluster_of(await one.find())
-        with pytest.raises(StartError, match=f"has cluster {new}"):
-            await one.find(old)
-    async with one.running(0):
-        assert cluster_of(await one.find(old)) == old.cluster_id
+    settings = {"min.insync.replicas": "2", "delete.topic.enable": "true"}
+    first = replace(NEW, chroot="/a", settings=settings)
+    async with servers.running():
+        await servers.find(first)
+        assert not caplog.records
+        with pytest.raises(StartError, match="has its cluster at /a: write that path"):
+            await servers.find(replace(NEW, chroot="/b"))
+    servers.registered = [1001]
+    async with servers.running(volume="copied from the others"):
+        other = {"min.insync.replicas": "1", "delete.topic.enable": "false"}
+        await servers.find(replace(NEW, chroot="/x", settings=other))
+        await servers.find(first)
+    assert servers.of_all == {"min.insync.replicas": "2"}
+    (warning,) = caplog.records
+    assert "delete.topic.enable, min.insync.replicas" in str(warning.__dict__)
 
 
-async def test_a_controller_without_its_log_does_not_begin_the_same_cluster(
-    servers: Callable[[int], Servers],
+@pytest.mark.parametrize("has_topics", [False, True])
+async def test_a_container_gives_up_its_node_only_without_topics(
+    servers: Servers, has_topics: bool
 ) -> None:
-    one = servers(1)
-    async with one.running(0):
-        old = cluster_of(await one.find())
-    (one.directory / "first/0/controller/meta.properties").unlink()
-    async with one.running(0):
-        assert cluster_of(await one.find()) != old
+    member = servers.member(has_topics=has_topics)
+    async with member.listening():
+        for data in (b"\0\0\0\x2c", b"klam{\n", b"klam{}\n"):
+            await send(HOST, servers.ports[0], data)
+        assert await send(HOST, servers.ports[0], b"ruok\n") == b"imok"
+        assert not member.is_wanted.is_set()
+        response = await ask(HOST, servers.ports[0], NEW)
+    assert response is not None
+    assert bool(response.refusal) == has_topics != member.is_wanted.is_set()
 
 
-async def test_three_begin_one_cluster_and_only_together(servers: Callable[[int], Servers]) -> None:
-    three = servers(3)
-    async with AsyncExitStack() as stack:
-        for index in (0, 1):
-            await stack.enter_async_context(three.running(index))
-        for timeout_ms in (500, 5_000, DEADLINE_MS):  # Until it has had a response.
-            with pytest.raises(StartError) as refused:
-                await find_cluster(connect_to(three.ports[1]), "/data", timeout_ms)
-            if "Nothing answers" not in str(refused.value):
-                break
-        refused.match(f"No cluster has begun.*start {HOST} too")
-        await stack.enter_async_context(three.running(2))
-        found = await asyncio.gather(*(three.find(index=index % 3) for index in range(6)))
-    assert len({cluster_of(response) for response in found}) == 1
-    assert len({response.broker_id for response in found}) == 6
-    old = Request(starts=True, cluster_id=cluster_of(found[0]))
-    async with three.running(0, "second"):
-        alone = await ask(HOST, three.ports[0], old)
-        assert alone is not None
-        assert not alone.is_empty, "the others may still have the cluster"
-        async with three.running(1):
-            again = await three.find(replace(old, needs_id=True))
-    assert cluster_of(again) == old.cluster_id
-
-
-async def test_controllers_get_the_settings_of_brokers(servers: Callable[[int], Servers]) -> None:
-    three = servers(3)
-    async with three.running(0), three.running(1), three.running(2):
-        for partitions in ("6", "12"):
-            await three.find(replace(NEW, settings={"num.partitions": partitions}), index=2)
-            started = [await asyncio.wait_for(three.started.get(), DEADLINE_S) for _ in range(3)]
-            assert {given["KAFKA_NUM_PARTITIONS"] for given in started} == {partitions}
-
-
-async def test_a_second_chroot_path_is_refused(servers: Callable[[int], Servers]) -> None:
-    one = servers(1)
-    async with one.running(0):
-        await one.find(replace(NEW, chroot="/a"))
-        with pytest.raises(StartError, match="has the path /b, but the cluster there has /a"):
-            await one.find(replace(NEW, chroot="/b"))
-
-
-async def test_health_checks_pass_before_any_broker_has_started(
-    servers: Callable[[int], Servers],
+@pytest.mark.parametrize(
+    ("leader", "other_runs", "ruok", "srvr"),
+    [
+        (3001, True, b"imok", b"Mode: leader"),
+        (3002, True, b"imok", b"Mode: follower"),
+        (None, True, b"", b"not currently serving"),
+        (None, False, b"imok", b"not currently serving"),
+    ],
+)
+async def test_a_member_is_healthy_only_with_a_vote(
+    servers: Servers,
+    monkeypatch: pytest.MonkeyPatch,
+    leader: int | None,
+    other_runs: bool,
+    ruok: bytes,
+    srvr: bytes,
 ) -> None:
-    one = servers(1)
-    async with one.running(0):
-        assert await send(HOST, one.ports[0], b"\0\0\0\x2c") == b""
-        assert await send(HOST, one.ports[0], b"klam{\n") == b""
-        assert await send(HOST, one.ports[0], b"ruok\n") == b"imok"
-        assert (await send(HOST, one.ports[0], b"srvr")).endswith(b"Mode: standalone\n")
+    """Or, for `ruok`, while it waits for a member that may be waiting for that."""
+    monkeypatch.setattr("klamm.container.zookeeper_client.PROBE_TIMEOUT_S", DEADLINE_S)
+    servers.leader = leader
+    other = await asyncio.start_server(lambda _, writer: writer.close(), HOST, servers.ports[4])
+    async with other, servers.running(size=2):
+        if not other_runs:
+            other.close()
+        assert await send(HOST, servers.ports[0], b"ruok") == ruok
+        assert srvr in await send(HOST, servers.ports[0], b"srvr")
 
 
 @pytest.mark.parametrize(
@@ -222,18 +211,10 @@ async def test_a_broker_says_what_it_has_found_instead(srvr: bytes, said: str) -
         b"[]",
         b"[" * 10_000,
         b'{"starts": 1}',
-        b'{"cluster_id": "a b"}',
-        b'{"member": {"version": "1"}}',
-        b'{"settings": {"log.dirs": "/"}}',
-        b'{"settings": {"num.partitions": "0"}}',
+        b'{"settings": {"min.insync.replicas": 1}}',
     ],
-    ids=range(7),
+    ids=range(4),
 )
 def test_invalid_requests_are_refused(data: bytes) -> None:
-    with pytest.raises(ValueError, match=r"^it|num\.partitions"):
+    with pytest.raises(ValueError, match=r"^it"):
         membership.decode(Request, data)
-
-
-def test_a_member_never_changes_its_cluster() -> None:
-    own = State(cluster_id="a", version=1)
-    assert membership.merge(own, (State(cluster_id="b", version=9), State(version=9))) == own

@@ -9,7 +9,7 @@ from klamm import server
 from klamm.common.config.load import parse_arguments
 from klamm.common.config.sources import from_environment
 from klamm.common.errors import StartError
-from klamm.container.membership import Response, State
+from klamm.container.membership import Response
 from klamm.container.plan import (
     DEFAULT_CLUSTER_ID,
     Node,
@@ -68,7 +68,7 @@ def started(node: Plan, *, is_confluents: bool = False) -> dict[str, str]:
     settings = node.settings
     if node.connect is not None:
         response = Response(
-            member=State(cluster_id="found"),
+            cluster_id="found",
             controllers=["self:2888"],
             broker_id=1001,
             is_confluents=is_confluents,
@@ -228,7 +228,7 @@ def test_an_override_of_zookeeper_connect_beats_the_roles_of_kafkas_own_file() -
 
 def test_a_broker_asks_with_its_cluster_path_and_the_controllers_settings() -> None:
     variables = (
-        "KAFKA_ZOOKEEPER_CONNECT=a:1,b,[::1]/kafka/ KAFKA_NUM_PARTITIONS=6 KAFKA_BROKER_RACK=r"
+        "KAFKA_ZOOKEEPER_CONNECT=a:1,b,[::1]/kafka/ KAFKA_MIN_INSYNC_REPLICAS=2 KAFKA_BROKER_RACK=r"
     )
     node = planned(variables, {"/var/lib/klamm/meta.properties": META})
     assert isinstance(node, Node)
@@ -236,7 +236,16 @@ def test_a_broker_asks_with_its_cluster_path_and_the_controllers_settings() -> N
     assert node.connect.addresses == (("a", 1), ("b", 2181), ("::1", 2181))
     asked = node.connect.request
     assert (asked.cluster_id, asked.chroot, asked.needs_id) == ("stored", "/kafka", False)
-    assert asked.settings == {"num.partitions": "6"}
+    assert asked.settings == {"min.insync.replicas": "2"}
+
+
+@pytest.mark.parametrize(("stored", "begins"), [("none", "true"), ("meta.properties", None)])
+def test_a_single_controller_begins_only_at_its_first_start(
+    stored: str, begins: str | None
+) -> None:
+    roles = "KAFKA_PROCESS_ROLES=controller KAFKA_NODE_ID=1 KAFKA_CONTROLLER_QUORUM_VOTERS=1@c:9093"
+    node = planned(roles, {f"/var/lib/klamm/broker/{stored}": META})
+    assert started(node).get("klamm.quorum.begin.alone") == begins
 
 
 def test_bitnamis_users_exist_for_plain_and_scram() -> None:

@@ -1,0 +1,68 @@
+"""What a container in ZooKeeper's place asks of its own controller, over gRPC."""
+
+from collections.abc import Mapping
+
+import grpc.aio
+
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.rpc.standard import message_class
+from klamm.common.rpc.status import from_call
+from klamm.v1 import admin_pb2 as admin
+from klamm.v1 import metadata_pb2 as metadata
+from klamm.v1.records_pb2 import CONFIG_RESOURCE_TYPE_BROKER
+
+TIMEOUT_MS = 4_000
+"""Of each call; less than a broker or a health check waits for the container."""
+
+_Health = message_class("grpc.health.v1.HealthCheckResponse")
+
+
+class OwnController:
+    """All methods but `leader_if_ready` raise KlammError if the quorum has no leader."""
+
+    def __init__(self, port: int) -> None:
+        self._client = ControllerClient([f"localhost:{port}"])
+        self._node = self._client.controllers.any()
+
+    async def close(self) -> None:
+        await self._client.close()
+
+    async def leader_if_ready(self) -> int | None:
+        """The id of the leader, if this controller has a vote and has caught up with it."""
+        check: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes]
+        check = self._node.channel.unary_unary("/grpc.health.v1.Health/Check")
+        try:
+            health = _Health.FromString(await check(b"", timeout=TIMEOUT_MS / 1_000))
+            request = metadata.FindControllerRequest(after_epoch=-1)
+            found = await self._node.metadata.FindController(request, timeout=TIMEOUT_MS / 1_000)
+        except grpc.aio.AioRpcError:
+            return None
+        return found.header.leader_id if health.status == _Health.SERVING else None
+
+    async def brokers(self) -> list[int]:
+        """The ids of all registered brokers."""
+        found = await self._client.describe_cluster(metadata.DescribeClusterRequest(), TIMEOUT_MS)
+        return [broker.broker_id for broker in found.brokers]
+
+    async def settings_of_all_brokers(self) -> dict[str, str]:
+        request, settings = metadata.ListConfigsRequest(), dict[str, str]()
+        while True:
+            try:
+                page = await self._node.metadata.ListConfigs(request, timeout=TIMEOUT_MS / 1_000)
+            except grpc.aio.AioRpcError as error:
+                raise from_call(error) from None
+            for it in page.configs:
+                if (it.resource_type, it.resource_name) == (CONFIG_RESOURCE_TYPE_BROKER, ""):
+                    settings[it.key] = it.value
+            if not page.next_page_token:
+                return settings
+            request.page_token = page.next_page_token
+
+    async def set_for_all_brokers(self, settings: Mapping[str, str]) -> None:
+        """Invalid settings change nothing."""
+        request = admin.IncrementalAlterConfigsRequest()
+        changes = request.resources.add(resource_type=CONFIG_RESOURCE_TYPE_BROKER).alterations
+        for key, text in settings.items():
+            changes.add(key=key, operation=admin.ALTER_CONFIG_OPERATION_SET, value=text)
+        if settings:
+            await self._client.incremental_alter_configs(request, TIMEOUT_MS)
