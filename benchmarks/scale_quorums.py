@@ -7,6 +7,7 @@ stores nothing. One that follows the metadata log fetches its bytes, and does no
 
 import asyncio
 import io
+import re
 import struct
 import subprocess
 import sys
@@ -32,8 +33,6 @@ from klamm.v1 import (
     admin_pb2_grpc,
     controller_pb2,
     controller_pb2_grpc,
-    metadata_pb2,
-    metadata_pb2_grpc,
     quorum_pb2,
     quorum_pb2_grpc,
     records_pb2,
@@ -273,14 +272,15 @@ class Klamm(Quorum):
         for broker in brokers:
             broker.end()
             broker.streams = {}
-        while not {broker.broker_id for broker in brokers} <= await self.ask(self._fenced):  # noqa: ASYNC110
-            await asyncio.sleep(RETRY_S)
+        async with asyncio.timeout(DEADLINE_S):
+            while not {str(broker.broker_id) for broker in brokers} <= self._found_lost():  # noqa: ASYNC110
+                await asyncio.sleep(RETRY_S)
         await self.fence(brokers)
 
-    async def _fenced(self, node: int) -> set[int]:
-        stub: Any = metadata_pb2_grpc.MetadataServiceStub(self._channels[node])
-        brokers = (await stub.ListBrokers(metadata_pb2.ListBrokersRequest())).brokers
-        return {it.broker_id for it in brokers if it.state == metadata_pb2.BROKER_STATE_FENCED}
+    def _found_lost(self) -> set[str]:
+        """The ids of the brokers that the active controller has found lost, by its log."""
+        log = (self._directory / str(self.active) / "log").read_text()
+        return set(",".join(re.findall(r"fencing lost brokers brokers=(\S+)", log)).split(","))
 
     async def create(self, node: int, names: Sequence[str], partitions: int) -> None:
         topics = [

@@ -3,9 +3,9 @@
     a broker's state changes ──▶ 1. elect leaders where the leader is not active, or there is none
                                  2. remove brokers that are not active from the other ISRs
 
-The first part is written together with the broker's new state; with a few hundred partitions, it is
-the only one. Each later part is a decision of its own, on the metadata as they are then, so other
-requests are served in between.
+The first part is written together with the broker's new state; in most clusters, it is the only
+one. Each later part is a decision of its own, on the metadata as they are then, so other requests
+are served in between.
 
 Until the last part, an inactive broker may still be listed as a leader or in an ISR. It is not
 elected or added to an ISR, since it is inactive; and it is not unfenced or registered again while
@@ -27,8 +27,8 @@ from klamm.common.metadata.image import EMPTY, BrokerImage, PartitionImage
 from klamm.common.metadata.records import MetadataRecord
 from klamm.common.persistent_map import Map
 
-CHANGES_MAX = 1_000
-"""The most partitions that one part changes. That takes the active controller some 50 ms."""
+CHANGES_MAX = 2_500
+"""The most partitions that one part changes. That takes the active controller up to 0.1 s."""
 
 EXAMINED_MAX = 100_000
 """A part also ends when it has examined this many partitions."""
