@@ -90,6 +90,10 @@ def _check(
         if (first := await context.read()) is grpc.aio.EOF:
             return
         valid_s = await authorize(context, first)
+        if valid_s is not None:
+            # Otherwise the first response takes the headers along. If the timeout cancelled that
+            # write, grpc.aio would send them again with the status, fail, and leave the call open.
+            await context.send_initial_metadata(())
         request = _requests(first, context) if handler.request_streaming else first
         try:
             async with asyncio.timeout(valid_s) as end:

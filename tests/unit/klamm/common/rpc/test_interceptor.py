@@ -117,12 +117,15 @@ async def test_an_unknown_method(channel: grpc.aio.Channel) -> None:
     assert caught.value.code() is grpc.StatusCode.UNIMPLEMENTED
 
 
+@pytest.mark.parametrize("valid_s", [0.0, 0.2])
 @pytest.mark.parametrize("name", ["Talk", "ByHand", "Many"])
-async def test_a_stream_ends_when_its_callers_authentication_expires(echo: Echo, name: str) -> None:
-    """While its handler waits for a request, and while it sends responses."""
+async def test_a_stream_ends_when_its_callers_authentication_expires(
+    echo: Echo, name: str, valid_s: float
+) -> None:
+    """During its first response, while its handler waits for a request, and during later ones."""
 
     async def proved(*_: object) -> float:
-        return 0.2
+        return valid_s
 
     async with (
         serving(echo, check=proved) as port,
