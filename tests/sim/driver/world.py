@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import cast
+from unittest.mock import patch
 
 import grpc.aio
 
@@ -20,6 +21,7 @@ from klamm.common.ids import DirectoryId, NodeId
 from klamm.common.log.record_batch import BatchHeader, iter_batches
 from klamm.common.log.records import CorruptBatchError
 from klamm.common.metadata.records import Endpoint
+from klamm.common.net import names
 from klamm.common.rpc.transport import Transport
 from tests.sim.disk import SimFiles
 from tests.sim.driver import voting
@@ -419,6 +421,8 @@ def run(
         await main(world)
         world.check()
 
-    with with_model_check(lambda: worlds[0].model_check):
+    # Names are looked up in real threads, and none of the simulated ones ever moves.
+    no_lookups = patch.object(names, "is_name", lambda _: False)
+    with no_lookups, with_model_check(lambda: worlds[0].model_check):
         loop.run_world(begin())
     return worlds[0]
