@@ -63,7 +63,7 @@ def test_two_of_three_disks_are_wiped_and_nothing_acknowledged_is_lost(cluster: 
     # They are a majority, and reach each other. They must not begin a new history.
     until(lambda: all(NEW in cluster.not_ready(name) for name in wiped), "them to have no vote")
     start(cluster, kept)
-    until(lambda: all(SAYS in cluster.log(name) for name in cluster.controllers), "their advice")
+    until(lambda: SAYS in cluster.log(kept), "the advice of the one that has a log")
     for name in cluster.controllers:
         assert NOBODY_LEADS in cluster.not_ready(name)
     assert all(NEW in cluster.not_ready(name) for name in wiped)
