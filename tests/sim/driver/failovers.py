@@ -163,7 +163,7 @@ def _only_by_its_author() -> list[Patch]:
 
     def on_leading(self: ActiveController, leading: bool) -> None:
         honest(self, leading)
-        self._periodic_tasks._failover = failover.Progress(self.log.image.brokers)
+        self._periodic_tasks.failover = failover.Progress(self.log.image.brokers)
 
     return [(ActiveController, "_on_leading", on_leading)]
 

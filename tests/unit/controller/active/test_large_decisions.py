@@ -1,15 +1,17 @@
 """Requests that concern many partitions: their limits, and the pauses between their decisions."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
 from controller.active.decisions import BUSY_MS_MAX
-from controller.plan import configs, leaders
+from controller.plan import configs, failover, leaders
 from controller.plan.decision import Decision
 from controller.plan.leaders import ElectionType
 from controller.plan.topics import NewTopic
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NodeId
 from klamm.common.metadata.records import ResourceType
 from klamm.common.request_limits import PARTITIONS_MAX
 from tests.deadline import DEADLINE_MS
@@ -46,6 +48,28 @@ async def test_the_event_loop_runs_between_long_decisions() -> None:
 
     await asyncio.gather(*(world.active.log.decide(long, CAUSE, DEADLINE_MS) for _ in range(3)))
     assert happened == ["decision", "other work"] * 3
+
+
+async def test_the_event_loop_runs_between_brokers_that_ask_whether_they_may_stop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each answer may have to examine all partitions."""
+    world, happened = ActiveWorld(), list[str]()
+    world.lead()
+    epochs = {NodeId(broker): await world.register(broker) for broker in (1, 2, 3)}
+
+    def examine(*_: object) -> bool:
+        world.clock.now_ms += BUSY_MS_MAX
+        happened.append("examined")
+        asyncio.get_running_loop().call_soon(happened.append, "other work")
+        return False
+
+    monkeypatch.setattr(failover, "is_in_an_isr", examine)
+    beat = partial(
+        world.active.heartbeat, want_fence=True, want_shut_down=True, timeout_ms=DEADLINE_MS
+    )
+    await asyncio.gather(*(beat(broker, epoch, epoch) for broker, epoch in epochs.items()))
+    assert happened == ["examined", "other work"] * 3
 
 
 async def test_a_broker_may_stop_only_after_the_last_part_of_its_shutdown() -> None:
