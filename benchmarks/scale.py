@@ -27,7 +27,7 @@ from pathlib import Path
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.scale_quorums import JARS, RETRY_S, Broker, Kafka, Klamm, Quorum
+from benchmarks.scale_quorums import JARS, RETRY_S, Broker, Kafka, Klamm, KlammWithoutPings, Quorum
 from klamm.common.log.record_batch import iter_batches
 
 PARTITIONS_OF_A_TOPIC, TOPICS_OF_A_REQUEST = 100, 50
@@ -36,6 +36,9 @@ FOLLOWERS = 3
 QUIET_CORES, QUIET_WAIT_S = 0.15, 60
 """A step begins when the controllers use no more than this beyond what they do when idle."""
 
+SYSTEMS: dict[str, type[Quorum]] = {
+    kind.NAME.lower(): kind for kind in (Klamm, KlammWithoutPings, Kafka)
+}
 FENCED, LOST = "one broker fenced", "brokers lost at once"
 Results = dict[str, float]
 """Figures by what they measure; seconds, unless that names another unit."""
@@ -200,14 +203,14 @@ def main() -> None:
     parser.add_argument("partitions", type=int, nargs="*", default=[100_000])
     parser.add_argument("--brokers", type=int, default=100, help="default: 100")
     parser.add_argument("--lost", type=int, default=10, help="brokers lost at once; default: 10")
-    parser.add_argument("--only", choices=("klamm", "kafka"), help="run one system")
+    parser.add_argument("--only", choices=SYSTEMS, help="default: klamm, and then kafka")
     parser.add_argument("--keep", metavar="DIRECTORY", help="keep the data and logs there")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="draw the times of failovers")
     parser.add_argument("-o", "--output", choices=("table", "json"), default="table")
     options = parser.parse_args()
     if options.brokers < options.lost + 6:
         parser.error("--brokers must be at least 6 more than --lost")
-    kinds = [kind for kind in (Klamm, Kafka) if options.only in (None, kind.NAME.lower())]
+    kinds = [SYSTEMS[options.only]] if options.only else [Klamm, Kafka]
     if Kafka in kinds and not JARS.exists():
         parser.error("Kafka's jars are missing: run `make kafka-jars`, or use --only klamm")
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)

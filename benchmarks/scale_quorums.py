@@ -62,6 +62,7 @@ listeners=CONTROLLER://{host}:{port}
 log.dirs={directory}/data
 auto.leader.rebalance.enable=false
 broker.session.timeout.ms=60000
+{settings}
 """
 
 
@@ -107,7 +108,8 @@ class Quorum(ABC):
     NAME: str
     STORAGE: Sequence[str]
     SERVER: Sequence[str]
-    HEARTBEAT_S: float
+    HEARTBEAT_S = 2.0
+    SETTINGS = ""
 
     def __init__(self, directory: Path) -> None:
         self.ports = dict(zip(NODES, free_ports(len(NODES)), strict=True))
@@ -119,7 +121,14 @@ class Quorum(ABC):
         for node, port in self.ports.items():
             own = directory / str(node)
             own.mkdir(parents=True)
-            text = PROPERTIES.format(node=node, voters=voters, host=HOST, port=port, directory=own)
+            text = PROPERTIES.format(
+                node=node,
+                voters=voters,
+                host=HOST,
+                port=port,
+                directory=own,
+                settings=self.SETTINGS,
+            )
             (own / "server.properties").write_text(text)
             command = [*self.STORAGE, "format", "-t", CLUSTER_ID, "-c", "server.properties"]
             subprocess.run(command, check=True, capture_output=True, cwd=own)
@@ -243,7 +252,7 @@ class Klamm(Quorum):
             if (response := await stream.read()) is grpc.aio.EOF:
                 raise RefusedError
         except BaseException:
-            broker.streams.pop(key).cancel()
+            broker.streams.pop(key, stream).cancel()
             raise
         return response
 
@@ -313,6 +322,20 @@ class Klamm(Quorum):
         return bytes(response.batches)
 
 
+class KlammWithoutPings(Klamm):
+    """With Kafka's timing: brokers send as few heartbeats as Kafka's, and get no pings."""
+
+    NAME = "Klamm-without-pings"
+    HEARTBEAT_S = Quorum.HEARTBEAT_S
+    SETTINGS = "klamm.fast.failover.enable=false"
+
+    async def _hold_pings(self, node: int, broker: Broker) -> None:
+        return
+
+    async def lose(self, brokers: Sequence[Broker]) -> None:
+        await self.fence(brokers)
+
+
 class Kafka(Quorum):
     NAME = "Kafka"
     STORAGE = ("java", "-cp", f"{JARS}/*", "kafka.tools.StorageTool")
@@ -323,7 +346,6 @@ class Kafka(Quorum):
         *("-XX:InitiatingHeapOccupancyPercent=35", "-XX:+ExplicitGCInvokesConcurrent"),
         *("-cp", f"{JARS}/*", "kafka.Kafka"),
     )
-    HEARTBEAT_S = 2.0
     METADATA_TOPIC = UUID(int=1)
 
     def __init__(self, directory: Path) -> None:
