@@ -21,7 +21,7 @@ from tests.sim.planting import Mutant, planted
 
 pytestmark = pytest.mark.slow
 
-SEEDS = {1: range(3), 3: range(3, 5), 5: range(3)}
+SEEDS = {1: range(3), 3: range(3, 5), 5: range(6, 9)}
 """By the number of voters."""
 SLOW_S = (0.05, 0.15)
 """Duration of a sync. It is long, so that many records are written meanwhile."""
