@@ -334,6 +334,17 @@ async def test_a_watch_may_begin_inside_a_batch(world: ServedMetadata) -> None:
     call.cancel()
 
 
+async def test_a_controller_that_lags_does_not_send_a_watch_back(world: ServedMetadata) -> None:
+    """The caller would continue from there after the next failure, and get records twice."""
+    world.quorum.commit(a_batch(0, "a"))
+    world.quorum.index = Offset(5)
+    call = world.stub.Watch(pb.WatchRequest(from_offset=5, progress_interval_ms=10))
+    progress = await call.read()
+    assert isinstance(progress, pb.WatchResponse)
+    assert progress.header.offset == 5
+    call.cancel()
+
+
 async def test_an_idle_watch_sends_progress(world: ServedMetadata) -> None:
     world.quorum.commit(a_batch(0, "a"))
     world.quorum.index = Offset(0)
