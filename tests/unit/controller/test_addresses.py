@@ -2,7 +2,9 @@
 others."""
 
 import socket
+from functools import partial
 from pathlib import Path
+from typing import Any, cast
 from uuid import UUID
 
 import pytest
@@ -11,10 +13,14 @@ from controller.app import liveness_server
 from controller.quorum.explanations import explain_no_leader
 from controller.quorum.ports import Peer
 from controller.quorum.quorum_config import QuorumConfig
+from controller.server.grpc_server import GrpcServer
+from controller.server.liveness_service import NAME, LivenessService
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.errors import StartError
 from klamm.common.ids import DirectoryId, NodeId
-from klamm.common.rpc.transport import Transport
+from klamm.common.rpc import liveness
+from klamm.common.rpc.transport import FAILURES_BEFORE_WARNING, Transport
+from klamm.v1.controller_pb2_grpc import add_LivenessServiceServicer_to_server
 from tests.unit.controller.quorum.nodes import members
 
 
@@ -62,6 +68,26 @@ async def test_pings_leave_their_default_port_only_with_a_warning(
         config = ControllerConfig.for_tests(klamm_liveness_port=str(taken.getsockname()[1]))
         with pytest.raises(StartError):
             liveness_server(config, Transport())
+
+
+async def test_a_blocked_port_for_pings_is_logged_once(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(liveness, "PING_TIMEOUT_MS", 1)
+    monkeypatch.setattr(liveness, "RETRY_MS", 0)
+    transport, server = Transport(), GrpcServer("127.0.0.1", 0)
+    address = f"127.0.0.1:{server.port}"
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        service = LivenessService(cast("Any", None), port := silent.getsockname()[1])
+        server.add(NAME, partial(add_LivenessServiceServicer_to_server, service))
+        await server.start()
+        async with transport.open_channel(address) as usual:
+            for _ in range(2 * FAILURES_BEFORE_WARNING):
+                assert not await transport.wait_lost(address, usual, lambda: None)
+        await server.stop(grace_ms=0)
+    (said,) = caplog.records
+    assert "a firewall blocks klamm.liveness.port" in said.message
+    assert str(port) in str(said.__dict__)
 
 
 @pytest.mark.parametrize("unreachable", [1, 2])
