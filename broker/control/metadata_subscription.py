@@ -195,7 +195,7 @@ class MetadataFollower:
         if response.error == pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID:
             self._foreign.add(address)
             # A controller of another cluster may have been given the former IP address of ours.
-            if controllers.cluster_id and 2 * len(self._foreign) <= len(controllers.addresses):
+            if 2 * len(self._foreign) <= len(controllers.addresses):
                 controllers.on_wrong_node(address)
                 raise ConnectionLostError("it belongs to a different cluster")
             raise StartError(
@@ -204,7 +204,6 @@ class MetadataFollower:
                 "controller.quorum.voters; if the controllers have lost their data, restore it, or "
                 "empty this broker's directory to begin anew."
             )
-        controllers.cluster_id = self._cluster_id
         self._foreign.clear()
         if response.error == pb.QUORUM_ERROR_INVALID_VOTER_KEY:
             controllers.on_wrong_node(address)

@@ -19,10 +19,11 @@ from uuid import UUID
 
 from klamm.common.clock import Clock
 from klamm.common.config.listeners import normal_address
-from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError, ErrorCode, UnreachableError
 from klamm.common.ids import TopicId, format_uuid
 from klamm.common.metadata.access import CLUSTER, AclOperation, AclResourceType
 from klamm.common.metadata.image import MetadataImage
+from klamm.common.rpc.channel import BROKER_AGENT, broker_agent
 from klamm.common.security.acls import ANYTHING, Authorizer, Requester
 from klamm.common.security.principals import ANONYMOUS, PrincipalRules
 from klamm.common.security.tokens import TokenError, TokenVerifier, bearer
@@ -172,6 +173,8 @@ _PACKAGE = "/klamm.v1."
 _BROKER_METHODS = frozenset(
     f"{_PACKAGE}ControllerService/{name}" for name in ("RegisterBroker", "Session")
 )
+_OF_ANY_CLUSTER = (f"{_PACKAGE}QuorumService/", f"{_PACKAGE}MetadataService/FindController")
+"""The responses of these methods tell a broker that it has reached another cluster."""
 _ERRORS = {
     AclResourceType.TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,
     AclResourceType.GROUP: ErrorCode.GROUP_AUTHORIZATION_FAILED,
@@ -188,6 +191,7 @@ class CallAuthorizer:
         authorizer: Authorizer | None,
         image: Callable[[], MetadataImage],
         clock: Clock,
+        cluster_id: str,
     ) -> None:
         """
         Args:
@@ -195,12 +199,14 @@ class CallAuthorizer:
             tokens: Verifies bearer tokens; None: only certificates are used.
             authorizer: Checks ACLs; None: everything is allowed.
             image: Returns the latest metadata image.
+            cluster_id: This controller's.
         """
         self._rules = rules
         self._tokens = tokens
         self._authorizer = authorizer
         self._image = image
         self._clock = clock
+        self._own_agent = broker_agent(cluster_id)
         self._logged: set[str] = set()
         self._brokers: dict[str, None] = {}
         """Addresses of connections on which brokers have registered, the latest last. Only used
@@ -215,9 +221,13 @@ class CallAuthorizer:
 
         Raises:
             ApiError: The caller may not do this, or its token is invalid.
+            UnreachableError: It is a broker of another cluster, whose controller may have had this
+                IP address before.
         """
         if not method.startswith(_PACKAGE):
             return None  # Health checks and reflection are open to all.
+        if self._is_of_another_cluster(context) and not method.startswith(_OF_ANY_CLUSTER):
+            raise UnreachableError("the controller at this address belongs to a different cluster")
         principal, valid_s = await self._principal(context)
         who = Requester(principal, _host(context.peer()))
         if hasattr(request, "principal"):
@@ -233,6 +243,10 @@ class CallAuthorizer:
             if not self._allows(who, action):
                 self._refuse(who, action)
         return valid_s
+
+    def _is_of_another_cluster(self, context: "Context") -> bool:
+        agent = str(dict(context.invocation_metadata() or ()).get("user-agent")).partition(" ")[0]
+        return agent.startswith(BROKER_AGENT) and agent != self._own_agent
 
     def _is_node(self, who: Requester, peer: str) -> bool:
         return (

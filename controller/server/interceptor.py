@@ -1,6 +1,7 @@
 """Checks all calls of a server before their handlers run.
 
     call ─▶ first request ─▶ check ─▶ handler
+                 │             ├ UNAVAILABLE: the caller is a broker of another cluster
                  │             ├ PERMISSION_DENIED
                  │             └ UNAUTHENTICATED
                  └ INVALID_ARGUMENT
@@ -19,7 +20,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError
 
-from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError, ErrorCode, UnreachableError
 from klamm.common.rpc.status import BadRequestError, abort
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 Check = Callable[[str, "Context", Any], Awaitable[float | None]]
 """Checks method, context and first request of a call. Returns for how many seconds the caller's
 authentication is valid, or None if it does not expire. Raises ApiError if the call is not
-allowed."""
+allowed, and UnreachableError if it is meant for another server."""
 
 
 async def _allow_all(_method: str, _context: "Context", _request: Any) -> None:
@@ -78,7 +79,7 @@ def _check(
     async def authorize(context: "Context", request: Any) -> float | None:
         try:
             return await check(context, await _valid(context, request))
-        except ApiError as error:
+        except (ApiError, UnreachableError) as error:
             await abort(context, error)
 
     async def respond(request: Any, context: "Context") -> Any:

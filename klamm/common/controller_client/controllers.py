@@ -95,8 +95,6 @@ class Controllers:
         self._no_leader_reasons: dict[str, str] = {}
         """For each address that has responded to the last search, why that controller knows no
         leader; empty if it knows one."""
-        self.cluster_id = ""
-        """If it is set, a search ignores the controllers of other clusters."""
         self._following: dict[str, asyncio.Task[None]] = {}
         """For each address with a host name, the task that waits for a new IP address."""
         self._checks: set[asyncio.Task[None]] = set()
@@ -307,7 +305,7 @@ class Controllers:
             response = await node.metadata.FindController(request, timeout=ASK_WAIT_MS / 1_000)
         except grpc.aio.AioRpcError:
             return
-        is_ours = self.cluster_id in ("", response.header.cluster_id)
+        is_ours = self.transport.cluster_id in ("", response.header.cluster_id)
         for controller in response.controllers if is_ours else ():
             self._add(controller.grpc, NodeId(controller.node_id))
 
@@ -376,7 +374,8 @@ class Controllers:
             self.mark_unreachable(node.address)
             return None
         header = response.header
-        if self.cluster_id not in ("", header.cluster_id):
+        if self.transport.cluster_id not in ("", header.cluster_id):
+            self._no_leader_reasons[node.address] = f"{node.address} belongs to a different cluster"
             self.on_wrong_node(node.address)
             return None
         self.mark_reachable(node.address)

@@ -10,6 +10,7 @@ Source: https://grpc.github.io/grpc/core/group__grpc__arg__keys.html
 
 import os
 from collections.abc import Sequence
+from urllib.parse import quote
 
 # grpcio logs to stderr, and raises what matters as errors. It reads this when it is imported.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
@@ -64,7 +65,10 @@ megabytes."""
 PROXY_VARIABLE = "KLAMM_GRPC_PROXY"
 """http://NODE:PASSWORD@host:port: the proxy with which tests simulate network partitions."""
 
-Options = Sequence[tuple[str, int]]
+BROKER_AGENT = "klamm-broker-of/"
+"""How `broker_agent` begins."""
+
+Options = Sequence[tuple[str, int | str]]
 
 _KEEPALIVE: Options = (
     ("grpc.keepalive_time_ms", KEEPALIVE_TIME_MS),
@@ -113,6 +117,12 @@ SERVER_OPTIONS: Options = (
     ("grpc.http2.bdp_probe", 0),
     # There is no limit for age or idle time: voters keep connections that may be unused for days.
 )
+
+
+def broker_agent(cluster_id: str) -> str:
+    """The first word in the user agent of a broker's channels. That is the only header which gRPC
+    adds to each call by itself, and it lets the controllers of other clusters refuse the calls."""
+    return BROKER_AGENT + quote(cluster_id)
 
 
 def open_channel(

@@ -36,15 +36,17 @@ FAILURES_BEFORE_WARNING = 5
 class Transport:
     """Use it in one event loop. grpcio's threads only read the newest certificates."""
 
-    def __init__(self, config: TlsConfig | None = None) -> None:
+    def __init__(self, config: TlsConfig | None = None, cluster_id: str = "") -> None:
         """
         Args:
             config: None stands for plain text.
+            cluster_id: A broker's. The controllers of other clusters then refuse its calls.
 
         Raises:
             StartError: A key or a certificate cannot be used.
         """
         self._config = config
+        self.cluster_id = cluster_id
         self._material = None if config is None else tls.load(config)
         self._newest: WeakSet[grpc.aio.Channel] = WeakSet()
         """Channels that were opened with the current certificates."""
@@ -53,7 +55,9 @@ class Transport:
     def open_channel(self, address: str) -> grpc.aio.Channel:
         """Open a channel to `host:port`. It connects at its first call, and the caller has to close
         it."""
-        opened = channel.open_channel(address, _channel_credentials(self._material))
+        agent = channel.broker_agent(self.cluster_id)
+        options = [("grpc.primary_user_agent", agent)] if self.cluster_id else []
+        opened = channel.open_channel(address, _channel_credentials(self._material), options)
         self._newest.add(opened)
         return opened
 

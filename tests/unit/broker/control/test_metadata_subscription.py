@@ -264,12 +264,13 @@ async def test_controllers_of_another_cluster_end_the_broker() -> None:
 
 
 async def test_one_address_at_which_another_cluster_responds_is_left() -> None:
-    async with world(controllers=3) as it:
+    async with world() as it:
+        ours, foreign = it.controllers
+        it.client.controllers.leader = Leader(NodeId(1), Epoch(4), ours.address)
+        foreign.error = pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID
         it.log.commit()
         await it.loader.reached(1)
-        it.feeding().error = pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID
-        it.log.commit()
-        await it.loader.reached(2)
+        assert foreign.requests
 
 
 @pytest.mark.parametrize("trouble", ["", "breaks", "damaged", "cut"])

@@ -4,11 +4,12 @@ change."""
 from typing import Any, cast
 from uuid import UUID
 
+import grpc.aio
 import pytest
 
 from controller.server.call_authorizer import METHODS, CallAuthorizer
 from klamm.common.config.security import AuthorizerConfig
-from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError, ErrorCode, UnreachableError
 from klamm.common.ids import Offset, TopicId, format_uuid
 from klamm.common.metadata.access import (
     AccessControlEntry,
@@ -21,12 +22,17 @@ from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import TopicRecord
 from klamm.common.persistent_map import Map
+from klamm.common.rpc.status import from_call
+from klamm.common.rpc.transport import Transport
 from klamm.common.security.acls import Authorizer
 from klamm.common.security.principals import PrincipalRules
 from klamm.common.security.tokens import Token, TokenError, TokenVerifier
 from klamm.local_cluster.processes.certificate_authority import Authority
 from klamm.v1 import admin_pb2, controller_pb2, metadata_pb2, quorum_pb2
 from tests.clock import FakeClock
+from tests.deadline import DEADLINE_S
+from tests.unit.klamm.common.rpc.echo import Echo, path, serving
+from tests.unit.klamm.common.rpc.raw_calls import unary_unary
 
 AUTHORITY = Authority.new("tests")
 ADMIN, ALICE, NODE = (
@@ -83,7 +89,8 @@ def authorizer(*, authorizes: bool = True, tokens: TokenVerifier | None = None) 
     config = AuthorizerConfig(super_users=frozenset({"User:CN=admin"}), allows_without_acls=False)
     authorizer = Authorizer(config, lambda: Map(dict.fromkeys(ACLS)))
     rules = PrincipalRules("DEFAULT")
-    return CallAuthorizer(rules, tokens, authorizer if authorizes else None, lambda: image, CLOCK)
+    acls = authorizer if authorizes else None
+    return CallAuthorizer(rules, tokens, acls, lambda: image, CLOCK, "ours")
 
 
 async def verdict(who: bytes | None, method: str, request: Any) -> str:
@@ -104,6 +111,31 @@ def test_all_methods_have_required_rights() -> None:
         f"{service.name}/{method.name}" for service in services for method in service.methods
     }
     assert there_are == set(METHODS)
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "service", "is_refused"),
+    [
+        ("", "AdminService", False),
+        ("ours", "AdminService", False),
+        ("ours too", "AdminService", True),
+        ("théirs", "ControllerService", True),
+        ("theirs", "QuorumService", False),
+    ],
+)
+async def test_a_broker_of_another_cluster_has_to_look_elsewhere(
+    cluster_id: str, service: str, is_refused: bool
+) -> None:
+    service, errors = f"klamm.v1.{service}", []
+    async with (
+        serving(Echo(), service, check=authorizer(authorizes=False).check) as port,
+        Transport(None, cluster_id).open_channel(f"127.0.0.1:{port}") as channel,
+    ):
+        try:
+            await unary_unary(channel, path("One", service))(b"", timeout=DEADLINE_S)
+        except grpc.aio.AioRpcError as error:
+            errors.append(type(from_call(error)))
+    assert errors == is_refused * [UnreachableError]
 
 
 def topics(*names: str) -> admin_pb2.CreateTopicsRequest:
