@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from broker.api import fetch
+from broker.long_work import LongWork
 from broker.replica import fetch_sessions
 from broker.replica.context import FetchRow
 from broker.replica.fetch_sessions import EVICTION_MS, FetchSessions
@@ -49,6 +50,10 @@ def ask(replicas: Replicas, asked: dict[int, int], version: int = 17, **more: An
     topics = [FetchTopic(topic=TOPIC, topic_id=TOPIC_ID, partitions=rows)] if rows else []
     request = FetchRequest(max_wait_ms=0, min_bytes=1, topics=topics, **more)
     response = fetch.handle(replicas.services, context(ApiKey.FETCH, version), request)
+    if isinstance(response, Awaitable):  # It is read in pieces, between which a test may act.
+        with pytest.raises(StopIteration) as done:
+            next(response.__await__())
+        response = done.value.value
     assert isinstance(response, FetchResponse), "the fetch must be answered at once"
     return response
 
@@ -176,10 +181,11 @@ class LeaderWithClient:
         self.leads, self.epoch = not self.leads, self.epoch + 1
         self.publish()
 
-    def happen(self, random: Random) -> None:
+    def happen(self, random: Random, *, at_the_leader: bool = False) -> None:
         """Cause a random event."""
         index = random.randrange(PARTITIONS)
-        match random.choices(range(8), (9, 9, 3, 1, 3, 1, 1, 6))[0]:
+        weights = (9, 9, 3, 1) if at_the_leader else (9, 9, 3, 1, 3, 1, 1, 6)
+        match random.choices(range(len(weights)), weights)[0]:
             case 0:
                 self.produce(index)
             case 1:
@@ -216,11 +222,21 @@ class LeaderWithClient:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_a_session_returns_all_changes(seed: int, tmp_path: Path) -> None:
+async def test_a_session_returns_all_changes(
+    seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also those that happen between the pieces in which a long fetch is read."""
     random = Random(seed)
     world = LeaderWithClient(tmp_path)
+
+    async def turn(_: LongWork) -> None:
+        world.happen(random, at_the_leader=True)
+
+    monkeypatch.setattr(LongWork, "turn", turn)
     for _ in range(1_000):
-        world.happen(random)
+        with monkeypatch.context() as patch:
+            patch.setattr(fetch, "ROWS_AT_ONCE", random.choice((1, PARTITIONS + 1)))
+            world.happen(random)
         if random.random() < 0.1:
             world.catch_up()
 
