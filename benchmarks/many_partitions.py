@@ -127,7 +127,11 @@ async def idle(cluster: LocalCluster) -> None:
 async def fail_over(
     cluster: LocalCluster, client: ControllerClient, partitions: Partitions
 ) -> None:
+    # A broker that has just started again leads nothing.
+    preferred = admin_pb2.ELECTION_TYPE_PREFERRED
+    await client.elect_leaders(admin_pb2.ElectLeadersRequest(election_type=preferred, all=True))
     led = await led_by(client, int(VICTIM.rpartition("-")[2]), partitions)
+    assert led, f"{VICTIM} leads no partition, so there is no failover to measure"
     some = led[:: max(1, len(led) // PROBES)]
     producer = new_producer(cluster)
     await asyncio.to_thread(produce_to, producer, some)
