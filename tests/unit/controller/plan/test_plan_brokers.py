@@ -257,3 +257,14 @@ def test_a_broker_with_an_old_copy_of_its_disk_is_not_eligible(
         after = replayed(view, decision.records)
         assert (partition(after).isr, partition(after).elr) == (nodes(1), eligible)
         view = replayed(view, brokers.fence(view, (TWO,)).records)
+
+
+def test_a_broker_that_registers_during_its_failover_stays_eligible(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Broker 3 was lost with it, and cannot have got any record that broker 2 lacks."""
+    monkeypatch.setattr(failover, "CHANGES_MAX", 1)
+    view = with_topic(cluster(), *[((2, 3), (2, 3), 2)] * 2)
+    view = replayed(view, brokers.fence(view, nodes(2, 3)).records)
+    view = replayed(view, register(view, asked(), alive=False).records)
+    assert partition(view, 1).elr == partition(view, 0).elr == (2, 3)
