@@ -93,7 +93,8 @@ def _assignment_before(
             ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, "the partition is not being reassigned"
         )
     home = Assignment.from_partition(partition).home
-    complete = partition.isr or partition.elr
+    in_sync = [replica for replica in partition.isr if replica in active]
+    complete = in_sync or (*partition.elr, *partition.isr)
     if complete and not set(complete) & set(home) and not (unclean and active & set(home)):
         raise ApiError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,

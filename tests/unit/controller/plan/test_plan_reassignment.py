@@ -7,7 +7,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from controller.plan import brokers, isr, more_partitions, reassignment
+from controller.plan import brokers, failover, isr, more_partitions, reassignment
 from controller.plan.assignment import Assignment
 from controller.plan.isr import IsrChange, IsrMember
 from controller.plan.more_partitions import MorePartitions
@@ -16,7 +16,12 @@ from controller.plan.view import View
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId, TopicId
 from klamm.common.metadata.image import PartitionImage
-from klamm.common.metadata.records import ConfigRecord, ResourceType
+from klamm.common.metadata.records import (
+    ConfigRecord,
+    PartitionChange,
+    PartitionChangeRecord,
+    ResourceType,
+)
 from tests.unit.controller.plan.views import TOPIC, cluster, nodes, partition, replayed, with_topic
 
 BROKERS = (1, 2, 3, 4, 5, 6)
@@ -298,3 +303,16 @@ def test_no_committed_record_is_lost_in_random_reassignments(steps: list[tuple[s
             )
         if before.leader != now.leader or not set(before.replicas) <= set(now.replicas):
             assert now.leader_epoch == before.leader_epoch + 1
+
+
+def test_a_cancellation_during_a_failover_does_not_count_on_the_lost_broker(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It would delete the only copy that is left."""
+    monkeypatch.setattr(failover, "CHANGES_MAX", 1)
+    view = with_topic(cluster(), ((1,), (1,), 1), ((1, 2), (1, 2), 1))
+    moving = PartitionChange(1, replicas=nodes(2, 3, 1), adding=nodes(2, 3), removing=nodes(1))
+    view = replayed(view, [PartitionChangeRecord(topic_id=TOPIC, changes=(moving,))])
+    view = replayed(view, brokers.fence(view, nodes(1)).records)
+    (result,) = reassignment.alter(view, [Reassignment("orders", 1, None)]).results
+    assert result.error is ErrorCode.INVALID_REPLICA_ASSIGNMENT
