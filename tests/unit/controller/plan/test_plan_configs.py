@@ -224,6 +224,13 @@ def test_configs_of_groups_need_a_feature_level(monkeypatch: pytest.MonkeyPatch)
     assert not replayed(view, gone.records).image.configs
 
 
+def test_the_groups_of_one_request_count_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(configs, "RESOURCES_MAX", 1)
+    both = tuple(on_group(name, (SESSION, Operation.SET, "50000")) for name in ("g", "h"))
+    errors = [result.error for result in configs.alter(VIEW, both).results]
+    assert errors == [ErrorCode.NONE, ErrorCode.POLICY_VIOLATION]
+
+
 def test_the_throttle_of_an_unknown_broker_can_be_deleted() -> None:
     """kafka-reassign-partitions does this after each reassignment."""
     gone = Alteration("leader.replication.throttled.rate", Operation.DELETE)
