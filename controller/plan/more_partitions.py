@@ -9,6 +9,7 @@ from controller.plan.assignment import Assignment
 from controller.plan.decision import Charge, Decision, Draw, no_quota
 from controller.plan.partition_leaders import active_brokers
 from controller.plan.topics import (
+    RequestSize,
     check_assigned,
     new_partition,
     usable_brokers,
@@ -18,7 +19,6 @@ from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
 from klamm.common.metadata.image import TopicImage
 from klamm.common.metadata.records import MetadataRecord, PartitionRecord
-from klamm.common.request_limits import PARTITIONS_MAX
 
 OFFSETS_TOPIC = "__consumer_offsets"
 """The topic that cannot get more partitions: a group's coordinator is found by the hash of its id
@@ -53,7 +53,7 @@ def grow(
     times = Counter(request.name for request in asked)
     records: list[MetadataRecord] = []
     results: list[GrowResult] = []
-    left, active = PARTITIONS_MAX, active_brokers(view)
+    size, active = RequestSize(), active_brokers(view)
     for request in asked:
         try:
             if times[request.name] > 1:
@@ -61,12 +61,12 @@ def grow(
             topic = view.image.topics.named(request.name)
             if topic is None:
                 raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"no topic {request.name!r}")
-            replicas = _replicas(view, topic, request, left, draw)
+            replicas = _replicas(view, topic, request, size, draw)
+            size.add(replicas)
             charge(len(replicas))
         except ApiError as error:
             results.append(GrowResult(name=request.name, error=error.code, message=error.message))
             continue
-        left -= len(replicas)
         there = len(topic.partitions)
         new = (new_partition(active, number, row) for number, row in enumerate(replicas, there))
         records.append(PartitionRecord(topic_id=topic.topic_id, partitions=tuple(new)))
@@ -75,7 +75,7 @@ def grow(
 
 
 def _replicas(
-    view: View, topic: TopicImage, asked: MorePartitions, left: int, draw: Draw
+    view: View, topic: TopicImage, asked: MorePartitions, size: RequestSize, draw: Draw
 ) -> list[tuple[NodeId, ...]]:
     there, more = len(topic.partitions), asked.num_partitions - len(topic.partitions)
     if topic.name == OFFSETS_TOPIC:
@@ -89,10 +89,8 @@ def _replicas(
             f"The topic {topic.name} currently has {there} partition(s); "
             f"{asked.num_partitions} would not be an increase.",
         )
-    if more > left:
-        why = f"{more} new partitions exceed the limit of {PARTITIONS_MAX} in a request"
-        raise ApiError(ErrorCode.POLICY_VIOLATION, why)
     factor = len(Assignment.from_partition(topic.partitions[0]).target)
+    size.check(more, factor)
     if not asked.assignments:
         return placement.place(usable_brokers(view), more, factor, draw)
     if len(asked.assignments) != more:

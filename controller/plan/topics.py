@@ -25,7 +25,7 @@ from klamm.common.metadata.records import (
     ResourceType,
     TopicRecord,
 )
-from klamm.common.request_limits import PARTITIONS_MAX
+from klamm.common.request_limits import PARTITIONS_MAX, TOTAL_REPLICAS_MAX
 
 USE_DEFAULT = -1
 
@@ -68,6 +68,31 @@ class DeleteResult:
     message: str = ""
 
 
+@dataclass(slots=True)
+class RequestSize:
+    """What one request has placed so far. That takes the time, even if a quota refuses it then."""
+
+    partitions: int = 0
+    replicas: int = 0
+
+    def check(self, partitions: int, replication_factor: int) -> None:
+        """Raises: ApiError: POLICY_VIOLATION: so many more would exceed a limit."""
+        for what, before, more, limit in (
+            ("partitions", self.partitions, partitions, PARTITIONS_MAX),
+            ("replicas", self.replicas, partitions * replication_factor, TOTAL_REPLICAS_MAX),
+        ):
+            if before + more > limit:
+                raise ApiError(
+                    ErrorCode.POLICY_VIOLATION,
+                    f"{more} new {what} would exceed the limit of {limit} {what} in one request; "
+                    "ask for one topic at a time, or for fewer partitions",
+                )
+
+    def add(self, replicas: list[tuple[NodeId, ...]]) -> None:
+        self.partitions += len(replicas)
+        self.replicas += len(replicas) * len(replicas[0])
+
+
 def create(
     view: View,
     asked: tuple[NewTopic, ...],
@@ -90,7 +115,7 @@ def create(
     records: list[MetadataRecord] = []
     results: list[CreateResult] = []
     new_names: dict[str, str] = {}
-    partitions_left = PARTITIONS_MAX
+    size = RequestSize()
     usable, active = usable_brokers(view), active_brokers(view)
     for topic in asked:
         try:
@@ -98,12 +123,12 @@ def create(
                 raise ApiError(ErrorCode.INVALID_REQUEST, f"{topic.name!r} is given twice")
             _check_name(view, topic.name, new_names)
             _check_configs(topic)
-            replicas = _replicas(view, usable, topic, defaults, partitions_left, draw)
+            replicas = _replicas(view, usable, topic, defaults, size, draw)
+            size.add(replicas)
             charge(len(replicas))
         except ApiError as error:
             results.append(CreateResult(name=topic.name, error=error.code, message=error.message))
             continue
-        partitions_left -= len(replicas)
         new_names[name_collisions.collision_key(topic.name)] = topic.name
         topic_id = TopicId(new_id())
         records += _records(active, topic, topic_id, replicas)
@@ -185,27 +210,16 @@ def _replicas(
     usable: list[UsableBroker],
     topic: NewTopic,
     defaults: Defaults,
-    partitions_left: int,
+    size: RequestSize,
     draw: Draw,
 ) -> list[tuple[NodeId, ...]]:
     if topic.assignments:
         replicas = _assigned(view, topic)
-    else:
-        partitions, factor = _counts(topic, defaults)
-        if partitions > partitions_left:
-            raise _too_many(partitions)
-        replicas = placement.place(usable, partitions, factor, draw)
-    if len(replicas) > partitions_left:
-        raise _too_many(len(replicas))
-    return replicas
-
-
-def _too_many(partitions: int) -> ApiError:
-    return ApiError(
-        ErrorCode.POLICY_VIOLATION,
-        f"{partitions} partitions would be more than {PARTITIONS_MAX} in one request; "
-        "create the topics one by one, or this one with fewer",
-    )
+        size.check(len(replicas), len(replicas[0]))
+        return replicas
+    partitions, factor = _counts(topic, defaults)
+    size.check(partitions, min(factor, len(usable)))  # A greater factor has an error of its own.
+    return placement.place(usable, partitions, factor, draw)
 
 
 def _counts(topic: NewTopic, defaults: Defaults) -> tuple[int, int]:

@@ -13,3 +13,6 @@ RESOURCES_MAX = 1_000
 
 PARTITIONS_MAX = 10_000
 """Partitions that one request creates, or that it names."""
+
+TOTAL_REPLICAS_MAX = 100_000
+"""Replicas that one request creates, assigns to partitions, or lists as stored on a broker."""

@@ -2,22 +2,24 @@
 
 import asyncio
 from functools import partial
+from uuid import UUID
 
 import pytest
 
 from controller.active.decisions import BUSY_MS_MAX
-from controller.plan import configs, failover, leaders
+from controller.plan import configs, failover, leaders, more_partitions, topics
 from controller.plan.decision import Decision
 from controller.plan.leaders import ElectionType
-from controller.plan.topics import NewTopic
+from controller.plan.more_partitions import GrowResult, MorePartitions
+from controller.plan.topics import CreateResult, Defaults, NewTopic
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import NodeId
+from klamm.common.ids import NodeId, TopicId
 from klamm.common.metadata.records import ResourceType
 from klamm.common.request_limits import PARTITIONS_MAX
 from tests.deadline import DEADLINE_MS
 from tests.sim.driver.failovers import small_parts
 from tests.unit.controller.active.test_active import CAUSE, ActiveWorld
-from tests.unit.controller.plan.views import cluster, with_topic
+from tests.unit.controller.plan.views import TOPIC, cluster, with_topic
 
 
 def test_a_request_that_would_change_too_many_partitions_names_the_limit() -> None:
@@ -34,6 +36,35 @@ def test_a_request_that_would_change_too_many_partitions_names_the_limit() -> No
         with pytest.raises(ApiError, match=str(PARTITIONS_MAX)) as raised:
             decide()
         assert raised.value.code is ErrorCode.POLICY_VIOLATION
+
+
+@pytest.mark.parametrize(
+    ("partitions", "factor", "limit"),
+    [(5_001, 1, "10000 partitions"), (501, 100, "100000 replicas")],
+)
+def test_the_limits_of_a_request_count_also_what_a_quota_refuses(
+    partitions: int, factor: int, limit: str
+) -> None:
+    """Its replicas have been placed by then, and that takes the time."""
+
+    def refuse(_: int) -> None:
+        raise ApiError(ErrorCode.THROTTLING_QUOTA_EXCEEDED, "wait")
+
+    view, replicas = cluster(range(1, 101)), tuple(range(1, factor + 1))
+    for number, name in enumerate("ab"):
+        view = with_topic(view, (replicas, (1,), 1), name=name, topic_id=TopicId(UUID(int=number)))
+    new = tuple(
+        NewTopic(name=it, num_partitions=partitions, replication_factor=factor) for it in "cd"
+    )
+    more = tuple(MorePartitions(name=it, num_partitions=partitions + 1) for it in "ab")
+    both: tuple[tuple[CreateResult | GrowResult, ...], ...] = (
+        topics.create(view, new, Defaults(), lambda _: 0, lambda: TOPIC, refuse).results,
+        more_partitions.grow(view, more, lambda _: 0, refuse).results,
+    )
+    for first, second in both:
+        assert first.error is ErrorCode.THROTTLING_QUOTA_EXCEEDED
+        assert second.error is ErrorCode.POLICY_VIOLATION
+        assert limit in second.message
 
 
 async def test_the_event_loop_runs_between_long_decisions() -> None:
