@@ -12,13 +12,15 @@ from controller.plan.decision import Decision
 from controller.plan.leaders import ElectionType
 from controller.plan.more_partitions import GrowResult, MorePartitions
 from controller.plan.topics import CreateResult, Defaults, NewTopic
+from controller.quorum.control_records import snapshot_pieces
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import NodeId, TopicId
-from klamm.common.metadata.records import ResourceType
+from klamm.common.ids import NO_NODE, NodeId, TopicId
+from klamm.common.metadata.delta import replay
+from klamm.common.metadata.records import PartitionChange, PartitionChangeRecord, ResourceType
 from klamm.common.request_limits import PARTITIONS_MAX
 from tests.deadline import DEADLINE_MS
 from tests.sim.driver.failovers import small_parts
-from tests.unit.controller.active.test_active import CAUSE, ActiveWorld
+from tests.unit.controller.active.test_active import CAUSE, ActiveWorld, run_ready_tasks
 from tests.unit.controller.plan.views import TOPIC, cluster, with_topic
 
 
@@ -120,3 +122,31 @@ async def test_a_broker_may_stop_only_after_the_last_part_of_its_shutdown() -> N
         tasks.cancel()
     (after,) = world.active.log.pending.image.topics
     assert {partition.isr for partition in after.partitions} == {(2,)}
+
+
+async def test_a_controller_that_is_elected_again_examines_all_partitions_again() -> None:
+    """By a snapshot, it may have skipped that a broker was fenced and unfenced meanwhile."""
+    world = ActiveWorld()
+    world.lead()
+    await world.serving(1)
+    await world.committed(world.create("a"))
+    log, tasks = world.active.log, asyncio.create_task(world.active.run())
+
+    async def settle() -> None:
+        world.clock.now_ms += 1_000
+        for _ in range(5):
+            await run_ready_tasks()
+            world.quorum.commit()
+
+    await settle()
+    world.quorum.elect(2)
+    (topic,) = log.image.topics
+    offline = PartitionChange(0, isr=(), leader=NO_NODE, elr=(NodeId(1),))
+    record = PartitionChangeRecord(topic_id=topic.topic_id, changes=(offline,))
+    image = replay(log.image, (record,), log.image.provenance)
+    pieces = snapshot_pieces(image, world.quorum.voters, last_timestamp_ms=1, timestamp_ms=1)
+    await log.on_snapshot(image.provenance, ((memoryview(it),) for it, _ in pieces if it))
+    world.lead()
+    await settle()
+    tasks.cancel()
+    assert log.image.topics.by_id[topic.topic_id].partitions[0].leader == 1
