@@ -90,27 +90,30 @@ def balance(view: View, percentage: int) -> Decision[int]:
             as others lead no more than this share of the partitions for which it is preferred.
     """
     active = partition_leaders.active_brokers(view)
-    elsewhere: dict[NodeId, list[tuple[str, int]]] = {}
-    for name, partition in _in_need(view, ElectionType.PREFERRED):
-        preferred = partition.replicas[0]
-        if preferred in active and preferred in partition.isr:
-            elsewhere.setdefault(preferred, []).append((name, partition.partition))
-    topics = view.image.topics.by_id.values() if elsewhere and percentage else ()
-    own = Counter([partition.replicas[0] for topic in topics for partition in topic.partitions])
-    asked = [
-        partition
-        for broker, theirs in sorted(elsewhere.items())
-        if 100 * len(theirs) > percentage * own[broker]
-        for partition in theirs
+    topics = view.image.topics.by_id.values()
+    movable = [
+        it.replicas[0]
+        for topic in topics
+        for it in topic.partitions
+        if it.leader != it.replicas[0] and it.replicas[0] in it.isr
     ]
-    elected = elect(view, ElectionType.PREFERRED, tuple(asked[:MOVED_AT_ONCE_MAX]))
+    elsewhere, own = Counter(movable), Counter[NodeId]()
+    if movable and percentage:
+        own.update([it.replicas[0] for topic in topics for it in topic.partitions])
+    due = {it for it in elsewhere if it in active and 100 * elsewhere[it] > percentage * own[it]}
+    asked = (
+        (name, it.partition)
+        for name, it in (_in_need(view, ElectionType.PREFERRED) if due else ())
+        if it.replicas[0] in due and it.replicas[0] in it.isr
+    )
+    elected = elect(view, ElectionType.PREFERRED, tuple(islice(asked, MOVED_AT_ONCE_MAX)))
     return Decision(elected.records, len(elected.results))
 
 
 def _in_need(view: View, kind: ElectionType) -> Iterator[tuple[str, PartitionImage]]:
     """The partitions that need an election of this kind, each with the name of its topic."""
     is_preferred = kind is ElectionType.PREFERRED
-    for topic in view.image.topics:
+    for topic in view.image.topics.by_id.values():  # To sort them would take twice as long.
         for it in topic.partitions:
             if it.leader != it.replicas[0] and (is_preferred or it.leader == NO_NODE):
                 yield topic.name, it
@@ -124,7 +127,7 @@ def _all_in_need(view: View, kind: ElectionType) -> list[tuple[str, int]]:
             f"more than {PARTITIONS_MAX} partitions need an election, which is the limit for one "
             "request: name some of them",
         )
-    return found
+    return sorted(found)
 
 
 def _preferred_leader(partition: PartitionImage, active: frozenset[NodeId]) -> frozenset[NodeId]:
