@@ -130,10 +130,10 @@ def topic_listing(image: TopicImage) -> pb.TopicListing:
 
 
 def topic(image: MetadataImage, of: TopicImage) -> pb.Topic:
+    """A topic with its configs. The caller adds the partitions, which may be many."""
     return pb.Topic(
         topic_id=of.topic_id.bytes,
         name=of.name,
-        partitions=[partition(of.name, each) for each in of.partitions],
         configs=dict(image.config(ResourceType.TOPIC, of.name)),
     )
 

@@ -72,10 +72,13 @@ def events_of(sent: list[tuple[str, list[pb.PartitionEvent]]]) -> list[pb.Partit
 
 def partitions_of(image: MetadataImage, topics: Sequence[str]) -> Partitions:
     return {
-        (topic.topic_id.bytes, partition.partition): (topic.name, partition)
+        (topic.topic_id.bytes, partition.partition): (
+            topic.name,
+            responses.partition(topic.name, partition),
+        )
         for topic in image.topics
         if not topics or topic.name in topics
-        for partition in responses.topic(image, topic).partitions
+        for partition in topic.partitions
     }
 
 
