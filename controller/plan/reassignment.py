@@ -4,7 +4,8 @@
                      └──────────────── cancelled ───────────▶ only the old ones
 
 A reassignment is completed by whatever change makes the ISR large enough: see
-`partition_leaders.change_to`.
+`partition_leaders.change_to`. As in Kafka, that is checked before a leader is elected, so a leader
+from outside the ISR counts only at the partition's next change.
 """
 
 from collections.abc import Sequence
