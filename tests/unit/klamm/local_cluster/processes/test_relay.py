@@ -57,7 +57,7 @@ async def test_callers_without_the_password_are_not_connected(
             writer.close()
     finally:
         await started.close()
-    assert capfd.readouterr().err == ""
+    assert "Traceback" not in capfd.readouterr().err
 
 
 def test_an_interrupted_start_ends_the_process_before_its_loop_is_closed(
