@@ -7,6 +7,7 @@
     liveness_service    the stream on whose connection a broker is pinged
     metadata_service    queries: topics, brokers, ACLs …; with `backup` and `listings`
     partition_watch     streams partitions and their changes
+    watch_position      how far such a stream has got, and its token
     watch               streams the records of the log
 
     grpc_server         serves the services on a port

@@ -3,16 +3,17 @@
     image at an offset ──▶ PRESENT events ──▶ log from there, replayed ──▶ CREATED, CHANGED, DELETED
 
 A record has only the fields that change, so each watch replays the records about its topics on an
-image of its own. All controllers make the same events in the same order from the same offset. So a
-`Position` among them, which callers get as a token, is valid at any controller.
+image of its own.
+
+The records of a decision are in one batch, so a response that ends where a batch ends has only
+whole decisions. One that ends within a batch is marked as a fragment.
 
 The work is divided into steps, and all watches together take steps for TURN_MS at a time.
 """
 
 import asyncio
 import heapq
-import re
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 from uuid import UUID
@@ -21,7 +22,8 @@ from controller.active.decisions import DecisionLog
 from controller.quorum.quorum import Quorum
 from controller.server import responses
 from controller.server.freshness import WAIT_MS_MAX, Freshness
-from controller.server.watch import CONFIRM_INTERVAL_MS, READ_BYTES_MAX, MajorityCheck
+from controller.server.watch import CONFIRM_INTERVAL_MS, READ_BYTES_MAX, StalenessCheck
+from controller.server.watch_position import NEW, Phase, Position
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicId
 from klamm.common.log.record_batch import iter_batches, walk_records
 from klamm.common.log.records import Record
@@ -44,32 +46,22 @@ PROGRESS_MS = CONFIRM_INTERVAL_MS
 """A watch that has had no events for this time sends a response without any."""
 
 _TOPIC_RECORDS = ("topic", "partition", "partition_change", "remove_topic")
-_TOKEN = re.compile(r"(.*):(\d{1,18}):([\w.*-]*):(\d{1,9})", re.ASCII)
-_IN_LOG = "*"
-
-
-class Position(NamedTuple):
-    """What a watch has sent."""
-
-    offset: Offset
-    """The end of the present state; after that, the next record. 0 before the state is chosen."""
-    topic: str = _IN_LOG
-    """The topic of the present state that is being sent; empty before the first one."""
-    sent: int = 0
-    """The number of events that were sent for that topic, or for that record."""
-
-    @property
-    def is_synced(self) -> bool:
-        return self.topic == _IN_LOG
-
-    def token(self, cluster_id: str) -> str:
-        return f"{cluster_id}:{self.offset}:{self.topic}:{self.sent}"
-
-
-_NEW = Position(Offset(0), "")
 
 Step = tuple[Position, pb.PartitionEvent | None]
 """A little work: the position after it, and its event if it has one."""
+
+
+class PartitionEvents(NamedTuple):
+    """The contents of one response."""
+
+    events: list[pb.PartitionEvent]
+    position: Position
+    """The position after the events."""
+    is_fragment: bool
+
+    @property
+    def is_synced(self) -> bool:
+        return self.position.phase is Phase.SYNCED and not self.is_fragment
 
 
 class PartitionWatches:
@@ -82,35 +74,42 @@ class PartitionWatches:
         self._turn = asyncio.Lock()
 
     async def run(
-        self, request: pb.WatchPartitionsRequest
-    ) -> AsyncGenerator[tuple[Position, list[pb.PartitionEvent]], None]:
-        """Yield events without end, and the position after them.
+        self, topics: Sequence[str], position: Position
+    ) -> AsyncGenerator[PartitionEvents, None]:
+        """Yield the events after `position`, without end.
+
+        Args:
+            topics: The names of the topics to watch; empty for all.
 
         Raises:
-            BadRequestError: The request is invalid.
-            CompactedError: The log no longer has the position of the token.
+            BadRequestError: The topics are invalid, or the position is beyond the end of the log.
+            CompactedError: The log no longer has the position.
             UnreachableError: This controller is not part of a majority, or has not caught up.
         """
-        position = _start(request, self._quorum.cluster_id)
-        majority = MajorityCheck(self._quorum)
-        await majority.run_if_due()
+        _validate(topics)
+        staleness = StalenessCheck(self._quorum)
+        await staleness.run_if_due()
         loading = asyncio.create_task(self._image_at(position))
         try:
             while not (await asyncio.wait([loading], timeout=PROGRESS_MS / 1_000))[0]:
-                yield position, []
+                # A fragment, because any other response would claim that nothing has changed.
+                yield PartitionEvents([], position, is_fragment=True)
         finally:
             loading.cancel()
-        feed = _Feed(loading.result(), frozenset(request.topics), position)
+        feed = _Feed(loading.result(), frozenset(topics), position)
         del loading  # It would keep the first image for as long as the watch runs.
         now_s = asyncio.get_running_loop().time
-        due_s, steps = now_s(), feed.present()
+        due_s = now_s()
+        steps = feed.present()
+        reported = position.phase
         while True:
-            before = position
-            position, events, is_done = await self._take(steps, position)
-            if events or position.is_synced != before.is_synced or now_s() >= due_s:
-                yield position, events
+            position, events, is_done = await self._take(steps, position, reported)
+            became_synced = position.phase is Phase.SYNCED and reported is not Phase.SYNCED
+            if events or became_synced or now_s() >= due_s:
+                yield PartitionEvents(events, position, position.phase is Phase.WITHIN_BATCH)
+                reported = position.phase
                 due_s = now_s() + PROGRESS_MS / 1_000
-            await majority.run_if_due()
+            await staleness.run_if_due()
             if is_done:
                 feed.share(self._metadata.image)
                 wait_ms = max(1, round((due_s - now_s()) * 1_000))
@@ -121,7 +120,7 @@ class PartitionWatches:
     async def _image_at(self, position: Position) -> MetadataImage:
         """An image with the topics as they were before the batch of `position`."""
         image = await self._freshness.image(pb.Consistency())
-        if position == _NEW:
+        if position == NEW:
             return image
         if position.offset < image.provenance.offset and self._same_topics(position.offset, image):
             then = OffsetAndEpoch(image.provenance.epoch, position.offset)
@@ -148,17 +147,27 @@ class PartitionWatches:
         return end >= image.provenance.offset
 
     async def _take(
-        self, steps: Iterator[Step], position: Position
+        self, steps: Iterator[Step], position: Position, reported: Phase
     ) -> tuple[Position, list[pb.PartitionEvent], bool]:
-        """Take steps for one turn. Returns the position after them, their events, and whether no
-        step is left."""
-        now_s, events, is_done = asyncio.get_running_loop().time, [], False
+        """Take steps for one turn.
+
+        Args:
+            reported: The phase of the last response. After a fragment, the turn ends with the
+                batch, since the caller has to hold all fragments until then.
+
+        Returns:
+            The position after the steps, their events, and whether no step is left.
+        """
+        now_s = asyncio.get_running_loop().time
+        events: list[pb.PartitionEvent] = []
+        is_done = False
         async with self._turn:
             end_s = now_s() + TURN_MS / 1_000
-            for position, event in steps:  # noqa: B007
+            for position, event in steps:
                 if event is not None:
                     events.append(event)
-                if len(events) >= EVENTS_MAX or now_s() >= end_s:
+                ends_fragments = reported is Phase.WITHIN_BATCH and position.phase is Phase.SYNCED
+                if ends_fragments or len(events) >= EVENTS_MAX or now_s() >= end_s:
                     break
             else:
                 is_done = True
@@ -183,10 +192,10 @@ class _Feed:
 
     def present(self) -> Iterator[Step]:
         """The rest of the present state."""
-        if self._start.is_synced:
+        if self._start.phase is not Phase.PRESENT:
             return
         start = self._start._replace(offset=self.end)
-        self._start = Position(self.end)
+        self._start = Position(self.end, Phase.SYNCED)
         names, runs = iter(self._names or self._image.topics.by_name), []
         while run := list(islice(names, SORTED_NAMES_MAX)):
             runs.append(sorted(name for name in run if name >= start.topic))
@@ -197,7 +206,7 @@ class _Feed:
                     start.sent if name == start.topic else 0, len(topic.partitions)
                 ):
                     event = _event(pb.PARTITION_EVENT_TYPE_PRESENT, topic, number, self.end)
-                    yield Position(self.end, name, number + 1), event
+                    yield Position(self.end, Phase.PRESENT, name, number + 1), event
         yield self._start, None
 
     def changes(self, batches: bytes) -> Iterator[Step]:
@@ -206,9 +215,11 @@ class _Feed:
             for record in () if header.is_control else walk_records(batch):
                 if record.offset >= self.end:
                     yield from self._replay(record, Epoch(header.leader_epoch))
-                    yield max(self._start, Position(Offset(record.offset + 1))), None
+                    if record.offset < header.last_offset:
+                        after = Position(Offset(record.offset + 1), Phase.WITHIN_BATCH)
+                        yield max(self._start, after), None
             self.end = header.next_offset
-            yield max(self._start, Position(self.end)), None
+            yield max(self._start, Position(self.end, Phase.SYNCED)), None
 
     def _replay(self, record: Record, epoch: Epoch) -> Iterator[Step]:
         parsed = _parsed(record)
@@ -234,22 +245,15 @@ class _Feed:
             type_ = pb.PARTITION_EVENT_TYPE_CREATED
             numbers = [new.partition for new in parsed.partition.partitions]
         for sent, number in enumerate(numbers, 1):
-            if (position := Position(record.offset, sent=sent)) > self._start:
+            if (position := Position(record.offset, Phase.WITHIN_BATCH, sent=sent)) > self._start:
                 yield position, _event(type_, topic, number, record.offset)
 
 
-def _start(request: pb.WatchPartitionsRequest, cluster_id: str) -> Position:
-    """Where a watch begins. Raises: BadRequestError: The request is invalid."""
-    if len(request.topics) > TOPICS_MAX:
-        raise BadRequestError({"topics": f"at most {TOPICS_MAX}, are {len(request.topics)}"})
-    if "" in request.topics:
+def _validate(topics: Sequence[str]) -> None:
+    if len(topics) > TOPICS_MAX:
+        raise BadRequestError({"topics": f"at most {TOPICS_MAX} are allowed, got {len(topics)}"})
+    if "" in topics:
         raise BadRequestError({"topics": "a name is empty"})
-    if not request.resume_token:
-        return _NEW
-    parts = _TOKEN.fullmatch(request.resume_token)
-    if parts is None or parts[1] != cluster_id:
-        raise BadRequestError({"resume_token": f"is not from a watch of cluster {cluster_id}"})
-    return Position(Offset(int(parts[2])), parts[3], int(parts[4]))
 
 
 def _parsed(record: Record) -> records_pb2.MetadataRecord:

@@ -41,15 +41,21 @@ func watch(address string, request *pb.WatchPartitionsRequest) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	silence := time.AfterFunc(3*time.Second, cancel) // A frozen controller keeps its connections.
 	stream, err := pb.NewMetadataServiceClient(connection).WatchPartitions(ctx, request)
+	var events []*pb.PartitionEvent // If the call fails, the next one sends these again.
 	for err == nil {
 		var response *pb.WatchPartitionsResponse
 		if response, err = stream.Recv(); err == nil {
-			for _, event := range response.Events {
+			silence.Reset(3 * time.Second)
+			events = append(events, response.Events...)
+			if response.Fragment {
+				continue // The rest of a change follows.
+			}
+			for _, event := range events {
 				p := event.Partition
 				fmt.Println(event.Topic, p.Partition, "leader", p.LeaderId, "isr", p.Isr, event.Type)
 			}
+			events = nil
 			request.ResumeToken = response.ResumeToken
-			silence.Reset(3 * time.Second)
 		}
 	}
 	return err

@@ -1287,7 +1287,8 @@ class WatchPartitionsRequest(_message.Message):
     resume_token: _builtins.str
     """Empty to begin with the present state. Otherwise the resume_token of the last response that was
     received for the same topics, from any controller: the watch continues with the next event. If
-    the log no longer reaches back that far, the call fails with OUT_OF_RANGE, reason COMPACTED.
+    the log no longer reaches back that far, the call fails with OUT_OF_RANGE, reason COMPACTED. A
+    token that is damaged, or belongs to other topics, fails with INVALID_ARGUMENT.
     """
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1317,10 +1318,17 @@ class WatchPartitionsResponse(_message.Message):
     EVENTS_FIELD_NUMBER: _builtins.int
     SYNCED_FIELD_NUMBER: _builtins.int
     RESUME_TOKEN_FIELD_NUMBER: _builtins.int
+    FRAGMENT_FIELD_NUMBER: _builtins.int
     synced: _builtins.bool
-    """True if the present state is complete with this response, or was complete before."""
+    """True if the events so far add up to the state at header.offset. False until the present state
+    is complete, and in fragments.
+    """
     resume_token: _builtins.str
     """Where the watch continues after this response. Its format may change."""
+    fragment: _builtins.bool
+    """True if the next response continues this one. A fragment may end in the middle of a change, so
+    apply its events together with those that follow, up to a response that is not a fragment.
+    """
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """All changes before header.offset have been sent, if `synced` is true."""
@@ -1336,10 +1344,11 @@ class WatchPartitionsResponse(_message.Message):
         events: _abc.Iterable[Global___PartitionEvent] | None = ...,
         synced: _builtins.bool = ...,
         resume_token: _builtins.str = ...,
+        fragment: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "header", b"header", "resume_token", b"resume_token", "synced", b"synced"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "fragment", b"fragment", "header", b"header", "resume_token", b"resume_token", "synced", b"synced"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1396,13 +1405,17 @@ class WatchRequest(_message.Message):
     KINDS_FIELD_NUMBER: _builtins.int
     ALLOW_STALE_FIELD_NUMBER: _builtins.int
     from_offset: _builtins.int
-    """The first offset to return; -1 for the present end of the log. If the log begins later, the
-    call fails with OUT_OF_RANGE, reason COMPACTED, and names the first available offset.
+    """The first offset to return. If the log begins later, the call fails with OUT_OF_RANGE, reason
+    COMPACTED, and names the first available offset; if it ends earlier, with INVALID_ARGUMENT.
+    With -1, the watch begins after everything that was acknowledged before the call, and at once
+    sends a response without events, whose header has that offset.
     """
     progress_interval_ms: _builtins.int
     """Send an empty response whenever nothing else was sent for this long; 0 means never."""
     allow_stale: _builtins.bool
-    """Go on while this controller is not part of a majority. Records may then be late by any time."""
+    """Go on while this controller is not part of a majority, or is behind the leader. Records may then
+    be late by any time, and a from_offset of -1 means the end of this controller's log.
+    """
     @_builtins.property
     def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Only events of these types: "leader_change", or a field of MetadataRecord, e.g.
@@ -1433,6 +1446,11 @@ class WatchResponse(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     EVENTS_FIELD_NUMBER: _builtins.int
+    FRAGMENT_FIELD_NUMBER: _builtins.int
+    fragment: _builtins.bool
+    """True if the next response continues this one. A fragment may end in the middle of a change, so
+    apply its events together with those that follow, up to a response that is not a fragment.
+    """
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """Everything before header.offset has been sent."""
@@ -1446,10 +1464,11 @@ class WatchResponse(_message.Message):
         *,
         header: Global___ResponseHeader | None = ...,
         events: _abc.Iterable[Global___WatchEvent] | None = ...,
+        fragment: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "header", b"header"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "fragment", b"fragment", "header", b"header"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -175,7 +175,7 @@ class MetadataServiceServicer(object):
     def WatchPartitions(self, request, context):
         """Streams the present state of partitions, and then each change, until the caller cancels. There
         is a response at least every 3 s. The call fails with UNAVAILABLE if this controller is not part
-        of a majority; continue at another one with `resume_token`.
+        of a majority, or cannot keep up with the leader; continue at another one with `resume_token`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -183,7 +183,9 @@ class MetadataServiceServicer(object):
 
     def Watch(self, request, context):
         """Streams the records of the metadata log, from an offset on, until the caller cancels. The call
-        fails with UNAVAILABLE if this controller is not part of a majority.
+        fails with UNAVAILABLE if this controller is not part of a majority, or cannot keep up with the
+        leader; continue at another one from header.offset of the last response that was not a
+        fragment.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -63,11 +63,13 @@ class MetadataServiceStub:
     WatchPartitions: _grpc.UnaryStreamMultiCallable[_metadata_pb2.WatchPartitionsRequest, _metadata_pb2.WatchPartitionsResponse]
     """Streams the present state of partitions, and then each change, until the caller cancels. There
     is a response at least every 3 s. The call fails with UNAVAILABLE if this controller is not part
-    of a majority; continue at another one with `resume_token`.
+    of a majority, or cannot keep up with the leader; continue at another one with `resume_token`.
     """
     Watch: _grpc.UnaryStreamMultiCallable[_metadata_pb2.WatchRequest, _metadata_pb2.WatchResponse]
     """Streams the records of the metadata log, from an offset on, until the caller cancels. The call
-    fails with UNAVAILABLE if this controller is not part of a majority.
+    fails with UNAVAILABLE if this controller is not part of a majority, or cannot keep up with the
+    leader; continue at another one from header.offset of the last response that was not a
+    fragment.
     """
     Backup: _grpc.UnaryStreamMultiCallable[_metadata_pb2.BackupRequest, _metadata_pb2.BackupResponse]
     """Streams a backup: a snapshot file with all metadata, which also records its origin. By default,
@@ -109,11 +111,13 @@ class MetadataServiceAsyncStub(MetadataServiceStub):
     WatchPartitions: _aio.UnaryStreamMultiCallable[_metadata_pb2.WatchPartitionsRequest, _metadata_pb2.WatchPartitionsResponse]  # type: ignore[assignment]
     """Streams the present state of partitions, and then each change, until the caller cancels. There
     is a response at least every 3 s. The call fails with UNAVAILABLE if this controller is not part
-    of a majority; continue at another one with `resume_token`.
+    of a majority, or cannot keep up with the leader; continue at another one with `resume_token`.
     """
     Watch: _aio.UnaryStreamMultiCallable[_metadata_pb2.WatchRequest, _metadata_pb2.WatchResponse]  # type: ignore[assignment]
     """Streams the records of the metadata log, from an offset on, until the caller cancels. The call
-    fails with UNAVAILABLE if this controller is not part of a majority.
+    fails with UNAVAILABLE if this controller is not part of a majority, or cannot keep up with the
+    leader; continue at another one from header.offset of the last response that was not a
+    fragment.
     """
     Backup: _aio.UnaryStreamMultiCallable[_metadata_pb2.BackupRequest, _metadata_pb2.BackupResponse]  # type: ignore[assignment]
     """Streams a backup: a snapshot file with all metadata, which also records its origin. By default,
@@ -224,7 +228,7 @@ class MetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_metadata_pb2.WatchPartitionsResponse], _abc.AsyncIterator[_metadata_pb2.WatchPartitionsResponse]]:
         """Streams the present state of partitions, and then each change, until the caller cancels. There
         is a response at least every 3 s. The call fails with UNAVAILABLE if this controller is not part
-        of a majority; continue at another one with `resume_token`.
+        of a majority, or cannot keep up with the leader; continue at another one with `resume_token`.
         """
 
     @_abc_1.abstractmethod
@@ -234,7 +238,9 @@ class MetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_metadata_pb2.WatchResponse], _abc.AsyncIterator[_metadata_pb2.WatchResponse]]:
         """Streams the records of the metadata log, from an offset on, until the caller cancels. The call
-        fails with UNAVAILABLE if this controller is not part of a majority.
+        fails with UNAVAILABLE if this controller is not part of a majority, or cannot keep up with the
+        leader; continue at another one from header.offset of the last response that was not a
+        fragment.
         """
 
     @_abc_1.abstractmethod

@@ -43,6 +43,7 @@ from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 
 Response = TypeVar("Response")
+Watched = TypeVar("Watched", metadata.WatchResponse, metadata.WatchPartitionsResponse)
 
 TIMEOUT_MS = 30_000
 """The default for a call; the default of Kafka's `request.timeout.ms`."""
@@ -395,8 +396,9 @@ class ControllerClient:
     ) -> AsyncGenerator[metadata.WatchPartitionsResponse, None]:
         """The partitions as they are now, and then each change, until closed.
 
-        If the controller fails, freezes or loses its majority, the watch continues at another one,
-        without a gap or a repetition. While nothing changes, responses have no events.
+        If the controller fails, freezes, falls behind or loses its majority, the watch continues at
+        another one, without a gap or a repetition. A change is never divided among responses: the
+        controller's fragments are joined. While nothing changes, responses have no events.
 
         Args:
             topics: Names of topics, which need not exist yet. Empty for all topics.
@@ -408,6 +410,7 @@ class ControllerClient:
             UnreachableError: No controller with a majority has responded for `timeout_ms`.
             CompactedError: The changes that were not received yet are no longer in the log. Begin
                 a new watch.
+            BadRequestError: The token is damaged, or belongs to other topics or another cluster.
         """
         if isinstance(topics, str):
             raise TypeError(f"topics must be a list of names, such as [{topics!r}]")
@@ -429,8 +432,18 @@ class ControllerClient:
         kinds: Sequence[str] = (),
         allow_stale: bool = False,
     ) -> AsyncGenerator[metadata.WatchResponse, None]:
-        """The records of the metadata log from `from_offset` on (-1: from now on), each once, until
-        closed. The arguments are those of WatchRequest; the rest is as in `watch_partitions`."""
+        """The records of the metadata log from `from_offset` on, each once, until closed.
+
+        The arguments are those of WatchRequest; the rest is as in `watch_partitions`. To resume in
+        another process, pass the last `response.header.offset`.
+
+        With a `from_offset` of -1, the first response comes at once and has no events. The watch
+        has every change that is requested after that response.
+
+        Raises:
+            BadRequestError: `from_offset` is beyond the end of the log.
+            UnreachableError, CompactedError: As in `watch_partitions`.
+        """
         # Without progress, a frozen controller could not be told from one that has no records.
         interval_ms = progress_interval_ms or 1_000
 
@@ -481,23 +494,24 @@ class ControllerClient:
 
     async def _follow(
         self,
-        start: Callable[[Node, Response | None], "Stream[Response]"],
+        start: Callable[[Node, Watched | None], "Stream[Watched]"],
         silence_ms_max: int,
         timeout_ms: int,
-    ) -> AsyncGenerator[Response, None]:
-        """The responses of a watch, from one controller after the other.
+    ) -> AsyncGenerator[Watched, None]:
+        """The responses of a watch, from one controller after the other. If one fails between two
+        fragments, the next one sends all of these fragments again.
 
         Args:
             start: Makes the call that continues after a response; None before the first one.
         """
-        last: Response | None = None
+        last: Watched | None = None
         failures, deadline_ms = 0, self._clock.monotonic_ms() + timeout_ms
         while True:
             node = self.controllers.any()
             call = start(node, last)
             try:
                 while True:
-                    last = await _next(call, silence_ms_max)
+                    last = await _next_joined(call, silence_ms_max)
                     self.controllers.mark_reachable(node.address)
                     yield last
                     failures, deadline_ms = 0, self._clock.monotonic_ms() + timeout_ms
@@ -669,6 +683,20 @@ async def _next(call: "Stream[Response]", silence_ms_max: int) -> Response:
     if not isinstance(response, Message):
         raise ConnectionLostError("the stream ended too early")
     return cast("Response", response)
+
+
+async def _next_joined(call: "Stream[Watched]", silence_ms_max: int) -> Watched:
+    """The next response of a watch that is not a fragment, with the events of the fragments before
+    it. Raises the errors of `_next`."""
+    response = await _next(call, silence_ms_max)
+    if not response.fragment:
+        return response
+    joined = type(response)()
+    while response.fragment:
+        joined.events.extend(response.events)
+        response = await _next(call, silence_ms_max)
+    joined.MergeFrom(response)
+    return joined
 
 
 def _is_retriable(error: BaseException) -> bool:

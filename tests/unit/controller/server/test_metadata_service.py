@@ -8,6 +8,7 @@ from dataclasses import replace
 import grpc.aio
 import pytest
 
+from controller.server import watch
 from controller.server.metadata_service import NAME, MetadataService
 from klamm.common.clock import SystemClock
 from klamm.common.config.topic import TopicConfig
@@ -25,6 +26,7 @@ from klamm.v1.metadata_pb2_grpc import (
     MetadataServiceStub,
     add_MetadataServiceServicer_to_server,
 )
+from tests.deadline import DEADLINE_S
 from tests.unit.controller.fake_quorum import FakeQuorum
 from tests.unit.controller.server.fakes import FakeMetadata, an_image, serving
 
@@ -337,11 +339,77 @@ async def test_a_watch_may_begin_inside_a_batch(world: ServedMetadata) -> None:
 async def test_a_controller_that_lags_does_not_send_a_watch_back(world: ServedMetadata) -> None:
     """The caller would continue from there after the next failure, and get records twice."""
     world.quorum.commit(a_batch(0, "a"))
-    world.quorum.index = Offset(5)
-    call = world.stub.Watch(pb.WatchRequest(from_offset=5, progress_interval_ms=10))
+    request = pb.WatchRequest(from_offset=5, progress_interval_ms=10, allow_stale=True)
+    call = world.stub.Watch(request)
     progress = await call.read()
     assert isinstance(progress, pb.WatchResponse)
     assert progress.header.offset == 5
+    call.cancel()
+
+
+@pytest.mark.parametrize("allow_stale", [False, True])
+async def test_a_watch_beyond_the_end_of_the_log_is_refused(
+    world: ServedMetadata, allow_stale: bool
+) -> None:
+    world.quorum.commit(a_batch(0, "a"))
+    world.quorum.index = Offset(1)
+    request = pb.WatchRequest(from_offset=2, progress_interval_ms=10, allow_stale=allow_stale)
+    error = await refused(world.stub.Watch(request).read())
+    assert isinstance(error, BadRequestError)
+    assert "from_offset: is beyond the end of the log: must be at most 1, got 2" in str(error)
+
+
+async def test_only_a_watch_with_allow_stale_goes_on_at_a_controller_that_stays_behind(
+    world: ServedMetadata, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watch, "CONFIRM_INTERVAL_MS", 1)
+    monkeypatch.setattr(watch, "CONFIRM_MS", 10)
+    world.quorum.commit(a_batch(0, "a"))
+    world.quorum.index = Offset(1)
+    fresh = world.stub.Watch(pb.WatchRequest(from_offset=0))
+    stale = world.stub.Watch(pb.WatchRequest(from_offset=0, allow_stale=True))
+    await fresh.read()
+    await stale.read()
+    world.quorum.index = Offset(9)
+    error = await refused(asyncio.wait_for(fresh.read(), DEADLINE_S))
+    assert isinstance(error, UnreachableError)
+    assert "up to offset 1, and did not reach the leader's offset 9" in str(error)
+    world.quorum.commit(a_batch(1, "b"))
+    response = await stale.read()
+    assert isinstance(response, pb.WatchResponse)
+    assert response.header.offset == 2
+    stale.cancel()
+
+
+async def test_a_watch_from_now_begins_at_the_leaders_offset_and_says_so_at_once(
+    world: ServedMetadata, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def read_index(_: int) -> Offset:
+        """The leader has a second record, which reaches this controller a moment later."""
+        if world.quorum.high_watermark == 1:
+            asyncio.get_running_loop().call_soon(world.quorum.commit, a_batch(1, "older"))
+        return Offset(2)
+
+    monkeypatch.setattr(world.quorum, "read_index", read_index)
+    world.quorum.commit(a_batch(0, "a"))
+    call = world.stub.Watch(pb.WatchRequest(from_offset=-1), timeout=DEADLINE_S)
+    first = await call.read()
+    assert isinstance(first, pb.WatchResponse)
+    assert (list(first.events), first.header.offset) == ([], 2)
+    call.cancel()
+
+
+async def test_a_watch_marks_the_responses_that_end_within_a_batch(
+    world: ServedMetadata, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watch, "RESPONSE_BYTES_MAX", 1)
+    world.quorum.commit(a_batch(0, "a", "b", "c"))
+    world.quorum.index = Offset(3)
+    call = world.stub.Watch(pb.WatchRequest(from_offset=0))
+    for expected in [(1, True), (2, True), (3, False)]:
+        response = await call.read()
+        assert isinstance(response, pb.WatchResponse)
+        assert (response.header.offset, response.fragment) == expected
     call.cancel()
 
 

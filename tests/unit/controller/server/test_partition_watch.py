@@ -1,22 +1,26 @@
 """WatchPartitions on random histories: its events, and that any token continues them exactly."""
 
+import asyncio
 import random
 from collections.abc import Sequence
 from contextlib import aclosing
 
 import pytest
 
-from controller.server import partition_watch, responses
+from controller.server import partition_watch, responses, watch
 from controller.server.freshness import Freshness
-from controller.server.partition_watch import PartitionWatches
+from controller.server.partition_watch import PartitionEvents, PartitionWatches
+from controller.server.watch_position import NEW, Phase, Position, Tokens
 from klamm.common.clock import SystemClock
-from klamm.common.errors import KlammError
+from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.record_batch import build_batch
 from klamm.common.metadata.codec import encode
 from klamm.common.metadata.image import EMPTY, MetadataImage
 from klamm.common.metadata.records import Cause
+from klamm.common.rpc.status import BadRequestError
 from klamm.v1 import metadata_pb2 as pb
+from tests.deadline import DEADLINE_S
 from tests.unit.controller.fake_quorum import FakeQuorum
 from tests.unit.controller.server.fakes import FakeMetadata
 from tests.unit.klamm.common.metadata.histories import history
@@ -31,6 +35,7 @@ class Controller:
         self.quorum, self.data, self._rng = FakeQuorum(), FakeMetadata(), random.Random(seed)
         self.images = [EMPTY]
         """The image after each record."""
+        self.batch_ends: list[Offset] = []
         freshness = Freshness(self.quorum, self.data, SystemClock())
         self.watches = PartitionWatches(self.quorum, self.data, freshness)
 
@@ -45,29 +50,28 @@ class Controller:
             self.quorum.commit(
                 build_batch(encoded, base_offset=base, leader_epoch=Epoch(1), timestamp_ms=1)
             )
+            self.batch_ends.append(self.quorum.high_watermark)
         self.quorum.index = self.quorum.high_watermark
         self.data.set_image(self.images[-1])
 
     async def watch(
-        self, topics: Sequence[str] = (), token: str = "", later_batches: int = 0
-    ) -> list[tuple[str, list[pb.PartitionEvent]]]:
-        """The token and the events of each response, up to the end of the log. Meanwhile,
-        `later_batches` are committed."""
+        self, topics: Sequence[str] = (), start: Position = NEW, later_batches: int = 0
+    ) -> list[PartitionEvents]:
+        """The responses up to the end of the log. Meanwhile, `later_batches` are committed."""
         found = []
-        request = pb.WatchPartitionsRequest(topics=topics, resume_token=token)
-        async with aclosing(self.watches.run(request)) as pieces:
-            async for position, events in pieces:
-                found.append((position.token("abc"), events))
-                if position.offset:  # The present state has been chosen.
+        async with aclosing(self.watches.run(topics, start)) as parts:
+            async for part in parts:
+                found.append(part)
+                if part.position.offset:  # The present state has been chosen.
                     self.commit(later_batches)
                     later_batches = 0
-                if position.is_synced and position.offset == self.quorum.high_watermark:
+                if part.is_synced and part.position.offset == self.quorum.high_watermark:
                     break
         return found
 
 
-def events_of(sent: list[tuple[str, list[pb.PartitionEvent]]]) -> list[pb.PartitionEvent]:
-    return [event for _, events in sent for event in events]
+def events_of(sent: list[PartitionEvents]) -> list[pb.PartitionEvent]:
+    return [event for part in sent for event in part.events]
 
 
 def partitions_of(image: MetadataImage, topics: Sequence[str]) -> Partitions:
@@ -119,30 +123,131 @@ async def test_a_watch_has_each_state_once_and_continues_after_any_response(
     assert not left
 
     monkeypatch.setattr(partition_watch, "TURN_MS", 5)
-    with_events = [index for index, (_, received) in enumerate(sent) if received]
+    tokens = Tokens("abc", topics)
+    with_events = [index for index, part in enumerate(sent) if part.events]
     for index in random.Random(seed).choices(with_events, k=5):
         for cut in (index, random.Random(index).randrange(index, len(sent))):
-            rest = await controller.watch(topics, sent[cut][0])
-            assert events_of(rest) == events_of(sent[cut + 1 :]), sent[cut][0]
+            token = tokens.token(sent[cut].position)
+            rest = await controller.watch(topics, tokens.position(token))
+            assert events_of(rest) == events_of(sent[cut + 1 :]), token
+
+
+@pytest.mark.parametrize(("turn_ms", "events_max"), [(0, 1_000), (60_000, 1), (60_000, 3)])
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_response_is_a_fragment_or_ends_at_a_state_that_existed(
+    seed: int, turn_ms: int, events_max: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(partition_watch, "TURN_MS", turn_ms)
+    monkeypatch.setattr(partition_watch, "EVENTS_MAX", events_max)
+    controller = Controller(seed)
+    controller.commit(10)
+    sent = await controller.watch(later_batches=40)
+    assert any(part.is_fragment and part.events for part in sent)
+
+    view: Partitions = {}
+    last_fragment: PartitionEvents | None = None
+    for part in sent:
+        for event in part.events:
+            key = (event.topic_id, event.partition.partition)
+            view[key] = (event.topic, event.partition)
+            if event.type == pb.PARTITION_EVENT_TYPE_DELETED:
+                del view[key]
+        offset = part.position.offset
+        if last_fragment is not None:  # A caller holds fragments, so they end with their batch.
+            assert not any(
+                last_fragment.position.offset < end < offset for end in controller.batch_ends
+            )
+        if part.is_synced:
+            assert offset in controller.batch_ends
+            assert view == partitions_of(controller.images[offset], ())
+        else:
+            assert part.is_fragment or part.position.phase is Phase.PRESENT
+        last_fragment = part if part.is_fragment and part.events else None
+
+
+async def test_a_watch_does_not_say_synced_while_it_waits_for_its_image(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(partition_watch, "PROGRESS_MS", 1)
+    controller = Controller(0)
+    controller.commit(5)
+    controller.data.set_image(EMPTY)
+    start = Position(controller.batch_ends[0], Phase.SYNCED)
+    async with aclosing(controller.watches.run((), start)) as parts:
+        part = await anext(parts)
+    assert (part.is_fragment, part.is_synced) == (True, False)
+
+
+async def test_a_watch_ends_if_its_controller_stays_behind_the_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(watch, "CONFIRM_INTERVAL_MS", 0)
+    monkeypatch.setattr(watch, "CONFIRM_MS", 10)
+    controller = Controller(0)
+    controller.commit(5)
+
+    async def follow() -> None:
+        async for _ in controller.watches.run((), NEW):
+            controller.quorum.index = Offset(controller.quorum.high_watermark + 1)
+
+    with pytest.raises(UnreachableError, match="controller 1 is behind"):
+        await asyncio.wait_for(follow(), DEADLINE_S)
 
 
 @pytest.mark.parametrize(
-    ("topics", "token", "change", "message"),
+    ("topics", "start", "change", "message"),
     [
-        (["a"] * 1_001, "", {}, "topics: at most 1000"),
-        ([""], "", {}, "topics: a name is empty"),
-        ([], "12", {}, "resume_token: is not from a watch of cluster abc"),
-        ([], "other:1:*:0", {}, "resume_token: is not from a watch of cluster abc"),
-        ([], "abc:999:*:0", {}, "resume_token: is beyond the end of the log"),
-        ([], "abc:1:*:0", {"log_start_offset": Offset(2)}, "the log begins at offset 2"),
-        ([], "", {"index": None}, "no leader answers"),
+        (["a"] * 1_001, NEW, {}, "topics: at most 1000"),
+        ([""], NEW, {}, "topics: a name is empty"),
+        ([], Position(Offset(999), Phase.SYNCED), {}, "resume_token: is beyond the end of the log"),
+        (
+            [],
+            Position(Offset(1), Phase.SYNCED),
+            {"log_start_offset": Offset(2)},
+            "the log begins at offset 2",
+        ),
+        ([], NEW, {"index": None}, "no leader answers"),
     ],
 )
 async def test_a_watch_is_refused(
-    topics: list[str], token: str, change: dict[str, object], message: str
+    topics: list[str], start: Position, change: dict[str, object], message: str
 ) -> None:
     controller = Controller(0)
     controller.commit(5)
     vars(controller.quorum).update(change)
     with pytest.raises(KlammError, match=message):
-        await controller.watch(topics, token)
+        await controller.watch(topics, start)
+
+
+POSITION = Position(Offset(17), Phase.PRESENT, "a", 3)
+TOKEN = Tokens("abc", ["a", "b"]).token(POSITION)
+
+
+def test_a_token_is_valid_for_the_same_topics_in_any_order() -> None:
+    assert Tokens("abc", ["b", "a", "b"]).position(TOKEN) == POSITION
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "topics", "message"),
+    [
+        ("abc", ["a"], "belongs to a watch of other topics"),
+        ("abc", ["ab"], "belongs to a watch of other topics"),
+        ("abc", [], "belongs to a watch of other topics"),
+        ("xyz", ["a", "b"], "belongs to another cluster"),
+    ],
+)
+def test_the_token_of_another_query_is_refused(
+    cluster_id: str, topics: list[str], message: str
+) -> None:
+    with pytest.raises(BadRequestError, match=f"resume_token: {message}"):
+        Tokens(cluster_id, topics).position(TOKEN)
+
+
+def test_a_token_that_is_damaged_anywhere_is_refused() -> None:
+    tokens = Tokens("abc", ["a", "b"])
+    for index in range(1, len(TOKEN) + 1):
+        for replacement in ("", "0", "1", ":", "ä"):
+            changed = TOKEN[: index - 1] + replacement + TOKEN[index:]
+            for damaged in {changed, TOKEN[:index]} - {TOKEN}:
+                with pytest.raises(BadRequestError, match="resume_token: is damaged"):
+                    tokens.position(damaged)

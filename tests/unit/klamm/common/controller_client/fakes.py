@@ -133,10 +133,15 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
             )
 
     async def Watch(self, request: Any, context: Any) -> Any:
-        """Returns three responses, and then breaks the stream or falls silent."""
+        """Returns five responses with one event each, of which those that end at an odd offset are
+        fragments. Then it breaks the stream or falls silent."""
         self.calls.append(f"Watch {request.from_offset}")
-        for offset in range(request.from_offset + 1, request.from_offset + 4):
-            yield metadata_pb2.WatchResponse(header=metadata_pb2.ResponseHeader(offset=offset))
+        for end in range(request.from_offset + 1, request.from_offset + 6):
+            yield metadata_pb2.WatchResponse(
+                header=metadata_pb2.ResponseHeader(offset=end),
+                events=[metadata_pb2.WatchEvent(offset=end - 1)],
+                fragment=end % 2 == 1,
+            )
         if self.is_frozen:
             await asyncio.get_running_loop().create_future()
         await context.abort(*_UNAVAILABLE)

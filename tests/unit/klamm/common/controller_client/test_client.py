@@ -312,19 +312,20 @@ async def test_concurrent_queries_do_not_return_to_a_frozen_controller(world: Wo
 
 
 @pytest.mark.parametrize("freezes", [False, True])
-async def test_a_watch_continues_at_another_controller_without_a_gap(
+async def test_a_watch_joins_fragments_and_continues_at_another_controller_without_a_gap(
     world: World, freezes: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, controllers, client = world
     monkeypatch.setattr("klamm.common.controller_client.client.WATCH_SILENCE_MS_MAX", 200)
     for controller in controllers.values():
         controller.is_frozen = freezes
-    seen: list[int] = []
+    seen: dict[int, list[int]] = {}
     async for response in client.watch(10, progress_interval_ms=10, timeout_ms=DEADLINE_MS):
-        seen.append(response.header.offset)
-        if len(seen) == 6:
+        assert not response.fragment
+        seen[response.header.offset] = [event.offset for event in response.events]
+        if len(seen) == 4:
             break
-    assert seen == [11, 12, 13, 14, 15, 16]
+    assert seen == {12: [10, 11], 14: [12, 13], 16: [14, 15], 18: [16, 17]}
     assert sum(bool(controller.calls) for controller in controllers.values()) > 1
 
 
