@@ -20,7 +20,7 @@ async def prepare(client: ControllerClient) -> None:
 
 
 async def write(client: ControllerClient, value: str) -> None:
-    """Commit one metadata write. Repeats it if its outcome is unknown, because it is idempotent."""
+    """Commit one metadata write. Repeats it if its outcome is unknown; no value matters here."""
     request = admin_pb2.IncrementalAlterConfigsRequest(
         resources=[
             admin_pb2.AlterConfigResource(

@@ -9,8 +9,6 @@ client ◀─────┘
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, TypeVar
 
-from tenacity import AsyncRetrying, retry_if_exception, wait_random_exponential
-
 from broker.api.context import BrokerServices, RequestContext
 from klamm.common.clock import SystemClock
 from klamm.common.errors import (
@@ -23,15 +21,11 @@ from klamm.common.errors import (
     KlammError,
 )
 from klamm.common.ids import Offset
-from klamm.common.metadata.image import MetadataImage
 from klamm.common.protocol.messages.create_partitions import CreatePartitionsTopic
 from klamm.common.protocol.messages.create_topics import CreatableTopic
 from klamm.common.request_limits import PARTITIONS_MAX, TIMEOUT_MS_MAX
 from klamm.common.rpc.status import BadRequestError
 from klamm.v1 import admin_pb2 as pb
-
-RETRY_PAUSE_S = (0.005, 0.1)
-"""Shortest and longest pause before a call whose response was lost is repeated."""
 
 _clock = SystemClock()
 
@@ -47,51 +41,32 @@ Response = TypeVar("Response", bound=Committed)
 
 
 async def change(
-    services: BrokerServices,
-    timeout_ms: int,
-    call: Callable[[int], Awaitable[Response]],
-    correct: Callable[[Response, MetadataImage, MetadataImage], None] | None = None,
+    services: BrokerServices, timeout_ms: int, call: Callable[[int], Awaitable[Response]]
 ) -> Response:
     """Make a change, and wait until this broker's image includes it.
 
+    If the controller's response is lost, the change is not sent again: it could undo what another
+    client has done in between. The client is told that the outcome is unknown.
+
     Args:
         timeout_ms: The client's timeout for both steps.
-        call: Sends the request to the active controller. Its argument is the remaining time in ms.
-        correct: Allows repeated calls if a response was lost, for instance because the active
-            controller was killed. If the first call has taken effect, the second may fail, for
-            instance with TOPIC_ALREADY_EXISTS. `correct(response, image_before, image_now)`
-            replaces such errors by the results of the first call.
+        call: Sends the request to the active controller. Its argument is the timeout in ms.
 
     Raises:
         ApiError: The change was refused, or may not have happened in time. The message says which.
     """
     timeout_ms = max(1, min(timeout_ms, TIMEOUT_MS_MAX))
     deadline_ms = _clock.monotonic_ms() + timeout_ms
-
-    def left_ms() -> int:
-        return max(1, deadline_ms - _clock.monotonic_ms())
-
-    async def attempt() -> Response:
-        return await call(left_ms())
-
-    before = services.metadata.image
-    again = AsyncRetrying(
-        retry=retry_if_exception(
-            lambda error: bool(correct) and isinstance(error, IndefiniteError)
-        ),
-        wait=wait_random_exponential(multiplier=RETRY_PAUSE_S[0], max=RETRY_PAUSE_S[1]),
-        stop=lambda _: left_ms() <= RETRY_PAUSE_S[1] * 1_000,
-        reraise=True,
-    )
     try:
-        response: Response = await again(attempt)
-        await services.metadata.wait_for(Offset(response.committed_offset), left_ms())
-        if correct is not None and again.statistics["attempt_number"] > 1:
-            correct(response, before, services.metadata.image)
+        response = await call(timeout_ms)
+        left_ms = max(1, deadline_ms - _clock.monotonic_ms())
+        await services.metadata.wait_for(Offset(response.committed_offset), left_ms)
     except TimeoutError:
+        # The controller may have refused some items of the request, or all of them.
         raise ApiError(
             ErrorCode.REQUEST_TIMED_OUT,
-            f"the change was made, but this broker has not applied it after {timeout_ms} ms",
+            "the change may have happened: the active controller has responded, but this broker "
+            f"has not caught up with it within {timeout_ms} ms",
         ) from None
     except KlammError as error:
         raise _as_api_error(error) from error

@@ -1,12 +1,8 @@
 """CreatePartitions (key 37): sent to the active controller. Source: KIP-195."""
 
-from functools import partial
-
 from broker.api.changes import change, charge, check_assignments, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, Api, Rule, on_topic
-from klamm.common.errors import ErrorCode
-from klamm.common.metadata.image import MetadataImage
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.create_partitions import (
     CreatePartitionsRequest,
@@ -17,25 +13,6 @@ from klamm.v1 import admin_pb2 as pb
 
 STRICT_VERSION = 3
 """From this version on, clients support THROTTLING_QUOTA_EXCEEDED (KIP-599)."""
-
-
-def _correct_results(
-    asked: pb.CreatePartitionsRequest,
-    response: pb.CreatePartitionsResponse,
-    before: MetadataImage,
-    now: MetadataImage,
-) -> None:
-    """See `change`. If a topic had fewer partitions and now has as many as requested, this request
-    has added them."""
-    for topic, result in zip(asked.topics, response.results, strict=True):
-        had, has = before.topics.named(topic.name), now.topics.named(topic.name)
-        if (
-            result.error_code == ErrorCode.INVALID_PARTITIONS
-            and had is not None
-            and has is not None
-            and len(had.partitions) < topic.num_partitions == len(has.partitions)
-        ):
-            result.CopyFrom(pb.CreatePartitionsResult(name=topic.name))
 
 
 async def handle(
@@ -65,7 +42,7 @@ async def handle(
         wire.timeout_ms = timeout_ms
         return await services.controllers.create_partitions(wire, timeout_ms)
 
-    response = await change(services, request.timeout_ms, call, partial(_correct_results, wire))
+    response = await change(services, request.timeout_ms, call)
     return CreatePartitionsResponse(
         throttle_time_ms=response.throttle_time_ms,
         results=[

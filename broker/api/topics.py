@@ -3,7 +3,6 @@
 This broker refuses only what a request to the controllers cannot say.
 """
 
-from functools import partial
 from uuid import UUID
 
 from broker.api import config_entries
@@ -23,7 +22,6 @@ from broker.api.declaration import (
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
 from klamm.common.metadata import topic_names
-from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import ResourceType
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.create_topics import (
@@ -84,7 +82,7 @@ async def create(
         wire.timeout_ms = timeout_ms
         return await services.controllers.create_topics(wire, timeout_ms)
 
-    response = await change(services, request.timeout_ms, call, partial(_correct_created, wire))
+    response = await change(services, request.timeout_ms, call)
     results |= {
         result.name: _created_result(services, context, result) for result in response.results
     }
@@ -108,39 +106,6 @@ def _create_refusal(topic: CreatableTopic) -> ApiError | None:
     if any(assignment.partition_index < 0 for assignment in topic.assignments):
         return ApiError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, "a partition must not be negative")
     return None
-
-
-def _correct_created(
-    asked: pb.CreateTopicsRequest,
-    response: pb.CreateTopicsResponse,
-    before: MetadataImage,
-    now: MetadataImage,
-) -> None:
-    """See `change`. Topics that are new and match the request were created by it."""
-    for topic, result in zip(asked.topics, response.results, strict=True):
-        made = now.topics.named(topic.name)
-        if (
-            result.error_code != ErrorCode.TOPIC_ALREADY_EXISTS
-            or made is None
-            or before.topics.named(topic.name) is not None
-        ):
-            continue
-        partitions, replicas = len(made.partitions), len(made.partitions[0].replicas)
-        configs = dict(now.config(ResourceType.TOPIC, topic.name))
-        if (
-            topic.num_partitions in (partitions, -1)
-            and topic.replication_factor in (replicas, -1)
-            and configs == dict(topic.configs)
-        ):
-            result.CopyFrom(
-                pb.CreateTopicResult(
-                    name=topic.name,
-                    topic_id=made.topic_id.bytes,
-                    num_partitions=partitions,
-                    replication_factor=replicas,
-                    configs=configs,
-                )
-            )
 
 
 def _new_topic(topic: CreatableTopic) -> pb.NewTopic:
@@ -219,7 +184,7 @@ async def delete(
         wire.timeout_ms = timeout_ms
         return await services.controllers.delete_topics(wire, timeout_ms)
 
-    response = await change(services, request.timeout_ms, call, partial(_correct_deleted, wire))
+    response = await change(services, request.timeout_ms, call)
     results = {(result.name, result.topic_id): _deleted(result) for result in response.results}
     return DeleteTopicsResponse(
         throttle_time_ms=response.throttle_time_ms, responses=[*refused, *results.values()]
@@ -242,26 +207,6 @@ def _deleted(result: pb.DeleteTopicResult) -> DeletableTopicResult:
         error_code=result.error_code,
         error_message=result.error_message or None,
     )
-
-
-def _correct_deleted(
-    asked: pb.DeleteTopicsRequest,
-    response: pb.DeleteTopicsResponse,
-    before: MetadataImage,
-    now: MetadataImage,
-) -> None:
-    """See `change`. Topics that existed before and are missing now were deleted by this request."""
-    for topic, result in zip(asked.topics, response.results, strict=True):
-        unknown = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)
-        if result.error_code not in unknown:
-            continue
-        if topic.name:
-            gone = before.topics.named(topic.name)
-        else:
-            gone = before.topics.by_id.get(TopicId(UUID(bytes=topic.topic_id)))
-        if gone is not None and gone.topic_id not in now.topics.by_id:
-            gone_id = gone.topic_id.bytes
-            result.CopyFrom(pb.DeleteTopicResult(name=gone.name, topic_id=gone_id))
 
 
 def _reference(topic: DeleteTopicState) -> pb.TopicReference:

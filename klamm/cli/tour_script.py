@@ -14,13 +14,14 @@ from confluent_kafka.admin import (
     NewTopic,
 )
 from rich.console import Console
+from tenacity import AsyncRetrying, retry_if_exception_type, stop_after_delay
 
 from klamm.admin_client import producer_consumer
 from klamm.cli import output
 from klamm.cli.tour_traffic import GROUP, MEMBERS, Traffic
 from klamm.common.clock import SystemClock
 from klamm.common.controller_client.client import ControllerClient
-from klamm.common.errors import CommandError
+from klamm.common.errors import CommandError, CommitUnknownError
 from klamm.local_cluster import lifecycle, nodes, status
 from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes import state
@@ -185,7 +186,15 @@ class Tour:
         request = admin.IncrementalAlterConfigsRequest(
             resources=[resource], timeout_ms=CALL_TIMEOUT_MS
         )
-        answer = await controllers.incremental_alter_configs(request, timeout_ms=CALL_TIMEOUT_MS)
+        # Nobody else sets this config, so the request can be sent again if its response is lost.
+        retrying = AsyncRetrying(
+            retry=retry_if_exception_type(CommitUnknownError),
+            stop=stop_after_delay(CALL_TIMEOUT_MS / 1_000),
+            reraise=True,
+        )
+        answer: admin.IncrementalAlterConfigsResponse = await retrying(
+            controllers.incremental_alter_configs, request, CALL_TIMEOUT_MS
+        )
         if answer.results[0].error_code:
             raise CommandError(f"{TOPIC} could not be altered: {answer.results[0].error_message}.")
 

@@ -20,7 +20,7 @@ from klamm.common.config.listeners import parse_voters
 from klamm.common.config.node import bootstrap_servers
 from klamm.common.config.settings import Problems, resolve
 from klamm.common.config.sources import Given
-from klamm.common.errors import KlammError, StartError
+from klamm.common.errors import CommitUnknownError, KlammError, StartError
 from klamm.common.node import end, while_running
 from klamm.container import zookeeper_client
 from klamm.container.credentials import ScramUser
@@ -156,6 +156,8 @@ def _format(node: Node) -> None:
 async def _add_users(users: Sequence[ScramUser], settings: tuple[Given, ...]) -> None:
     """Give the controllers the users' credentials. Raises: StartError."""
     # Imported here, since few containers have such users, and gRPC takes 20 MB.
+    from tenacity import AsyncRetrying, retry_if_exception_type, stop_after_delay
+
     from klamm.common.controller_client.client import ControllerClient
     from klamm.common.metadata.access import ScramMechanism
     from klamm.common.rpc.transport import Transport
@@ -165,6 +167,13 @@ async def _add_users(users: Sequence[ScramUser], settings: tuple[Given, ...]) ->
     config = BrokerConfig.from_sources(settings)
     transport = Transport(config.controller_tls)
     client = ControllerClient(config.controller_quorum_bootstrap_servers, transport=transport)
+    timeout_ms = config.initial_broker_registration_timeout_ms
+    # Every start of the container sets these passwords, so a repetition is like a restart.
+    retrying = AsyncRetrying(
+        retry=retry_if_exception_type(CommitUnknownError),
+        stop=stop_after_delay(timeout_ms / 1_000),
+        reraise=True,
+    )
     try:
         # A request may name a user only once.
         for name in dict.fromkeys(user.mechanism for user in users):
@@ -182,8 +191,10 @@ async def _add_users(users: Sequence[ScramUser], settings: tuple[Given, ...]) ->
                     server_key=kept.server_key,
                     iterations=SCRAM_ITERATIONS,
                 )
-            timeout_ms = config.initial_broker_registration_timeout_ms
-            for result in (await client.alter_user_scram_credentials(request, timeout_ms)).users:
+            response: admin_pb2.AlterUserScramCredentialsResponse = await retrying(
+                client.alter_user_scram_credentials, request, timeout_ms
+            )
+            for result in response.users:
                 if result.error_code:
                     raise StartError(result.error_message)
     except KlammError as error:

@@ -31,13 +31,15 @@ async def leader(harness: Harness, topic: str, partition: int = 0) -> str:
     """The name of the broker that leads a partition. Waits until all partitions of the topic have
     leaders."""
 
+    found: list[metadata_pb2.Topic] = []
+
     async def is_led() -> bool:
+        nonlocal found
         found = await topics(harness, topic)
         return bool(found) and all(row.leader_id >= 0 for row in found[0].partitions)
 
     await until(harness, is_led, f"leaders of {topic}")
-    (described,) = await topics(harness, topic)
-    return f"broker-{described.partitions[partition].leader_id}"
+    return f"broker-{found[0].partitions[partition].leader_id}"
 
 
 async def active_controller(harness: Harness) -> str:

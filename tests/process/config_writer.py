@@ -1,9 +1,11 @@
 """Makes the metadata log long, without making the state larger."""
 
+from functools import partial
+
 from klamm.common.errors import ErrorCode
 from klamm.v1 import admin_pb2, records_pb2
 from tests.deadline import PROCESSES_S
-from tests.process.running import Running
+from tests.process.running import Running, repeat_until_known
 
 TOPICS = 100
 KEY = "retention.ms"
@@ -64,7 +66,9 @@ class ConfigWriter:
                 for topic in range(TOPICS)
             ]
             request = admin_pb2.IncrementalAlterConfigsRequest(resources=resources)
-            answer = await self._client.incremental_alter_configs(request)
+            answer = await repeat_until_known(
+                partial(self._client.incremental_alter_configs, request)
+            )
             assert all(result.error_code == 0 for result in answer.results)
 
     async def log_end(self) -> int:

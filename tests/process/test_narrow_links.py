@@ -10,6 +10,7 @@ from klamm.v1 import admin_pb2 as admin
 from tests.process.namespaces.clients import set_config
 from tests.process.namespaces.controllers import IDS, Controllers, wait_for
 from tests.process.namespaces.network import Unavailable, network
+from tests.process.running import repeat_until_known
 
 pytestmark = [pytest.mark.process, pytest.mark.system]
 
@@ -66,7 +67,9 @@ class Writer:
         request = admin.IncrementalAlterConfigsRequest()
         for topic in range(topics):
             request.MergeFrom(set_config(NAME.format(topic), str(self._value)))
-        answer = await self._client.incremental_alter_configs(request, MS_A_CALL)
+        answer = await repeat_until_known(
+            lambda: self._client.incremental_alter_configs(request, MS_A_CALL)
+        )
         assert all(result.error_code == 0 for result in answer.results)
 
 

@@ -4,16 +4,20 @@ Requests and responses are the messages of proto/klamm/v1. `timeout_ms` limits t
 search for the leader, retries, and the wait for the commit. A call that fails raises
 
     ApiError, BadRequestError   the controller refused the request; a retry would not help
-    UnreachableError            there was no leader in time; nothing was sent
-    CommitUnknownError          it was sent; the change may have happened, or may still happen
+    UnreachableError            there was no leader in time; nothing was changed
+    NotControllerError          the leader was still changing at the deadline; nothing was changed
+    OverloadedError             the controller was still at a limit then; nothing was changed
     HandshakeError              TLS failed; nothing was sent, and a retry would not help
+    CommitUnknownError          an attempt may have taken effect, or may still take effect
+    TypeError                   the request is not the message of this call; nothing was sent
 
-Long because there is a method for each call, which says whether it may be repeated.
+Long because there is a method for each call.
 """
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 import grpc.aio
@@ -26,6 +30,7 @@ from klamm.common.controller_client.node_channel import Node
 from klamm.common.errors import (
     NO_MAJORITY,
     CommitUnknownError,
+    DefiniteError,
     HandshakeError,
     IndefiniteError,
     KlammError,
@@ -84,6 +89,25 @@ if TYPE_CHECKING:
     Stream = grpc.aio.UnaryStreamCall[Any, Response]
 
 
+class _Effect(Enum):
+    """What a call to the leader does, and thus what may follow an attempt with an unknown outcome.
+
+    Definite errors are retried until the deadline in all cases.
+    """
+
+    NONE = auto()
+    """It only validates. It is sent again, and its errors are always definite."""
+    GUARDED = auto()
+    """A repetition does no harm, usually because of an epoch in the request. It is sent again."""
+    UNGUARDED = auto()
+    """An administrator's change. It is not sent again: even a request that only sets a value would
+    overwrite what another caller has set in between."""
+
+    @classmethod
+    def of_change(cls, *, validate_only: bool) -> "_Effect":
+        return cls.NONE if validate_only else cls.UNGUARDED
+
+
 class ControllerClient:
     """Calls the controllers' services. Finds the active controller through any of them."""
 
@@ -116,139 +140,132 @@ class ControllerClient:
     async def create_topics(
         self, request: admin.CreateTopicsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.CreateTopicsResponse:
+        _check_type(request, admin.CreateTopicsRequest)
         return await self._change(
             lambda node, timeout: node.admin.CreateTopics(request, timeout=timeout),
             timeout_ms,
-            idempotent=request.validate_only,
+            _Effect.of_change(validate_only=request.validate_only),
         )
 
     async def create_partitions(
         self, request: admin.CreatePartitionsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.CreatePartitionsResponse:
-        """Not idempotent: a repeated request is refused, because the topic already has the
-        partitions."""
+        _check_type(request, admin.CreatePartitionsRequest)
         return await self._change(
             lambda node, timeout: node.admin.CreatePartitions(request, timeout=timeout),
             timeout_ms,
-            idempotent=request.validate_only,
+            _Effect.of_change(validate_only=request.validate_only),
         )
 
     async def delete_topics(
         self, request: admin.DeleteTopicsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.DeleteTopicsResponse:
+        _check_type(request, admin.DeleteTopicsRequest)
         return await self._change(
             lambda node, timeout: node.admin.DeleteTopics(request, timeout=timeout),
             timeout_ms,
-            idempotent=False,
+            _Effect.UNGUARDED,
         )
 
     async def incremental_alter_configs(
         self, request: admin.IncrementalAlterConfigsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.IncrementalAlterConfigsResponse:
-        """SET and DELETE are idempotent, APPEND and SUBTRACT are not."""
-        absolute = (admin.ALTER_CONFIG_OPERATION_SET, admin.ALTER_CONFIG_OPERATION_DELETE)
+        _check_type(request, admin.IncrementalAlterConfigsRequest)
         return await self._change(
             lambda node, timeout: node.admin.IncrementalAlterConfigs(request, timeout=timeout),
             timeout_ms,
-            idempotent=request.validate_only
-            or all(
-                alteration.operation in absolute
-                for resource in request.resources
-                for alteration in resource.alterations
-            ),
+            _Effect.of_change(validate_only=request.validate_only),
         )
 
     async def alter_client_quotas(
         self, request: admin.AlterClientQuotasRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.AlterClientQuotasResponse:
-        """Idempotent: the request has the new values."""
+        _check_type(request, admin.AlterClientQuotasRequest)
         return await self._change(
             lambda node, timeout: node.admin.AlterClientQuotas(request, timeout=timeout),
             timeout_ms,
-            idempotent=True,
+            _Effect.of_change(validate_only=request.validate_only),
         )
 
     async def change_voters(
         self, request: admin.ChangeVotersRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.ChangeVotersResponse:
-        """Not idempotent: a repeated request is refused if the first one succeeded."""
-        answer = await self._change(
+        _check_type(request, admin.ChangeVotersRequest)
+        return await self._change(
             lambda node, timeout: node.admin.ChangeVoters(request, timeout=timeout),
             timeout_ms,
-            idempotent=request.dry_run,
+            _Effect.of_change(validate_only=request.dry_run),
         )
-        assert isinstance(answer, admin.ChangeVotersResponse)
-        return answer
 
     async def unregister_broker(
         self, request: admin.UnregisterBrokerRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.UnregisterBrokerResponse:
-        """Not idempotent: a repeated request finds no broker, or its next registration."""
+        _check_type(request, admin.UnregisterBrokerRequest)
         return await self._change(
             lambda node, timeout: node.admin.UnregisterBroker(request, timeout=timeout),
             timeout_ms,
-            idempotent=False,
+            _Effect.UNGUARDED,
         )
 
     async def update_features(
         self, request: admin.UpdateFeaturesRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.UpdateFeaturesResponse:
-        """Idempotent: setting a feature to its current level changes nothing."""
+        _check_type(request, admin.UpdateFeaturesRequest)
         return await self._change(
             lambda node, timeout: node.admin.UpdateFeatures(request, timeout=timeout),
             timeout_ms,
-            idempotent=True,
+            _Effect.of_change(validate_only=request.validate_only),
         )
 
     async def alter_acls(
         self, request: admin.AlterAclsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.AlterAclsResponse:
-        """Not idempotent: the response to a repeated request would lack the deleted ACLs."""
+        _check_type(request, admin.AlterAclsRequest)
         return await self._change(
             lambda node, timeout: node.admin.AlterAcls(request, timeout=timeout),
             timeout_ms,
-            idempotent=not request.deleted,
+            _Effect.UNGUARDED,
         )
 
     async def alter_user_scram_credentials(
         self, request: admin.AlterUserScramCredentialsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.AlterUserScramCredentialsResponse:
-        """Idempotent, except for removals: a repeated one finds no credentials."""
+        _check_type(request, admin.AlterUserScramCredentialsRequest)
         return await self._change(
             lambda node, timeout: node.admin.AlterUserScramCredentials(request, timeout=timeout),
             timeout_ms,
-            idempotent=all(credential.iterations for credential in request.credentials),
+            _Effect.UNGUARDED,
         )
 
     async def elect_leaders(
         self, request: admin.ElectLeadersRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.ElectLeadersResponse:
-        """Not idempotent: a repeated request is refused, because no election is needed."""
+        _check_type(request, admin.ElectLeadersRequest)
         return await self._change(
             lambda node, timeout: node.admin.ElectLeaders(request, timeout=timeout),
             timeout_ms,
-            idempotent=False,
+            _Effect.UNGUARDED,
         )
 
     async def alter_partition_reassignments(
         self, request: admin.AlterPartitionReassignmentsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.AlterPartitionReassignmentsResponse:
-        """Idempotent if it sets replicas. A repeated cancellation is refused, because there is no
-        reassignment any more."""
+        _check_type(request, admin.AlterPartitionReassignmentsRequest)
         return await self._change(
             lambda node, timeout: node.admin.AlterPartitionReassignments(request, timeout=timeout),
             timeout_ms,
-            idempotent=all(partition.HasField("replicas") for partition in request.partitions),
+            _Effect.UNGUARDED,
         )
 
     async def transfer_leadership(
         self, request: admin.TransferLeadershipRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.TransferLeadershipResponse:
-        """Idempotent: the request names the new leader."""
+        """Safe to repeat: the request names the new leader."""
+        _check_type(request, admin.TransferLeadershipRequest)
         answer = await self._change(
             lambda node, timeout: node.admin.TransferLeadership(request, timeout=timeout),
             timeout_ms,
-            idempotent=True,
+            _Effect.GUARDED,
         )
         self.controllers.learn_leader(NodeId(answer.leader_id), Epoch(answer.leader_epoch))
         return answer
@@ -258,11 +275,11 @@ class ControllerClient:
     async def register_broker(
         self, request: control.RegisterBrokerRequest, timeout_ms: int = TIMEOUT_MS
     ) -> control.RegisterBrokerResponse:
-        """Idempotent: each incarnation of a broker is registered once."""
+        """Safe to repeat: each incarnation of a broker is registered once."""
         return await self._change(
             lambda node, timeout: node.controller.RegisterBroker(request, timeout=timeout),
             timeout_ms,
-            idempotent=True,
+            _Effect.GUARDED,
         )
 
     async def validate_registration(
@@ -296,21 +313,21 @@ class ControllerClient:
     async def alter_partition(
         self, request: control.AlterPartitionRequest, timeout_ms: int = TIMEOUT_MS
     ) -> control.AlterPartitionResponse:
-        """Idempotent: the partition epoch prevents a second change."""
+        """Safe to repeat: the partition epoch prevents a second change."""
         return await self._change(
             lambda node, timeout: node.controller.AlterPartition(request, timeout=timeout),
             timeout_ms,
-            idempotent=True,
+            _Effect.GUARDED,
         )
 
     async def report_lost_replicas(
         self, request: control.ReportLostReplicasRequest, timeout_ms: int = TIMEOUT_MS
     ) -> control.ReportLostReplicasResponse:
-        """Idempotent: reporting a replica again changes nothing."""
+        """Safe to repeat: reporting a replica again changes nothing."""
         return await self._change(
             lambda node, timeout: node.controller.ReportLostReplicas(request, timeout=timeout),
             timeout_ms,
-            idempotent=True,
+            _Effect.GUARDED,
         )
 
     async def allocate_producer_ids(
@@ -320,7 +337,7 @@ class ControllerClient:
         return await self._change(
             lambda node, timeout: node.controller.AllocateProducerIds(request, timeout=timeout),
             timeout_ms,
-            idempotent=True,
+            _Effect.GUARDED,
         )
 
     # ── Queries: any controller ───────────────────────────────────────────────────────────────
@@ -536,33 +553,49 @@ class ControllerClient:
             await asyncio.sleep(RETRY_PAUSE_MS[1] / 1_000)
 
     async def _change(
-        self,
-        call: Callable[[Node, float], Awaitable[Response]],
-        timeout_ms: int,
-        *,
-        idempotent: bool,
+        self, call: Callable[[Node, float], Awaitable[Response]], timeout_ms: int, effect: _Effect
     ) -> Response:
         """Send a change to the leader, and retry it as long as that is safe and there is time."""
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
+        unknown: IndefiniteError | None = None  # The error of an attempt that may have had effect.
 
         async def attempt() -> Response:
-            leader = await self.controllers.find(self._left(deadline_ms))
-            node = self.controllers.node(leader.address)
+            nonlocal unknown
             try:
-                return await self._while_leading(
-                    leader, call(node, self._left(deadline_ms) / 1_000)
-                )
-            except grpc.aio.AioRpcError as error:
-                failure = from_call(error)
-                self._note(leader, failure)
-                raise failure from None
+                return await self._ask_leader(call, deadline_ms)
+            except IndefiniteError as error:
+                unknown = error
+                raise
 
+        retrying = self._retrying(deadline_ms, after_unknown=effect is not _Effect.UNGUARDED)
         try:
-            return await self._retrying(deadline_ms, idempotent=idempotent)(attempt)
-        except ConnectionLostError as error:
-            raise CommitUnknownError(
-                f"the response was lost; the change may have happened ({error})"
-            ) from error
+            return await retrying(attempt)
+        except IndefiniteError as error:
+            if effect is _Effect.NONE:
+                why = f"the active controller did not respond within {timeout_ms} ms: {error}"
+                raise UnreachableError(why) from error
+            if isinstance(error, CommitUnknownError):
+                raise
+            why = f"the response was lost; the change may have happened ({error})"
+            raise CommitUnknownError(why) from error
+        except DefiniteError as error:
+            if unknown is None or effect is _Effect.NONE:
+                raise
+            why = f"an earlier attempt may have taken effect ({unknown}); the last failed: {error}"
+            raise CommitUnknownError(why) from error
+
+    async def _ask_leader(
+        self, call: Callable[[Node, float], Awaitable[Response]], deadline_ms: int
+    ) -> Response:
+        """Find the leader, and call it once."""
+        leader = await self.controllers.find(self._left(deadline_ms))
+        node = self.controllers.node(leader.address)
+        try:
+            return await self._while_leading(leader, call(node, self._left(deadline_ms) / 1_000))
+        except grpc.aio.AioRpcError as error:
+            failure = from_call(error)
+            self._note(leader, failure)
+            raise failure from None
 
     async def _while_leading(self, leader: Leader, call: Awaitable[Response]) -> Response:
         """The response to a call. Stops waiting soon after another controller has become the
@@ -618,7 +651,7 @@ class ControllerClient:
             return answer
 
         try:
-            return await self._retrying(deadline_ms, idempotent=True)(attempt)
+            return await self._retrying(deadline_ms, after_unknown=True)(attempt)
         except HandshakeError:
             raise
         except (ConnectionLostError, CommitUnknownError, UnreachableError) as error:
@@ -632,12 +665,14 @@ class ControllerClient:
                 f"no controller responded within {timeout_ms} ms: {error}"
             ) from error
 
-    def _retrying(self, deadline_ms: int, *, idempotent: bool) -> AsyncRetrying:
+    def _retrying(self, deadline_ms: int, *, after_unknown: bool) -> AsyncRetrying:
+        """`after_unknown`: whether to retry also after an attempt with an unknown outcome."""
+
         def out_of_time(_: RetryCallState) -> bool:
             return self._clock.monotonic_ms() + RETRY_PAUSE_MS[1] >= deadline_ms
 
         def may_retry(error: BaseException) -> bool:
-            return _is_retriable(error) and (idempotent or not isinstance(error, IndefiniteError))
+            return _is_retriable(error) and (after_unknown or isinstance(error, DefiniteError))
 
         return AsyncRetrying(
             retry=retry_if_exception(may_retry),
@@ -655,6 +690,15 @@ class ControllerClient:
 
     def _left(self, deadline_ms: int) -> int:
         return max(1, deadline_ms - self._clock.monotonic_ms())
+
+
+def _check_type(request: object, expected: type[Message]) -> None:
+    """Raises: TypeError: The request has another type. gRPC would send an empty message instead."""
+    if not isinstance(request, expected):
+        hint = f"; use {expected.__name__}(**request)" if isinstance(request, dict) else ""
+        raise TypeError(
+            f"request must be a {expected.__name__}, got {type(request).__name__}{hint}"
+        )
 
 
 def _pause_s(attempts: RetryCallState) -> float:

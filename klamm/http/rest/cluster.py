@@ -48,6 +48,8 @@ _STATUS = {
     ErrorCode.TOPIC_AUTHORIZATION_FAILED: (403, 40301),
     ErrorCode.GROUP_AUTHORIZATION_FAILED: (403, 40301),
     ErrorCode.CLUSTER_AUTHORIZATION_FAILED: (403, 40301),
+    # Only if the broker says that nothing was changed; otherwise the client raises another error.
+    ErrorCode.REQUEST_TIMED_OUT: (503, 503),
 }
 """The HTTP status and the `error_code` for Kafka's errors; others are a bad request."""
 

@@ -18,7 +18,7 @@ from tests.process.namespaces.controllers import IDS, Controllers, wait_for
 from tests.process.namespaces.history import Kind, Outcome, Written, judge
 from tests.process.namespaces.nemesis import Nemesis
 from tests.process.namespaces.network import network
-from tests.process.running import node_at
+from tests.process.running import node_at, repeat_until_known
 
 WRITES_BETWEEN = 10
 """Writes that must be acknowledged before each fault."""
@@ -120,7 +120,9 @@ class Trial:
         client = ControllerClient(list(controllers.addresses.values()))
         try:
             request = set_config(TOPICS[0], history.value())
-            answer = await client.incremental_alter_configs(request, MS_A_CALL)
+            answer = await repeat_until_known(
+                lambda: client.incremental_alter_configs(request, MS_A_CALL)
+            )
         finally:
             await client.close()
         end = answer.committed_offset

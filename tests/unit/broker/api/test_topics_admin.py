@@ -2,7 +2,6 @@
 result."""
 
 import asyncio
-from dataclasses import replace
 from uuid import UUID
 
 import pytest
@@ -137,41 +136,33 @@ async def test_errors_say_whether_the_topic_may_exist(
     one: OneBroker, failure: KlammError, code: ErrorCode, says: str
 ) -> None:
     one.controllers.failure = failure
-    # After an indefinite error, the broker tries again until the request's timeout.
-    create, delete = creation(topic("orders")), by_name("orders")
-    (created,) = (await ask(one, CREATE, replace(create, timeout_ms=200))).topics
+    (created,) = (await ask(one, CREATE, creation(topic("orders")))).topics
     assert (created.error_code, says in created.error_message) == (code, True)
-    (deleted,) = (await ask(one, DELETE, replace(delete, timeout_ms=200))).responses
+    (deleted,) = (await ask(one, DELETE, by_name("orders"))).responses
     assert (deleted.error_code, says in deleted.error_message) == (code, True)
 
 
-async def test_a_change_is_repeated_at_the_next_active_controller(one: OneBroker) -> None:
-    """The first response is lost. That the topic exists already is then no error."""
-    await ask(one, CREATE, creation(topic("old")))
-    rows = creation(topic("orders"), topic("old"))
-    one.controllers.lost = 1
-    made, old = (await ask(one, CREATE, rows)).topics
-    assert (made.error_code, made.num_partitions) == (ErrorCode.NONE, 2)
-    assert made.topic_id in one.metadata.image.topics.by_id
-    assert old.error_code == ErrorCode.TOPIC_ALREADY_EXISTS
-    one.controllers.lost = 1
+async def test_a_change_is_not_sent_again_after_a_lost_response(one: OneBroker) -> None:
+    """A second deletion could hit a topic that another client has created in between."""
+    one.controllers.lost = 3
     more = CreatePartitionsRequest(
         topics=[CreatePartitionsTopic(name="orders", count=3)], timeout_ms=DEADLINE_MS
     )
-    (grown,) = (await ask(one, ApiKey.CREATE_PARTITIONS, more)).results
-    assert grown.error_code == ErrorCode.NONE
-    assert len(one.metadata.image.topics.by_id[made.topic_id].partitions) == 3
-    one.controllers.lost = 2
-    gone, unknown = (await ask(one, DELETE, by_name("orders", "nope"))).responses
-    assert (gone.error_code, gone.topic_id) == (ErrorCode.NONE, made.topic_id)
-    assert unknown.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    rows = [
+        *(await ask(one, CREATE, creation(topic("orders")))).topics,
+        *(await ask(one, ApiKey.CREATE_PARTITIONS, more)).results,
+        *(await ask(one, DELETE, by_name("orders"))).responses,
+    ]
+    assert len(one.controllers.asked) == 3
+    assert [row.error_code for row in rows] == [ErrorCode.REQUEST_TIMED_OUT] * 3
+    assert all(row.error_message.startswith("the change may have happened") for row in rows)
 
 
 async def test_a_timeout_if_this_broker_does_not_apply_the_change_in_time(one: OneBroker) -> None:
     one.metadata.is_late = True
     (row,) = (await ask(one, CREATE, creation(topic("orders")))).topics
     assert row.error_code == ErrorCode.REQUEST_TIMED_OUT
-    assert "the change was made" in row.error_message
+    assert row.error_message.startswith("the change may have happened")
 
 
 async def test_a_topic_that_is_named_twice_is_not_deleted(one: OneBroker) -> None:

@@ -99,6 +99,14 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
         await self._lead("CreateTopics", context)
         return admin_pb2.CreateTopicsResponse(committed_offset=7)
 
+    async def _change(self, request: Any, context: Any) -> Any:
+        await self._lead(type(request).__name__.removesuffix("Request"), context)
+        return getattr(admin_pb2, type(request).__name__.replace("Request", "Response"))()
+
+    CreatePartitions = DeleteTopics = IncrementalAlterConfigs = AlterClientQuotas = _change
+    ElectLeaders = AlterPartitionReassignments = TransferLeadership = ChangeVoters = _change
+    UpdateFeatures = UnregisterBroker = AlterAcls = AlterUserScramCredentials = _change
+
     async def AllocateProducerIds(self, request: Any, context: Any) -> Any:
         await self._lead("AllocateProducerIds", context)
         return controller_pb2.AllocateProducerIdsResponse(first_producer_id=1_000, count=1_000)

@@ -220,15 +220,6 @@ async def test_there_is_no_pause_before_a_call_to_the_named_leader(
     assert controllers[2].calls.count("CreateTopics") == 1
 
 
-async def test_a_change_with_an_unknown_outcome_is_not_repeated(world: World) -> None:
-    quorum, controllers, client = world
-    quorum.elect(1)
-    controllers[1].failures = [CommitUnknownError("leadership was lost")]
-    with pytest.raises(CommitUnknownError):
-        await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
-    assert controllers[1].calls.count("CreateTopics") == 1
-
-
 async def test_after_a_lost_response_the_outcome_is_unknown(world: World) -> None:
     quorum, controllers, client = world
     quorum.elect(1)
@@ -238,15 +229,6 @@ async def test_after_a_lost_response_the_outcome_is_unknown(world: World) -> Non
     await controllers[1].server.stop(grace_ms=0)
     with pytest.raises(CommitUnknownError, match="may have happened"):
         await change
-
-
-async def test_idempotent_changes_are_repeated_after_an_unknown_outcome(world: World) -> None:
-    quorum, controllers, client = world
-    quorum.elect(1)
-    controllers[1].failures = [CommitUnknownError("leadership was lost")]
-    answer = await client.allocate_producer_ids(AllocateProducerIdsRequest(), DEADLINE_MS)
-    assert answer.first_producer_id == 1_000
-    assert controllers[1].calls.count("AllocateProducerIds") == 2
 
 
 @pytest.mark.parametrize("told", [True, False])
