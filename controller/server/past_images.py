@@ -10,9 +10,12 @@ import asyncio
 
 from controller.quorum.quorum import Quorum
 from klamm.common.errors import UnreachableError
-from klamm.common.ids import Offset, OffsetAndEpoch
-from klamm.common.log.record_batch import iter_batches
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.log.record_batch import iter_batches, read_records, verify_checksum
+from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
+from klamm.common.metadata.codec import cause_of, replay_record
+from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import EMPTY, MetadataImage
 from klamm.common.metadata.loader import MetadataLoader
 from klamm.common.metadata.snapshot_batches import SnapshotReader
@@ -29,8 +32,8 @@ class PastImages:
         self._last: tuple[Offset, MetadataImage] = Offset(0), EMPTY
 
     async def at(self, offset: Offset) -> MetadataImage:
-        """The image at a committed offset. If that is within a batch, which is one atomic change:
-        the image before it.
+        """The image at a committed offset. If that is between the records of one decision: the
+        image before that decision.
 
         Raises:
             CompactedError: The log begins after `offset`.
@@ -59,7 +62,10 @@ class PastImages:
             replayed = loader.end.offset
             batches = self._quorum.read_committed(replayed, PIECE_BYTES)
             await asyncio.to_thread(loader.load, batches, offset)
-        return loader.image
+        if loader.end.offset == offset:
+            return loader.image
+        batches = self._quorum.read_committed(loader.end.offset, PIECE_BYTES)
+        return await asyncio.to_thread(_replay_decisions, loader.image, batches, offset)
 
     async def _load_snapshot(self, loader: MetadataLoader, snapshot_id: OffsetAndEpoch) -> None:
         reader, files = SnapshotReader(snapshot_id), self._quorum.snapshot_files
@@ -71,6 +77,29 @@ class PastImages:
             await asyncio.to_thread(loader.adopt, reader)
         except (OSError, CorruptSnapshotError) as error:
             raise UnreachableError(f"controller {self._quorum.node_id}: {error}") from error
+
+
+def _replay_decisions(image: MetadataImage, batches: bytes, offset: Offset) -> MetadataImage:
+    """The image after those decisions of the first batch that end at or before `offset`.
+
+    The leader joins concurrent decisions into one batch. The first record of each has a cause.
+
+    Raises:
+        CorruptBatchError, UnknownRecordError: As `MetadataLoader.load`.
+    """
+    header, batch = next(iter_batches(batches))
+    if not verify_checksum(batch, header=header):
+        raise CorruptBatchError(f"the batch at offset {header.base_offset} has a wrong checksum")
+    records = list(read_records(batch, limit=len(batch)))
+    beginnings = (record.offset for record in records if cause_of(record) is not None)
+    end = max((begin for begin in beginnings if begin <= offset), default=header.base_offset)
+    if end == header.base_offset:
+        return image
+    delta = MetadataDelta(image)
+    for record in records:
+        if record.offset < end:
+            replay_record(delta, record)
+    return delta.apply(OffsetAndEpoch(Epoch(header.leader_epoch), Offset(end)))
 
 
 def _read_piece(

@@ -13,6 +13,7 @@ from klamm.common.errors import UnreachableError
 from klamm.common.ids import Epoch, Offset, TopicId
 from klamm.common.log.files import SystemFiles
 from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
 from klamm.common.log.snapshot import SnapshotFiles
 from klamm.common.metadata.codec import encode
 from klamm.common.metadata.image import MetadataImage
@@ -28,17 +29,22 @@ class TrimmedQuorum(FakeQuorum):
 CAUSE = Cause(principal="User:alice", request="CreateTopics")
 
 
-def created(base: int, *numbers: int) -> bytes:
-    """A batch that creates these topics."""
+def decision(*numbers: int) -> tuple[NewRecord, ...]:
+    """The records of a decision that creates these topics."""
     records = [
         TopicRecord(topic_id=TopicId(UUID(int=number + 1)), name=f"t{number}") for number in numbers
     ]
-    return build_batch(
-        encode(tuple(records), CAUSE),
-        base_offset=Offset(base),
-        leader_epoch=Epoch(1),
-        timestamp_ms=1,
-    )
+    return encode(tuple(records), CAUSE)
+
+
+def batch_of(base: int, *decisions: tuple[NewRecord, ...]) -> bytes:
+    records = [record for records in decisions for record in records]
+    return build_batch(records, base_offset=Offset(base), leader_epoch=Epoch(1), timestamp_ms=1)
+
+
+def created(base: int, *numbers: int) -> bytes:
+    """A batch with one decision, which creates these topics."""
+    return batch_of(base, decision(*numbers))
 
 
 def names(image: MetadataImage) -> list[str]:
@@ -57,6 +63,16 @@ async def test_the_log_is_replayed_up_to_the_offset() -> None:
         3: ["t0", "t1", "t2"],
         4: ["t0", "t1", "t2", "t3"],
     }
+
+
+async def test_a_batch_with_several_decisions_is_cut_between_them() -> None:
+    """Each caller gets the end of its own decision as `committed_offset`."""
+    quorum = FakeQuorum()
+    quorum.commit(created(0, 0), batch_of(1, decision(1, 2), decision(3), decision(4, 5)))
+    past = PastImages(quorum)
+    images = [await past.at(Offset(offset)) for offset in range(7)]
+    assert [image.provenance.offset for image in images] == [0, 1, 1, 3, 4, 4, 6]
+    assert [len(names(image)) for image in images] == [0, 1, 1, 3, 4, 4, 6]
 
 
 async def test_the_newest_snapshot_before_the_offset_is_used(tmp_path: Path) -> None:
