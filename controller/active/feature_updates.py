@@ -47,7 +47,7 @@ class FeatureUpdates:
             The changes, and the end offset of their records.
 
         Raises:
-            NotControllerError, OverloadedError: Definite: nothing was changed.
+            NotControllerError, OverloadedError, UnreachableError: Definite: nothing was changed.
             ApiError: INVALID_UPDATE_VERSION, FEATURE_UPDATE_FAILED: nothing was changed.
             CommitUnknownError: Indefinite: the records were appended, and may be committed.
         """

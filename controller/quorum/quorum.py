@@ -63,6 +63,9 @@ from klamm.v1 import quorum_pb2_grpc as pb_grpc
 
 SERVICE = "klamm.v1.QuorumService"
 
+CONFIRM_MS = 2_000
+"""How long a leader waits for a majority to confirm it, by default. One fetch timeout."""
+
 READ_RETRY_S = (0.002, 0.05)
 """First and longest pause between attempts to get a read index. It doubles each time."""
 
@@ -439,6 +442,26 @@ class Quorum:
             raise UnreachableError(why) from None
         return found
 
+    async def confirm_leadership(self, epoch: Epoch, timeout_ms: int = CONFIRM_MS) -> None:
+        """Return when a majority has confirmed, after this call began, that this controller leads
+        `epoch`. What it knew at the call was then the latest state of the cluster.
+
+        Raises:
+            NotControllerError: It does not lead `epoch` any more.
+            UnreachableError: No majority confirmed it in time.
+            OverloadedError: Too many events wait.
+        """
+        try:
+            async with asyncio.timeout(timeout_ms / 1_000):
+                await self._driver.calls.read_index()
+        except TimeoutError:
+            raise UnreachableError(
+                f"no majority confirmed within {timeout_ms} ms that controller {self.node_id} "
+                "is still the leader"
+            ) from None
+        if self.epoch != epoch:
+            raise NotControllerError(self.leader, self.epoch)
+
     async def _try_read_index(self, timeout_ms: int) -> Offset | None:
         if self.leader == self.node_id:
             try:
@@ -504,12 +527,16 @@ class Quorum:
                 not respond or is behind, and this controller continues to lead.
                 REASSIGNMENT_IN_PROGRESS: another transfer is in progress. NEW_LEADER_ELECTED:
                 leadership was given up, but another controller than `to` leads.
+            UnreachableError: As `confirm_leadership`.
             IndefiniteError: The new leader was not known before the timeout.
         """
         began_ms = self._clock.monotonic_ms()
         epoch = self.epoch
         if self.leader != self.node_id:
             raise NotControllerError(self.leader, epoch)
+        if to == self.node_id or to not in self.voters.ids:
+            # The response only reports a state, which a former leader knows no longer.
+            await self.confirm_leadership(epoch, timeout_ms)
         if to != self.node_id:
             await self._transfer(epoch, to, timeout_ms)
         return Transferred(

@@ -57,6 +57,8 @@ class FakeQuorum(Quorum):
         self.refuse_next: DefiniteError | None = None
         self.index: Offset | None = None
         """The result of read_index; None if there is no leader."""
+        self.is_cut_off = False
+        """No majority confirms that this controller leads."""
         self.observers: dict[NodeId, Offset] = {}
         self.proposals: list[tuple[Offset, tuple[NewRecord, ...]]] = []
         self._batches: list[bytes] = []
@@ -153,6 +155,12 @@ class FakeQuorum(Quorum):
         if self.index is None:
             raise UnreachableError("no leader answers")
         return self.index
+
+    async def confirm_leadership(self, epoch: Epoch, timeout_ms: int = 0) -> None:
+        if self.leader != ME or self.epoch != epoch:
+            raise NotControllerError(self.leader, self.epoch)
+        if self.is_cut_off:
+            raise UnreachableError("no majority confirms the leader")
 
     def read_committed(self, start_offset: Offset, max_bytes: int) -> bytes:
         if start_offset < self.log_start_offset:

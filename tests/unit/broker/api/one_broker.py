@@ -47,7 +47,6 @@ from klamm.common.metadata.features import METADATA_VERSION
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import (
     BrokerRegistrationChangeRecord,
-    Cause,
     Endpoint,
     FeatureLevelRecord,
     MetadataRecord,
@@ -111,7 +110,7 @@ class FakeLog:
         self.draw, self.new_id = Random(1).randrange, uuid4
 
     async def decide(
-        self, decide: Callable[[View, Offset], Decision[Any]], cause: Cause, timeout_ms: int
+        self, decide: Callable[[View, Offset], Decision[Any]], *_: object, **__: object
     ) -> tuple[Any, Offset]:
         decision = decide(self._metadata.view, self._metadata.image.provenance.offset)
         return decision.results, self._metadata.write(*decision.records)

@@ -24,7 +24,13 @@ from controller.raft.voters import (
 )
 from controller.server.grpc_server import GrpcServer
 from klamm.common.clock import SystemClock
-from klamm.common.errors import ApiError, ErrorCode, NotControllerError
+from klamm.common.errors import (
+    ApiError,
+    CommitUnknownError,
+    ErrorCode,
+    NotControllerError,
+    UnreachableError,
+)
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
 from klamm.common.metadata.records import Endpoint
 from tests.deadline import DEADLINE_S, wait_until
@@ -256,9 +262,9 @@ async def test_an_incomplete_replacement_is_reported(
             return await really(change)
 
         monkeypatch.setattr(active.node, "change_voters", only_removed)
-        with pytest.raises(ApiError, match="The old disk is removed") as caught:
+        with pytest.raises(CommitUnknownError, match="The old disk is removed") as caught:
             await changes(active).change(asked, 1_000)
-        assert "are unchanged" not in caught.value.message
+        assert "are unchanged" not in str(caught.value)
         assert victim.node_id not in active.node.voters.ids
         monkeypatch.setattr(active.node, "change_voters", really)
         assert (await changes(active).change(asked, LONG_MS)).voters.ids == (1, 2, 3)
@@ -398,3 +404,24 @@ def _at_other_ports(member: Member, port: int) -> Voter:
     known = member.node.voters.find(member.node_id)
     assert known is not None
     return replace(known, endpoint=Endpoint(name="CONTROLLER", host="127.0.0.1", port=port))
+
+
+async def test_a_leader_without_a_majority_reports_no_state(tmp_path: Path) -> None:
+    """Its successor may have changed the voters. None of these requests writes anything."""
+    async with members(tmp_path) as group:
+        active = await group.active()
+        await wait_all_healthy(active)
+        me = active.node.voters.find(active.node_id)
+        assert me is not None
+        stranger = RemoveVoter(key=ReplicaKey(node_id=NodeId(9)))
+        await asyncio.gather(*(member.kill() for member in group.all if member is not active))
+        outcomes = await asyncio.gather(
+            changes(active).change(stranger, LONG_MS),
+            changes(active).change(AddVoter(voter=me), LONG_MS),
+            changes(active).change(UpdateVoter(voter=me), LONG_MS),
+            changes(active).dry_run(stranger),
+            active.node.transfer(active.node_id, LONG_MS),
+            active.node.transfer(NodeId(9), LONG_MS),
+            return_exceptions=True,
+        )
+        assert set(map(type, outcomes)) <= {NotControllerError, UnreachableError}, outcomes

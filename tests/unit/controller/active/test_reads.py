@@ -1,0 +1,83 @@
+"""A request that writes nothing is a read: a former leader must not respond to it."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+from controller.plan.configs import Alteration, AlterResource, Operation
+from controller.plan.topics import NewTopic
+from klamm.common.errors import ApiError, NotControllerError, UnreachableError
+from klamm.common.ids import NodeId, Offset
+from klamm.common.metadata.records import ResourceType
+from tests.deadline import DEADLINE_MS
+from tests.unit.controller.active.test_active import CAUSE, ActiveWorld, run_ready_tasks
+
+Request = Callable[[ActiveWorld], Coroutine[Any, Any, object]]
+
+
+def set_retention(world: ActiveWorld) -> Coroutine[Any, Any, object]:
+    alteration = Alteration(key="retention.ms", operation=Operation.SET, value="1000")
+    resource = AlterResource(
+        resource_type=ResourceType.TOPIC, resource_name="a", alterations=(alteration,)
+    )
+    return world.active.incremental_alter_configs((resource,), CAUSE, DEADLINE_MS)
+
+
+READS: dict[str, Request] = {
+    "a value that is set already": set_retention,
+    "an error of an item": lambda world: world.create("a"),
+    "an error of the call": lambda world: world.active.unregister_broker(
+        NodeId(9), CAUSE, DEADLINE_MS
+    ),
+    "a validation": lambda world: world.active.create_topics(
+        (NewTopic(name="b"),), CAUSE, DEADLINE_MS, validate_only=True
+    ),
+    "a call of a broker": lambda world: world.active.alter_partition(
+        NodeId(1), Offset(999), (), DEADLINE_MS
+    ),
+}
+
+
+@pytest.fixture
+async def world() -> ActiveWorld:
+    made = ActiveWorld()
+    made.lead()
+    made.clock.now_ms += 1_000  # The leases from a former leader have ended.
+    await made.serving(1)
+    await made.committed(made.create("a"))
+    await made.committed(set_retention(made))
+    return made
+
+
+@pytest.mark.parametrize("read", READS.values(), ids=READS)
+async def test_a_request_that_writes_nothing_needs_a_majority(
+    world: ActiveWorld, read: Request
+) -> None:
+    end = world.quorum.log_end
+    with suppress(ApiError):
+        await read(world)
+    world.quorum.is_cut_off = True
+    with pytest.raises(UnreachableError):
+        await read(world)
+    assert world.quorum.log_end == end
+
+
+async def test_a_heartbeat_needs_no_majority(world: ActiveWorld) -> None:
+    epoch = await world.register(2)
+    world.quorum.is_cut_off = True
+    assert (await world.beat(NodeId(2), epoch, epoch + 1, stop=True)).should_shut_down
+
+
+async def test_an_error_is_not_based_on_records_that_are_then_lost(world: ActiveWorld) -> None:
+    await world.register(2)
+    first = asyncio.ensure_future(world.active.unregister_broker(NodeId(2), CAUSE, DEADLINE_MS))
+    await run_ready_tasks()
+    second = asyncio.ensure_future(world.active.unregister_broker(NodeId(2), CAUSE, DEADLINE_MS))
+    await run_ready_tasks()
+    world.quorum.elect(2)
+    await asyncio.wait((first, second))
+    assert first.exception() is not None
+    assert isinstance(second.exception(), NotControllerError), "broker 2 is still registered"
