@@ -13,11 +13,17 @@ from pathlib import Path
 from klamm.common.config.client import client_security
 from klamm.common.config.listeners import parse_address
 from klamm.common.controller_client.client import ControllerClient
+from klamm.common.controller_client.item_errors import ItemError, RefusedItemsError, check_items
+from klamm.common.controller_client.paging import pages
 from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
+    DefiniteError,
+    ErrorCode,
     HandshakeError,
     KlammError,
+    NotControllerError,
+    OverloadedError,
     UnreachableError,
 )
 from klamm.common.rpc.status import BadRequestError, CompactedError
@@ -29,10 +35,18 @@ __all__ = [
     "CommitUnknownError",
     "CompactedError",
     "ControllerClient",
+    "DefiniteError",
+    "ErrorCode",
     "HandshakeError",
+    "ItemError",
     "KlammError",
+    "NotControllerError",
+    "OverloadedError",
+    "RefusedItemsError",
     "UnreachableError",
+    "check_items",
     "connect",
+    "pages",
 ]
 
 

@@ -105,7 +105,7 @@ async def _create(services: BrokerServices, name: str, context: RequestContext |
     try:
         response = await services.controllers.create_topics(request, CREATE_TIMEOUT_MS)
         (result,) = response.results
-        if result.error_code == ErrorCode.NONE:
+        if result.error_code == pb.ERROR_CODE_NONE:
             end = Offset(response.committed_offset)
             await services.metadata.wait_for(end, CREATE_TIMEOUT_MS)
     except (KlammError, TimeoutError) as error:

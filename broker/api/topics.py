@@ -127,7 +127,7 @@ def _created_result(
     services: BrokerServices, context: RequestContext, result: pb.CreateTopicResult
 ) -> CreatableTopicResult:
     """Convert the controller's result for one topic to Kafka's."""
-    if result.error_code != ErrorCode.NONE:
+    if result.error_code != pb.ERROR_CODE_NONE:
         return CreatableTopicResult(
             name=result.name, error_code=result.error_code, error_message=result.error_message
         )

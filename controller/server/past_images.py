@@ -3,7 +3,8 @@
     newest snapshot before the offset ──▶ log up to the offset ──▶ image
 
 Records are replayed in another thread, for one image at a time, and in pieces, so that little work
-is left when the caller's time is over. The last image is kept, because a list has several pages.
+is left when the caller's time is over. For a large cluster that takes seconds, so the image of a
+list with several pages is kept until the next page is requested.
 """
 
 import asyncio
@@ -24,12 +25,32 @@ from klamm.common.rpc.status import CompactedError
 PIECE_BYTES = 256 * 1024
 """How much of the log or a snapshot is read and replayed at a time."""
 
+KEPT_IMAGES_MAX = 32
+KEEP_S = 30.0
+"""How long an image is kept after its last use. It takes memory only for what has changed since."""
+
 
 class PastImages:
     def __init__(self, quorum: Quorum) -> None:
         self._quorum = quorum
         self._replaying = asyncio.Lock()
         self._last: tuple[Offset, MetadataImage] = Offset(0), EMPTY
+        """The last replayed image. It shares no memory with others, so only one is remembered."""
+        self._kept: dict[Offset, tuple[MetadataImage, asyncio.TimerHandle]] = {}
+        """Images with the timers that drop them, the least recently used first."""
+
+    def keep(self, offset: Offset, image: MetadataImage) -> None:
+        """Keep the image at `offset` for KEEP_S, unless KEPT_IMAGES_MAX others displace it."""
+        if offset in self._kept:
+            self._drop(offset)
+        elif len(self._kept) >= KEPT_IMAGES_MAX:
+            self._drop(next(iter(self._kept)))
+        timer = asyncio.get_running_loop().call_later(KEEP_S, self._drop, offset)
+        self._kept[offset] = (image, timer)
+
+    def _drop(self, offset: Offset) -> None:
+        _, timer = self._kept.pop(offset)
+        timer.cancel()
 
     async def at(self, offset: Offset) -> MetadataImage:
         """The image at a committed offset. If that is between the records of one decision: the
@@ -40,6 +61,8 @@ class PastImages:
             UnreachableError: The snapshot is damaged, or was deleted meanwhile. Another controller
                 may respond.
         """
+        if offset in self._kept:
+            return self._kept[offset][0]
         if offset < self._quorum.log_start_offset:
             raise CompactedError(self._quorum.log_start_offset)
         async with self._replaying:

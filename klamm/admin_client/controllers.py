@@ -2,8 +2,9 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from copy import copy
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
+from klamm.common.controller_client.paging import Response, pages
 from klamm.common.ids import Offset
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
@@ -12,8 +13,6 @@ if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
 
 PAGE_SIZE = 1_000
 """The most items that controllers put in one response."""
-
-Response = TypeVar("Response")
 
 
 class Controllers(Protocol):
@@ -69,8 +68,9 @@ async def all_pages(
     """
     request = copy(request)
     request.page_size = PAGE_SIZE
-    whole: Any = await call(request, timeout_ms)
-    while whole.next_page_token:
-        request.page_token, whole.next_page_token = whole.next_page_token, ""
-        whole.MergeFrom(await call(request, timeout_ms))
+    responses: AsyncIterator[Any] = pages(lambda asked: call(asked, timeout_ms), request)
+    whole = await anext(responses)
+    async for response in responses:
+        whole.MergeFrom(response)
+    whole.next_page_token = ""
     return cast("Response", whole)

@@ -108,9 +108,8 @@ def _image(at: int | None, timeout_ms: int) -> Callable[[Controllers], Awaitable
         consistency = metadata.Consistency()
         if at is not None:
             consistency = metadata.Consistency(level=metadata.CONSISTENCY_LEVEL_EXACT, offset=at)
-        cluster = await controllers.describe_cluster(
-            metadata.DescribeClusterRequest(consistency=consistency), timeout_ms=timeout_ms
-        )
+        of_brokers = metadata.ListBrokersRequest(consistency=consistency)
+        cluster = await all_pages(controllers.list_brokers, of_brokers, timeout_ms)
         request = metadata.DescribeTopicsRequest(consistency=consistency)
         answer = await all_pages(controllers.describe_topics, request, timeout_ms)
         return {

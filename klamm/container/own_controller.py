@@ -1,12 +1,13 @@
 """What a container in ZooKeeper's place asks of its own controller, over gRPC."""
 
 from collections.abc import Mapping
+from functools import partial
 
 import grpc.aio
 
 from klamm.common.controller_client.client import ControllerClient
+from klamm.common.controller_client.paging import pages
 from klamm.common.rpc.standard import message_class
-from klamm.common.rpc.status import from_call
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1.records_pb2 import CONFIG_RESOURCE_TYPE_BROKER
@@ -45,18 +46,13 @@ class OwnController:
         return [broker.broker_id for broker in found.brokers]
 
     async def settings_of_all_brokers(self) -> dict[str, str]:
-        request, settings = metadata.ListConfigsRequest(), dict[str, str]()
-        while True:
-            try:
-                page = await self._node.metadata.ListConfigs(request, timeout=TIMEOUT_MS / 1_000)
-            except grpc.aio.AioRpcError as error:
-                raise from_call(error) from None
-            for it in page.configs:
-                if (it.resource_type, it.resource_name) == (CONFIG_RESOURCE_TYPE_BROKER, ""):
-                    settings[it.key] = it.value
-            if not page.next_page_token:
-                return settings
-            request.page_token = page.next_page_token
+        list_configs = partial(self._client.list_configs, timeout_ms=TIMEOUT_MS)
+        return {
+            config.key: config.value
+            async for page in pages(list_configs, metadata.ListConfigsRequest())
+            for config in page.configs
+            if (config.resource_type, config.resource_name) == (CONFIG_RESOURCE_TYPE_BROKER, "")
+        }
 
     async def set_for_all_brokers(self, settings: Mapping[str, str]) -> None:
         """Invalid settings change nothing."""

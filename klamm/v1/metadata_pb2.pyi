@@ -162,12 +162,15 @@ class Consistency(_message.Message):
     level: Global___ConsistencyLevel.ValueType
     """The consistency level."""
     min_offset: _builtins.int
-    """For BOUNDED: the end offset (exclusive) up to which metadata must be included."""
+    """For BOUNDED: the end offset (exclusive) up to which metadata must be included. Must be 0 for
+    other levels.
+    """
     timeout_ms: _builtins.int
     """The timeout in milliseconds: at most 60,000; 0 means 5,000."""
     offset: _builtins.int
     """For EXACT: the end offset (exclusive) of the metadata. Changes are atomic: if the offset is
-    between the records of one change, the response has the state before that change.
+    between the records of one change, the response has the state before that change. Must be 0
+    for other levels.
     """
     def __init__(
         self,
@@ -295,7 +298,7 @@ class DescribeClusterRequest(_message.Message):
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def consistency(self) -> Global___Consistency:
-        """How up to date the response must be."""
+        """How up to date the response must be. Not EXACT, since only the present voters are known."""
 
     def __init__(
         self,

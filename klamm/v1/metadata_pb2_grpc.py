@@ -8,6 +8,11 @@ from klamm.v1 import metadata_pb2 as klamm_dot_v1_dot_metadata__pb2
 class MetadataServiceStub(object):
     """Queries. Most requests choose a consistency level, and each response says for which offset it is
     valid.
+
+    All pages of a list show the state of the first one, at any controller. Between pages, only
+    page_size may change. A page_token that is damaged, or belongs to another query, is refused with
+    INVALID_ARGUMENT. If the state is no longer available, the call fails with OUT_OF_RANGE, reason
+    COMPACTED.
     """
 
     def __init__(self, channel):
@@ -91,6 +96,11 @@ class MetadataServiceStub(object):
 class MetadataServiceServicer(object):
     """Queries. Most requests choose a consistency level, and each response says for which offset it is
     valid.
+
+    All pages of a list show the state of the first one, at any controller. Between pages, only
+    page_size may change. A page_token that is damaged, or belongs to another query, is refused with
+    INVALID_ARGUMENT. If the state is no longer available, the call fails with OUT_OF_RANGE, reason
+    COMPACTED.
     """
 
     def FindController(self, request, context):
@@ -282,6 +292,11 @@ def add_MetadataServiceServicer_to_server(servicer, server):
 class MetadataService(object):
     """Queries. Most requests choose a consistency level, and each response says for which offset it is
     valid.
+
+    All pages of a list show the state of the first one, at any controller. Between pages, only
+    page_size may change. A page_token that is damaged, or belongs to another query, is refused with
+    INVALID_ARGUMENT. If the state is no longer available, the call fails with OUT_OF_RANGE, reason
+    COMPACTED.
     """
 
     @staticmethod

@@ -29,6 +29,11 @@ GRPC_VERSION: str
 class MetadataServiceStub:
     """Queries. Most requests choose a consistency level, and each response says for which offset it is
     valid.
+
+    All pages of a list show the state of the first one, at any controller. Between pages, only
+    page_size may change. A page_token that is damaged, or belongs to another query, is refused with
+    INVALID_ARGUMENT. If the state is no longer available, the call fails with OUT_OF_RANGE, reason
+    COMPACTED.
     """
 
     @_typing.overload
@@ -80,6 +85,11 @@ class MetadataServiceStub:
 class MetadataServiceAsyncStub(MetadataServiceStub):
     """Queries. Most requests choose a consistency level, and each response says for which offset it is
     valid.
+
+    All pages of a list show the state of the first one, at any controller. Between pages, only
+    page_size may change. A page_token that is damaged, or belongs to another query, is refused with
+    INVALID_ARGUMENT. If the state is no longer available, the call fails with OUT_OF_RANGE, reason
+    COMPACTED.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -127,6 +137,11 @@ class MetadataServiceAsyncStub(MetadataServiceStub):
 class MetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     """Queries. Most requests choose a consistency level, and each response says for which offset it is
     valid.
+
+    All pages of a list show the state of the first one, at any controller. Between pages, only
+    page_size may change. A page_token that is damaged, or belongs to another query, is refused with
+    INVALID_ARGUMENT. If the state is no longer available, the call fails with OUT_OF_RANGE, reason
+    COMPACTED.
     """
 
     @_abc_1.abstractmethod

@@ -27,7 +27,7 @@ def create_topics(cluster: Running) -> None:
         finally:
             await client.close()
         there = {ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS}
-        return all(result.error_code in there for result in answer.results)
+        return all(ErrorCode(result.error_code) in there for result in answer.results)
 
     cluster.wait_for(created, "topics", PROCESSES_S)
 

@@ -116,6 +116,6 @@ def create_when_possible(cluster: Running, name: str) -> None:
             await client.close()
         code = answer.results[0].error_code
         assert code in {0, ErrorCode.TOPIC_ALREADY_EXISTS, ErrorCode.KAFKA_STORAGE_ERROR}, answer
-        return code != ErrorCode.KAFKA_STORAGE_ERROR
+        return ErrorCode(code) != ErrorCode.KAFKA_STORAGE_ERROR
 
     cluster.wait_for(created, name, PROCESSES_S)

@@ -53,7 +53,7 @@ class Creator:
             answer = await self._client.create_topics(request, CALL_MS)
         except KlammError:
             return False
-        if answer.results[0].error_code != ErrorCode.NONE:
+        if ErrorCode(answer.results[0].error_code) != ErrorCode.NONE:
             return False
         self.acknowledged.append(name)
         return True

@@ -12,5 +12,6 @@ connection to the leader breaks, the client asks all controllers for a leader wi
 They delay their responses until one is elected, so that the client needs no polling and knows the
 new leader one round trip after the election.
 
+`paging` iterates over the pages of a list. `item_errors` raises the errors of single items.
 `kafka_quorum` converts Kafka's messages about the quorum to this client's messages, and back.
 """

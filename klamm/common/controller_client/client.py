@@ -342,12 +342,35 @@ class ControllerClient:
 
     # ── Queries: any controller ───────────────────────────────────────────────────────────────
 
+    async def find_controller(
+        self, request: metadata.FindControllerRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> metadata.FindControllerResponse:
+        """`timeout_ms` must be longer than the request's `max_wait_ms`."""
+        _check_type(request, metadata.FindControllerRequest)
+        return await self._query(
+            lambda node, timeout: node.metadata.FindController(request, timeout=timeout),
+            timeout_ms,
+            2 * request.max_wait_ms,  # For a leader, and again for its confirmation.
+        )
+
     async def describe_cluster(
         self, request: metadata.DescribeClusterRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.DescribeClusterResponse:
+        _check_type(request, metadata.DescribeClusterRequest)
         return await self._query(
             lambda node, timeout: node.metadata.DescribeCluster(request, timeout=timeout),
             timeout_ms,
+            request.consistency.timeout_ms,
+        )
+
+    async def describe_features(
+        self, request: metadata.DescribeFeaturesRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> metadata.DescribeFeaturesResponse:
+        _check_type(request, metadata.DescribeFeaturesRequest)
+        return await self._query(
+            lambda node, timeout: node.metadata.DescribeFeatures(request, timeout=timeout),
+            timeout_ms,
+            request.consistency.timeout_ms,
         )
 
     async def describe_quorum(
@@ -386,26 +409,76 @@ class ControllerClient:
 
         return await self._query(call, timeout_ms)
 
+    # Each of these returns one page; `paging.pages` iterates over all.
+
     async def list_brokers(
         self, request: metadata.ListBrokersRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.ListBrokersResponse:
+        _check_type(request, metadata.ListBrokersRequest)
         return await self._query(
-            lambda node, timeout: node.metadata.ListBrokers(request, timeout=timeout), timeout_ms
+            lambda node, timeout: node.metadata.ListBrokers(request, timeout=timeout),
+            timeout_ms,
+            request.consistency.timeout_ms,
         )
 
     async def list_topics(
         self, request: metadata.ListTopicsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.ListTopicsResponse:
+        _check_type(request, metadata.ListTopicsRequest)
         return await self._query(
-            lambda node, timeout: node.metadata.ListTopics(request, timeout=timeout), timeout_ms
+            lambda node, timeout: node.metadata.ListTopics(request, timeout=timeout),
+            timeout_ms,
+            request.consistency.timeout_ms,
         )
 
     async def describe_topics(
         self, request: metadata.DescribeTopicsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.DescribeTopicsResponse:
+        _check_type(request, metadata.DescribeTopicsRequest)
         return await self._query(
             lambda node, timeout: node.metadata.DescribeTopics(request, timeout=timeout),
             timeout_ms,
+            request.consistency.timeout_ms,
+        )
+
+    async def list_acls(
+        self, request: metadata.ListAclsRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> metadata.ListAclsResponse:
+        _check_type(request, metadata.ListAclsRequest)
+        return await self._query(
+            lambda node, timeout: node.metadata.ListAcls(request, timeout=timeout),
+            timeout_ms,
+            request.consistency.timeout_ms,
+        )
+
+    async def list_client_quotas(
+        self, request: metadata.ListClientQuotasRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> metadata.ListClientQuotasResponse:
+        _check_type(request, metadata.ListClientQuotasRequest)
+        return await self._query(
+            lambda node, timeout: node.metadata.ListClientQuotas(request, timeout=timeout),
+            timeout_ms,
+            request.consistency.timeout_ms,
+        )
+
+    async def list_users(
+        self, request: metadata.ListUsersRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> metadata.ListUsersResponse:
+        _check_type(request, metadata.ListUsersRequest)
+        return await self._query(
+            lambda node, timeout: node.metadata.ListUsers(request, timeout=timeout),
+            timeout_ms,
+            request.consistency.timeout_ms,
+        )
+
+    async def list_configs(
+        self, request: metadata.ListConfigsRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> metadata.ListConfigsResponse:
+        _check_type(request, metadata.ListConfigsRequest)
+        return await self._query(
+            lambda node, timeout: node.metadata.ListConfigs(request, timeout=timeout),
+            timeout_ms,
+            request.consistency.timeout_ms,
         )
 
     def watch_partitions(
@@ -615,9 +688,13 @@ class ControllerClient:
                 task.cancel()
 
     async def _query(
-        self, call: Callable[[Node, float], Awaitable[Response]], timeout_ms: int
+        self, call: Callable[[Node, float], Awaitable[Response]], timeout_ms: int, wait_ms: int = 0
     ) -> Response:
-        """Send a query to any controller, and to another one if that fails or is slow."""
+        """Send a query to any controller, and to another one if that fails or is slow.
+
+        Args:
+            wait_ms: How long the request allows a controller to wait before it responds.
+        """
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
 
         async def attempt() -> Response:
@@ -637,7 +714,7 @@ class ControllerClient:
                     task.cancel()
 
         async def ask(node: Node) -> Response:
-            timeout = min(self._left(deadline_ms), READ_ATTEMPT_MS_MAX) / 1_000
+            timeout = min(self._left(deadline_ms), wait_ms + READ_ATTEMPT_MS_MAX) / 1_000
             try:
                 answer = await call(node, timeout)
             except grpc.aio.AioRpcError as error:

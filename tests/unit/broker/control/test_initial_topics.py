@@ -38,7 +38,9 @@ class Cluster:
         results = []
         for topic in request.topics:
             code = answer if topic.name == "orders" else ErrorCode.NONE
-            results.append(pb.CreateTopicResult(name=topic.name, error_code=code))
+            results.append(
+                pb.CreateTopicResult(name=topic.name, error_code=pb.ErrorCode.ValueType(code))
+            )
             if code in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
                 self.add(topic.name)
         return pb.CreateTopicsResponse(results=results)

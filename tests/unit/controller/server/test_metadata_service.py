@@ -126,6 +126,10 @@ async def test_an_offset_after_the_end_is_refused_at_once(world: ServedMetadata)
     [
         (pb.Consistency(level=9), "consistency.level"),  # type: ignore[arg-type]
         (pb.Consistency(min_offset=-1), "consistency.min_offset"),
+        (pb.Consistency(offset=5), "consistency.offset"),
+        (pb.Consistency(level=pb.CONSISTENCY_LEVEL_BOUNDED, offset=5), "consistency.offset"),
+        (pb.Consistency(min_offset=5), "consistency.min_offset"),
+        (pb.Consistency(level=pb.CONSISTENCY_LEVEL_EXACT), "consistency.level"),
         (pb.Consistency(timeout_ms=60_001), "consistency.timeout_ms"),
     ],
 )
@@ -209,11 +213,8 @@ async def test_responses_are_smaller_than_the_limit_of_clients(world: ServedMeta
     assert (tuple(found), pages) == (names, 4)
 
 
-async def test_page_sizes_and_names_are_limited(world: ServedMetadata) -> None:
+async def test_names_and_waits_are_limited(world: ServedMetadata) -> None:
     for call in (
-        world.stub.ListTopics(pb.ListTopicsRequest(page_token="~~~garbage~~~")),
-        world.stub.DescribeTopics(pb.DescribeTopicsRequest(page_token="a")),
-        world.stub.ListBrokers(pb.ListBrokersRequest(page_token="one")),
         world.stub.DescribeTopics(pb.DescribeTopicsRequest(names=["a"] * 1_001)),
         world.stub.FindController(pb.FindControllerRequest(max_wait_ms=60_001)),
     ):

@@ -8,7 +8,7 @@ import pytest
 
 from controller.quorum.control_records import snapshot_pieces
 from controller.raft.state import HeldSnapshot
-from controller.server.past_images import PastImages
+from controller.server.past_images import KEPT_IMAGES_MAX, PastImages
 from klamm.common.errors import UnreachableError
 from klamm.common.ids import Epoch, Offset, TopicId
 from klamm.common.log.files import SystemFiles
@@ -16,9 +16,10 @@ from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import NewRecord
 from klamm.common.log.snapshot import SnapshotFiles
 from klamm.common.metadata.codec import encode
-from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.image import EMPTY, MetadataImage
 from klamm.common.metadata.records import Cause, TopicRecord
 from klamm.common.rpc.status import CompactedError
+from tests.deadline import wait_until
 from tests.unit.controller.fake_quorum import FakeQuorum
 
 
@@ -106,3 +107,20 @@ async def test_pages_of_one_list_replay_the_log_once(monkeypatch: pytest.MonkeyP
     past = PastImages(quorum)
     first, second = await asyncio.gather(past.at(Offset(1)), past.at(Offset(1)))
     assert first is second
+
+
+async def test_kept_images_are_limited_in_number_and_in_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    quorum = FakeQuorum()
+    quorum.log_start_offset = Offset(1_000)
+    past = PastImages(quorum)
+    for offset in range(KEPT_IMAGES_MAX + 1):
+        past.keep(Offset(offset), EMPTY)
+    assert await past.at(Offset(1)) is EMPTY
+    with pytest.raises(CompactedError):
+        await past.at(Offset(0))
+    monkeypatch.setattr("controller.server.past_images.KEEP_S", 0)
+    past.keep(Offset(1), EMPTY)
+    await wait_until(lambda: Offset(1) not in past._kept)
+    assert await past.at(Offset(2)) is EMPTY

@@ -1,0 +1,109 @@
+"""Divides a list into pages that all show one state of the metadata (AIP-158).
+
+A page token has the offset of that state, so any controller can send the next page:
+
+    offset : checksum of the query : key of the last item : checksum
+"""
+
+import re
+import zlib
+from typing import NamedTuple, Protocol
+from urllib.parse import quote, unquote
+
+from controller.quorum.quorum import Quorum
+from controller.server.freshness import Freshness, check_consistency
+from klamm.common.ids import Offset
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.rpc.status import BadRequestError
+from klamm.v1 import metadata_pb2 as pb
+
+_TOKEN_BODY = re.compile(r"(?P<offset>\d{1,18}):(?P<query>[0-9a-f]{8}):(?P<after>[^:]+)", re.ASCII)
+
+
+class PagedRequest(Protocol):
+    @property
+    def consistency(self) -> pb.Consistency: ...
+
+    @property
+    def page_token(self) -> str: ...
+
+
+class Page(NamedTuple):
+    """Where a page begins."""
+
+    image: MetadataImage
+    after: str
+    """The key of the last item of the previous page; empty for the first page."""
+    offset: Offset
+    """The offset at which EXACT returns `image`."""
+    query: str
+    """The checksum of all that selects the items."""
+
+
+class Pages:
+    """Converts between page tokens and the images that they stand for."""
+
+    def __init__(self, quorum: Quorum, freshness: Freshness) -> None:
+        self._quorum = quorum
+        self._freshness = freshness
+
+    async def begin(self, request: PagedRequest, *filters: object) -> Page:
+        """Find the page that a request asks for.
+
+        Args:
+            filters: The request's fields that select items. A token is valid only for the same.
+
+        Raises:
+            BadRequestError: The consistency is invalid, or the token is damaged or belongs to
+                another query.
+            UnreachableError, CompactedError: As `Freshness.image`.
+        """
+        consistency = request.consistency
+        is_exact = consistency.level == pb.CONSISTENCY_LEVEL_EXACT
+        query = _checksum(repr((self._quorum.cluster_id, type(request).__name__, filters)))
+        if not request.page_token:
+            image = await self._freshness.image(consistency)
+            offset = Offset(consistency.offset) if is_exact else image.provenance.offset
+            return Page(image, "", offset, query)
+
+        check_consistency(consistency)
+        offset, after = _parse(request.page_token, query)
+        if (is_exact and offset != consistency.offset) or offset < consistency.min_offset:
+            raise _invalid(f"belongs to a list at offset {offset}, which `consistency` excludes")
+        exact = pb.Consistency(
+            level=pb.CONSISTENCY_LEVEL_EXACT, offset=offset, timeout_ms=consistency.timeout_ms
+        )
+        try:
+            return Page(await self._freshness.image(exact), after, offset, query)
+        except BadRequestError:
+            raise _invalid(f"belongs to offset {offset}, beyond the end of the log") from None
+
+    def next_token(self, page: Page, last: str) -> str:
+        """The token of the page that follows the item with the key `last`. Empty if `last` is,
+        which means that no page follows."""
+        if not last:
+            return ""
+        self._freshness.past.keep(page.offset, page.image)
+        body = f"{page.offset}:{page.query}:{quote(last)}"
+        return f"{body}:{_checksum(body)}"
+
+
+def _parse(token: str, query: str) -> tuple[Offset, str]:
+    """The offset and the key in a token. Raises: BadRequestError: It is not one of this query."""
+    body, _, checksum = token.rpartition(":")
+    parts = _TOKEN_BODY.fullmatch(body)
+    if parts is None or checksum != _checksum(body):
+        raise _invalid("is damaged, or is not a next_page_token")
+    if parts["query"] != query:
+        raise _invalid(
+            "belongs to another query or cluster; only page_size may change between pages"
+        )
+    return Offset(int(parts["offset"])), unquote(parts["after"])
+
+
+def _invalid(reason: str) -> BadRequestError:
+    return BadRequestError({"page_token": reason})
+
+
+def _checksum(text: str) -> str:
+    return f"{zlib.crc32(text.encode()):08x}"
