@@ -226,22 +226,36 @@ async def test_a_replaced_disk_does_not_replace_its_own_replacement(
         before = active.node.voters
         # The leader has just heard from it.
         monkeypatch.setattr(active.node, "not_ready", lambda key: None)
-        for disk, code in (
-            (None, ErrorCode.REQUEST_TIMED_OUT),
-            (old, ErrorCode.INVALID_VOTER_KEY),
-        ):
-            asked = ReplaceVoter(voter=Voter(node_id=victim.node_id, directory_id=disk))
-            shown = await changes(active).dry_run(asked)
-            assert shown.refusal
-            assert shown.voters.ids == (1, 2, 3)
-            with pytest.raises(ApiError, match="The voters are unchanged") as caught:
-                await changes(active).change(asked, NOT_LONG_MS)
-            assert caught.value.code is code
-            assert active.node.voters == before
+        repeated = ReplaceVoter(voter=Voter(node_id=victim.node_id))
+        assert (await changes(active).change(repeated, LONG_MS)).voters == before
+        asked = ReplaceVoter(voter=Voter(node_id=victim.node_id, directory_id=old))
+        shown = await changes(active).dry_run(asked)
+        assert shown.refusal
+        assert shown.voters.ids == (1, 2, 3)
+        with pytest.raises(ApiError, match="The voters are unchanged") as caught:
+            await changes(active).change(asked, NOT_LONG_MS)
+        assert caught.value.code is ErrorCode.INVALID_VOTER_KEY
+        assert active.node.voters == before
         asked = ReplaceVoter(voter=Voter(node_id=victim.node_id, directory_id=old), readmit=True)
         assert not (await changes(active).dry_run(asked)).refusal, (
             "the former disk is back, and may be added on explicit request"
         )
+
+
+async def test_a_replacement_is_not_taken_for_complete_if_the_new_disk_is_lost_too(
+    tmp_path: Path,
+) -> None:
+    async with members(tmp_path) as group:
+        active = await group.active()
+        await wait_all_healthy(active)
+        victim = next(member for member in group.all if member is not active)
+        await replaced(group, victim)
+        await group.all[-1].kill()
+        active = await group.active()
+        await group.write(active, b"after its last fetch")
+        asked = ReplaceVoter(voter=Voter(node_id=victim.node_id))
+        with pytest.raises(ApiError, match="does not follow the leader with a new disk"):
+            await changes(active).change(asked, NOT_LONG_MS)
 
 
 async def test_an_incomplete_replacement_is_reported(
