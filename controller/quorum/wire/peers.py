@@ -541,3 +541,7 @@ class _FetchStream:
         if self._timer is not None:
             self._timer.cancel()
         self._call.cancel()
+        # A read or write of a cancelled call may never complete, and nothing else refers to them.
+        self._reading.cancel()
+        if self._writing is not None:
+            self._writing.cancel()

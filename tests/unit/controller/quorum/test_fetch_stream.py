@@ -1,16 +1,19 @@
 """One stream of fetches: which events it posts, and what happens when it ends."""
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
+from controller.quorum.wire import peers
 from controller.quorum.wire.service import _FetchStream
 from controller.raft.events import StreamLost
 from controller.raft.messages import FetchResponse, Refusal, Response
 from klamm.common.errors import OverloadedError
 from klamm.common.ids import NO_NODE, Epoch, NodeId
 from klamm.v1 import quorum_pb2 as pb
+from tests.deadline import DEADLINE_S, wait_until
 
 TWO = NodeId(2)
 REQUEST = pb.FetchRequest(epoch=3, max_wait_ms=500)
@@ -129,3 +132,18 @@ async def test_the_end_of_an_observers_stream_is_not_reported() -> None:
     answer = await world.stream.answer(pb.FetchRequest(observer=True))
     world.stream.close()
     assert (answer.high_watermark, world.entered, world.posted) == (8, [], [])
+
+
+async def test_a_followers_stream_leaves_no_task_behind() -> None:
+    """Even if gRPC never completes the read and the write of a cancelled call."""
+
+    async def never(*_: object) -> None:
+        await asyncio.Event().wait()
+
+    before = asyncio.all_tasks()
+    call = SimpleNamespace(read=never, write=never, cancel=lambda: False)
+    stream = peers._FetchStream(NodeId(2), cast("Any", call), lambda _: None, lambda *_: None)
+    stream.send(cast("Any", "a fetch"), pb.FetchRequest(), DEADLINE_S)
+    await asyncio.sleep(0)
+    stream.abandon()
+    await wait_until(lambda: asyncio.all_tasks() <= before)
