@@ -152,10 +152,10 @@ class Cluster(Addresses):
         *,
         controllers: int = 1,
         brokers: int = 1,
-        config: Mapping[str, str] | None = None,
+        config: Mapping[str, str | int] | None = None,
         topics: str = "",
         secure: bool = False,
-        directory: Path | None = None,
+        directory: str | Path | None = None,
         base_port: int | None = 0,
     ) -> None:
         """A cluster that runs during a `with` block, or from `start` until `close`.
@@ -165,7 +165,7 @@ class Cluster(Addresses):
                 one.
             brokers: The number of brokers. With three, topics have three replicas by default, and
                 survive the loss of one broker.
-            config: Kafka's configuration keys, for every node.
+            config: Kafka's configuration keys, for every node. Numbers are converted to text.
             topics: Topics that exist from the start, and are created again by `reset`:
                 NAME:PARTITIONS:REPLICAS[:CLEANUP_POLICY],…
             secure: Use TLS on every port, and ACLs. Clients then need `client_settings`.
@@ -173,17 +173,19 @@ class Cluster(Addresses):
                 `close` deletes.
             base_port: The first port. 0 means any free ports; None means 9092 if it is free.
         """
+        overrides = {key: str(value) for key, value in (config or {}).items()}
         self._open = partial(
             LocalCluster.open,
             controllers=controllers,
             brokers=brokers,
             base_port=base_port,
-            overrides={"replica.lag.time.max.ms": LAG_MS, **(config or {})},
+            overrides={"replica.lag.time.max.ms": LAG_MS, **overrides},
             topics=topics,
             secure=secure,
             can_cut=True,
         )
-        self._directory, self._topics = directory, topics
+        self._directory = None if directory is None else Path(directory)
+        self._topics = topics
         self._harness: Harness | None = None
         self._cleanup = ExitStack()
 

@@ -332,3 +332,10 @@ def test_a_failed_test_shows_the_clusters_events(tmp_path: Path) -> None:
     assert "a client created orders" in told
     assert "broker-1 stopped" in told
     assert "fault did not happen: JoinGroup, group shop: request lost" in told
+
+
+def test_a_cluster_takes_its_directory_as_text_and_numbers_in_its_config(tmp_path: Path) -> None:
+    with Cluster(directory=str(tmp_path), config={"num.partitions": 4}) as kafka:
+        kafka.produce("orders", "three apples")
+        assert len(kafka.topics("orders")[0].partitions) == 4
+        assert (tmp_path / "cluster.json").exists()
