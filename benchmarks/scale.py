@@ -61,7 +61,7 @@ class Run:
         quorum, brokers = self._quorum, self.brokers
         quorum.start()
         for broker_id in range(100, 100 + broker_count):
-            await self._add_broker(broker_id)
+            await self._add_broker(broker_id, follows=len(brokers) < FOLLOWERS)
         await asyncio.sleep(10)  # For the JVM to finish compiling.
         self._idle_cores = await self._cores()
         elections = len(self._epochs)
@@ -84,13 +84,13 @@ class Run:
             if task.done() and not task.cancelled():
                 task.result()
 
-    async def _add_broker(self, broker_id: int) -> None:
+    async def _add_broker(self, broker_id: int, *, follows: bool) -> None:
         broker = Broker(broker_id)
         self.brokers.append(broker)
         await self._quorum.ask(self._quorum.register, broker)
         await self._quorum.until(broker, lambda: not broker.is_fenced)
         broker.tasks.append(asyncio.create_task(self._send_heartbeats(broker)))
-        if len(self.brokers) <= FOLLOWERS:
+        if follows:
             broker.tasks.append(asyncio.create_task(self._follow(broker)))
 
     async def _send_heartbeats(self, broker: Broker) -> None:

@@ -70,6 +70,10 @@ class RefusedError(Exception):
     """The controller is not the active one, or has not responded in time."""
 
 
+class OverloadedError(Exception):
+    """The active controller has reached a limit, and is asked again."""
+
+
 RETRIED = (RefusedError, grpc.aio.AioRpcError, asyncio.InvalidStateError, OSError, EOFError)
 
 
@@ -151,10 +155,13 @@ class Quorum(ABC):
         deadline_s = time.monotonic() + DEADLINE_S
         while time.monotonic() < deadline_s:
             node = self.active
-            with suppress(*RETRIED):
+            try:
                 return await request(node, *arguments)
-            if self.active == node:
-                self.active = node % len(NODES) + 1
+            except OverloadedError:
+                pass
+            except RETRIED:
+                if self.active == node:
+                    self.active = node % len(NODES) + 1
             await asyncio.sleep(RETRY_S)
         raise TimeoutError(f"{request.__name__} has not succeeded within {DEADLINE_S} s")
 
@@ -301,14 +308,43 @@ class Klamm(Quorum):
         _check(result.error_code for result in (await stub.CreateTopics(request)).results)
 
     async def fetch(self, node: int, broker: Broker) -> bytes:
+        response = await self._fetch(node, broker)
+        if response.HasField("snapshot_id"):
+            broker.log_end = response.snapshot_id.offset, response.snapshot_id.epoch
+        return bytes(response.batches)
+
+    async def download_snapshot(self, node: int, broker: Broker) -> int:
+        """Download the snapshot that a broker without metadata gets. Returns its size in bytes."""
+        snapshot_id = (await self._fetch(node, broker)).snapshot_id
+        assert snapshot_id.offset, "the active controller has no snapshot"
+        request = quorum_pb2.FetchSnapshotRequest(
+            caller=_caller(node, broker),
+            snapshot_id=snapshot_id,
+            max_bytes=FETCH_BYTES,
+            observer=True,
+        )
+        stub = quorum_pb2_grpc.QuorumServiceStub
+        try:
+            while True:
+                response = await self._exchange(broker, "FetchSnapshot", stub, node, request)
+                if response.error:
+                    raise OverloadedError
+                request.position += len(response.chunk)
+                if request.position >= response.size_bytes:
+                    broker.log_end = snapshot_id.offset, snapshot_id.epoch
+                    return request.position
+        finally:
+            if (stream := broker.streams.pop(f"FetchSnapshot {node}", None)) is not None:
+                stream.cancel()
+
+    async def high_watermark(self) -> int:
+        stub: Any = quorum_pb2_grpc.QuorumServiceStub(self._channels[self.active])
+        return int((await stub.DescribeQuorum(quorum_pb2.DescribeQuorumRequest())).high_watermark)
+
+    async def _fetch(self, node: int, broker: Broker) -> Any:
         offset, epoch = broker.log_end
         request = quorum_pb2.FetchRequest(
-            caller=quorum_pb2.Caller(
-                cluster_id=CLUSTER_ID,
-                node_id=broker.broker_id,
-                directory_id=broker.disk.bytes,
-                receiver_id=node,
-            ),
+            caller=_caller(node, broker),
             log_end=quorum_pb2.OffsetAndEpoch(offset=offset, epoch=epoch),
             high_watermark=offset,
             max_bytes=FETCH_BYTES,
@@ -317,9 +353,18 @@ class Klamm(Quorum):
         )
         stub = quorum_pb2_grpc.QuorumServiceStub
         response = await self._exchange(broker, "Fetch", stub, node, request)
-        if response.HasField("snapshot_id"):
-            broker.log_end = response.snapshot_id.offset, response.snapshot_id.epoch
-        return bytes(response.batches)
+        if response.error:
+            raise RefusedError
+        return response
+
+
+def _caller(node: int, broker: Broker) -> quorum_pb2.Caller:
+    return quorum_pb2.Caller(
+        cluster_id=CLUSTER_ID,
+        node_id=broker.broker_id,
+        directory_id=broker.disk.bytes,
+        receiver_id=node,
+    )
 
 
 class KlammWithoutPings(Klamm):

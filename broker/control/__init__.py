@@ -3,7 +3,7 @@
     session         registers, sends heartbeats on a stream to the active controller, and requests
       │             unfencing and controlled shutdown
     lease           decides what a leader may acknowledge, from the responses to heartbeats
-    metadata_subscription  follows the log of any controller ──▶ MetadataLoader ──▶ publishers
+    metadata_subscription  follows the active controller's log ──▶ MetadataLoader ──▶ publishers
       │             snapshots: downloads a snapshot of the metadata
     directory_guard  stops the broker if controllers that do not know it would have it delete data
     dynamic_config  applies configs that were changed while the broker runs

@@ -12,6 +12,7 @@ import asyncio
 
 from klamm.common.clock import Clock, SystemClock
 from klamm.common.controller_client.node_channel import Node
+from klamm.common.errors import OverloadedError
 from klamm.common.ids import Epoch, OffsetAndEpoch
 from klamm.common.log.record_batch import HEADER_BYTES, peek_header
 from klamm.common.log.records import CorruptBatchError
@@ -29,7 +30,7 @@ CHUNK_MS = 500
 """If a chunk takes longer, the next one is smaller; if it takes less than a quarter, larger."""
 
 CHUNK_MS_MAX = 10_000
-"""After this time without a chunk, another controller is chosen."""
+"""After this time without a chunk, the download fails."""
 
 BATCH_BYTES_MAX = 8 * 1024 * 1024
 """Limit for a batch of a snapshot."""
@@ -48,6 +49,7 @@ async def download(
 
     Raises:
         ConnectionLostError: The controller does not answer, or has deleted the snapshot.
+        OverloadedError: It serves too many downloads.
         CorruptSnapshotError: The data is damaged.
         UnknownRecordError: The snapshot has a record that this version cannot read.
     """
@@ -86,10 +88,19 @@ async def download(
     return reader
 
 
-def refusal_name(error: pb.QuorumError.ValueType) -> str:
-    """The name of an error code, or its number if it comes from a newer controller."""
-    known = pb.QuorumError.DESCRIPTOR.values_by_number.get(error)
-    return str(error) if known is None else known.name
+def raise_if_refused(error: pb.QuorumError.ValueType, address: str) -> None:
+    """Raise the error of a response from the controller at `address`, if it has one.
+
+    Raises:
+        OverloadedError: The controller has reached one of its limits; ask it again later.
+        ConnectionLostError: Any other error. Another controller may be the active one.
+    """
+    if error == pb.QUORUM_ERROR_OVERLOADED:
+        raise OverloadedError(f"{address} is overloaded")
+    if error != pb.QUORUM_ERROR_UNSPECIFIED:
+        # A newer controller may send a code without a name.
+        known = pb.QuorumError.DESCRIPTOR.values_by_number.get(error)
+        raise ConnectionLostError(f"{address} refused: {error if known is None else known.name}")
 
 
 async def _chunk(stream: SnapshotStream, position: int) -> pb.FetchSnapshotResponse:
@@ -98,8 +109,7 @@ async def _chunk(stream: SnapshotStream, position: int) -> pb.FetchSnapshotRespo
             answer = await stream.receive()
     except TimeoutError:
         raise ConnectionLostError(f"no chunk in {CHUNK_MS_MAX} ms") from None
-    if answer.error != pb.QUORUM_ERROR_UNSPECIFIED:
-        raise ConnectionLostError(f"refused: {refusal_name(answer.error)}")
+    raise_if_refused(answer.error, stream.address)
     if answer.position != position or not answer.chunk:
         raise ConnectionLostError(f"sent no chunk at position {position}")
     return answer

@@ -90,7 +90,6 @@ class Quorum:
         self._store = store
         self._peers = peers
         self._driver = driver
-        self._observers = observers
         self._clock = clock
         self._rng = rng
         self._service = QuorumService(config.cluster_id, driver, store, observers, clock)
@@ -499,11 +498,6 @@ class Quorum:
         await self._driver.wait_until(
             lambda: self.leader != NO_NODE and self.epoch > after_epoch, timeout_ms
         )
-
-    def update_observer(self, key: ReplicaKey, end_offset: Offset) -> None:
-        """Record how far a broker has followed the log, for `describe`. It may fetch from another
-        controller."""
-        self._observers.update(key, end_offset, self.high_watermark)
 
     async def describe(self, timeout_ms: int) -> pb.DescribeQuorumResponse:
         """The quorum as its leader sees it. A standby asks the leader, and returns its own view if

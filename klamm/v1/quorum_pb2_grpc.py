@@ -82,7 +82,7 @@ class QuorumServiceServicer(object):
     def Fetch(self, request_iterator, context):
         """Replicates the log: followers fetch over a stream. Each request gets one response, which the
         responder delays until it has something new or max_wait_ms has passed. Only the leader serves
-        voters. Any controller serves observers, with committed records only.
+        fetches. Observers get committed records only.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -44,7 +44,7 @@ class QuorumServiceStub:
     Fetch: _grpc.StreamStreamMultiCallable[_quorum_pb2.FetchRequest, _quorum_pb2.FetchResponse]
     """Replicates the log: followers fetch over a stream. Each request gets one response, which the
     responder delays until it has something new or max_wait_ms has passed. Only the leader serves
-    voters. Any controller serves observers, with committed records only.
+    fetches. Observers get committed records only.
     """
     FetchSnapshot: _grpc.StreamStreamMultiCallable[_quorum_pb2.FetchSnapshotRequest, _quorum_pb2.FetchSnapshotResponse]
     """Sends a snapshot in chunks over a stream. Each request gets one chunk, which starts at the
@@ -78,7 +78,7 @@ class QuorumServiceAsyncStub(QuorumServiceStub):
     Fetch: _aio.StreamStreamMultiCallable[_quorum_pb2.FetchRequest, _quorum_pb2.FetchResponse]  # type: ignore[assignment]
     """Replicates the log: followers fetch over a stream. Each request gets one response, which the
     responder delays until it has something new or max_wait_ms has passed. Only the leader serves
-    voters. Any controller serves observers, with committed records only.
+    fetches. Observers get committed records only.
     """
     FetchSnapshot: _aio.StreamStreamMultiCallable[_quorum_pb2.FetchSnapshotRequest, _quorum_pb2.FetchSnapshotResponse]  # type: ignore[assignment]
     """Sends a snapshot in chunks over a stream. Each request gets one chunk, which starts at the
@@ -133,7 +133,7 @@ class QuorumServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_quorum_pb2.FetchResponse], _abc.AsyncIterator[_quorum_pb2.FetchResponse]]:
         """Replicates the log: followers fetch over a stream. Each request gets one response, which the
         responder delays until it has something new or max_wait_ms has passed. Only the leader serves
-        voters. Any controller serves observers, with committed records only.
+        fetches. Observers get committed records only.
         """
 
     @_abc_1.abstractmethod

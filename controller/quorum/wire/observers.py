@@ -19,6 +19,8 @@ class Observer:
     fetched_ms: int
     """Time of its last fetch by the monotonic clock, which decides when it is forgotten."""
     fetched_wall_ms: int
+    fetched_high_watermark: Offset
+    """The leader's high watermark at the time of its last fetch."""
     caught_up_wall_ms: int
 
 
@@ -28,7 +30,11 @@ class Observers:
         self._seen: dict[ReplicaKey, Observer] = {}
 
     def update(self, key: ReplicaKey, end_offset: Offset, high_watermark: Offset) -> None:
-        """Record that an observer has the log up to `end_offset`, by a fetch or a heartbeat."""
+        """Record that an observer has fetched from `end_offset` on.
+
+        While records are committed all the time, it may never reach the high watermark. So, as in
+        Kafka, it also counts as caught up at its last fetch if it has all that there was then.
+        """
         if key.node_id == NO_NODE:
             return
         if key not in self._seen and len(self._seen) >= OBSERVERS_MAX:
@@ -40,7 +46,8 @@ class Observers:
         caught_up_ms = -1
         if before is not None:
             caught_up_ms = before.caught_up_wall_ms
-            end_offset = max(end_offset, before.end_offset)
+            if end_offset >= before.fetched_high_watermark:
+                caught_up_ms = before.fetched_wall_ms
         if end_offset >= high_watermark:
             caught_up_ms = now_ms
         self._seen[key] = Observer(
@@ -48,6 +55,7 @@ class Observers:
             end_offset=end_offset,
             fetched_ms=self._clock.monotonic_ms(),
             fetched_wall_ms=now_ms,
+            fetched_high_watermark=high_watermark,
             caught_up_wall_ms=caught_up_ms,
         )
 

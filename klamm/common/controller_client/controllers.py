@@ -16,9 +16,9 @@ IP address, and when another node responds on it.
 import asyncio
 import random
 import time
-from collections.abc import Coroutine, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import grpc.aio
 from tenacity import AsyncRetrying, retry_if_result, wait_random_exponential
@@ -222,21 +222,28 @@ class Controllers:
         if all(self._tls_errors.get(node) for node in self._nodes):
             raise HandshakeError("; ".join(self._tls_errors.values()))
 
+    async def wait_leader(self) -> None:
+        """Wait until a leader is known. This does not start a search."""
+        while self._leader is None:
+            await self._changed.wait()
+
     async def wait_other_leader(self, address: str) -> Leader:
         """Wait until the leader is known to be a controller with another address."""
         while self._leader is None or self._leader.address == address:
             await self._changed.wait()
         return self._leader
 
-    async def wait_successor(self, leader: Leader) -> None:
-        """Ask the others for a later leader than `leader` until there is one.
+    async def wait_successor(self, leader: Leader, after_ms: int = SLOW_CALL_MS) -> None:
+        """Wait for `after_ms`, then ask the others for a later leader than `leader` until there is
+        one.
 
         A paused node keeps its connections, so only the election of another leader shows that it is
         gone. Cancel this when `leader` has responded.
         """
-        await asyncio.sleep(SLOW_CALL_MS / 1_000)
-        later = await self._search_later_leader(replace(leader, address=""))
-        self.learn_leader(later.node_id, later.epoch)
+        await asyncio.sleep(after_ms / 1_000)
+        later = await self._search_later_leader(leader)
+        if later.epoch > self._latest_epoch:
+            self.leader = later
 
     async def find(self, timeout_ms: int) -> Leader:
         """The known leader, or the result of a search.
@@ -326,7 +333,8 @@ class Controllers:
     async def _search_later_leader(self, lost: Leader | None) -> Leader:
         """Ask all controllers repeatedly until one knows a leader with a later epoch than `lost`.
 
-        None stands for the leader that was lost last.
+        None stands for the leader that was lost last. Any other is not asked itself: it may be
+        paused, and each round would wait for it.
         """
         first_ms, max_ms = ROUND_PAUSE_MS
         pause = wait_random_exponential(multiplier=first_ms / 1_000, max=max_ms / 1_000)
@@ -337,16 +345,19 @@ class Controllers:
 
     async def _ask_all(self, lost: Leader | None) -> Leader | None:
         """Ask all controllers once. See `_search_later_leader` for `lost`."""
-        asks: list[Coroutine[object, object, Leader | None]]
-        asks = [self._ask(self.node(node), lost or self._lost) for node in list(self._nodes)]
-        asked = {asyncio.create_task(request) for request in asks}
+        asked = [
+            asyncio.create_task(self._ask(self.node(address), lost or self._lost))
+            for address in self.addresses
+            if lost is None or address != lost.address
+        ]
         named: Leader | None = None
         try:
             while asked:
                 wait_s = None if named is None else LEARNED_ADDRESS_WAIT_MS / 1_000
-                done, asked = await asyncio.wait(
-                    asked, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED
-                )
+                await asyncio.wait(asked, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+                # Lists, not sets, so that a simulation can be repeated.
+                done = [task for task in asked if task.done()]
+                asked = [task for task in asked if not task.done()]
                 found = [leader for task in done if (leader := task.result()) is not None]
                 for leader in found:
                     if leader.address in self._initial or leader.address in self._answered:

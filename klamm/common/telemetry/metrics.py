@@ -353,6 +353,14 @@ BROKER_METADATA_LAST_APPLIED_OFFSET = _gauge(
     "broker-metadata-metrics: last-applied-record-offset",
     "Last metadata offset that this broker has applied.",
 )
+BROKER_METADATA_LAST_APPLIED_LAG = _gauge(
+    _B,
+    "broker_metadata_last_applied_lag_seconds",
+    "broker-metadata-metrics: last-applied-record-lag-ms",
+    "Age of the last metadata record that this broker has applied. The active controller writes "
+    "one at least every `metadata.max.idle.interval.ms`, so a greater age means that the broker's "
+    "metadata is behind.",
+)
 GROUP_LAG = _gauge(
     _B,
     "kafka_consumergroup_lag",

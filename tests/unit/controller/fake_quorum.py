@@ -14,7 +14,7 @@ from controller.quorum.ports import (
 )
 from controller.quorum.quorum import Quorum
 from controller.raft.state import HeldSnapshot
-from controller.raft.voters import ReplicaKey, Voter, VoterSet
+from controller.raft.voters import Voter, VoterSet
 from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
@@ -59,7 +59,6 @@ class FakeQuorum(Quorum):
         """The result of read_index; None if there is no leader."""
         self.is_cut_off = False
         """No majority confirms that this controller leads."""
-        self.observers: dict[NodeId, Offset] = {}
         self.proposals: list[tuple[Offset, tuple[NewRecord, ...]]] = []
         self._batches: list[bytes] = []
         self._uncommitted: list[bytes] = []
@@ -177,9 +176,6 @@ class FakeQuorum(Quorum):
 
     async def wait_leader(self, after_epoch: int, timeout_ms: int) -> None:
         await self._until(lambda: self.leader != NO_NODE and self.epoch > after_epoch, timeout_ms)
-
-    def update_observer(self, key: ReplicaKey, end_offset: Offset) -> None:
-        self.observers[key.node_id] = end_offset
 
     async def describe(self, timeout_ms: int) -> quorum_pb2.DescribeQuorumResponse:
         return quorum_pb2.DescribeQuorumResponse(leader_id=self.leader, leader_epoch=self.epoch)

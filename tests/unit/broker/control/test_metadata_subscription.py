@@ -1,5 +1,7 @@
-"""A broker fetches the metadata log from one controller after the other, over real gRPC
-connections."""
+"""A broker fetches the metadata log from the active controller, over real gRPC connections.
+
+tests/sim/driver/lasting.py has the same with a real quorum, and with faults that last.
+"""
 
 import asyncio
 import random
@@ -13,15 +15,20 @@ import pytest
 from broker.control import metadata_subscription as subject
 from broker.control.metadata_subscription import MetadataFollower
 from controller.server.grpc_server import GrpcServer
-from klamm.common.controller_client.client import ControllerClient
-from klamm.common.controller_client.controllers import Leader
+from klamm.common.controller_client.controllers import Controllers
 from klamm.common.errors import StartError
-from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.log.record_batch import build_batch, iter_batches
 from klamm.common.log.records import NewRecord
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.snapshot_batches import SnapshotReader
+from klamm.common.rpc.transport import Transport
+from klamm.v1 import metadata_pb2
 from klamm.v1 import quorum_pb2 as pb
+from klamm.v1.metadata_pb2_grpc import (
+    MetadataServiceServicer,
+    add_MetadataServiceServicer_to_server,
+)
 from klamm.v1.quorum_pb2_grpc import QuorumServiceServicer, add_QuorumServiceServicer_to_server
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.klamm.common.metadata.histories import history
@@ -31,12 +38,18 @@ CLUSTER = "abc"
 
 
 class FakeLog:
-    """The committed log, which all controllers share."""
+    """The committed log, which all controllers share, and the latest election."""
 
     def __init__(self) -> None:
         self.batches: list[bytes] = []
         self.end = 0
         self.changed = asyncio.Event()
+        self.leader = 1
+        self.epoch = 4
+
+    def elect(self, leader: int) -> None:
+        self.leader = leader
+        self.epoch += 1
 
     def commit(self, records: int = 1) -> None:
         new = [NewRecord(value=b"%d" % self.end)] * records
@@ -48,15 +61,21 @@ class FakeLog:
         self.changed = asyncio.Event()
 
 
-class FakeController(QuorumServiceServicer):
-    def __init__(self, log: FakeLog) -> None:
+class FakeController(QuorumServiceServicer, MetadataServiceServicer):
+    def __init__(self, node_id: int, log: FakeLog) -> None:
+        self.node_id = node_id
         self.log = log
+        self.peers: list[FakeController] = []
+        self.cluster_id = CLUSTER
         self.server = GrpcServer("127.0.0.1", 0)
         self.address = f"127.0.0.1:{self.server.port}"
         self.server.add("Q", lambda server: add_QuorumServiceServicer_to_server(self, server))
+        self.server.add("M", lambda server: add_MetadataServiceServicer_to_server(self, server))
         self.requests: list[pb.FetchRequest] = []
         self.error = pb.QUORUM_ERROR_UNSPECIFIED
         self.silent = False
+        self.is_cut_off = False
+        """Whether this controller believes that it still leads epoch 4, and has no news."""
         self.another = False
         """Whether this controller's log differs from offset 0 on."""
         self.snapshot = b""
@@ -64,6 +83,18 @@ class FakeController(QuorumServiceServicer):
         self.snapshot_end = 0
         self.chunks: list[pb.FetchSnapshotRequest] = []
         self.breaks_at: int | None = None
+
+    async def FindController(self, request: Any, context: Any) -> Any:
+        header = metadata_pb2.ResponseHeader(
+            cluster_id=self.cluster_id,
+            responder_id=self.node_id,
+            leader_id=NO_NODE if self.is_cut_off or self.silent else self.log.leader,
+            epoch=self.log.epoch,
+        )
+        response = metadata_pb2.FindControllerResponse(header=header)
+        for peer in self.peers:
+            response.controllers.add(node_id=peer.node_id, grpc=peer.address)
+        return response
 
     async def FetchSnapshot(self, requests: Any, context: Any) -> Any:
         async for request in requests:
@@ -81,9 +112,17 @@ class FakeController(QuorumServiceServicer):
     async def Fetch(self, requests: Any, context: Any) -> Any:
         async for request in requests:
             self.requests.append(request)
+            if self.cluster_id != CLUSTER:
+                yield pb.FetchResponse(error=pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID)
+                continue
+            if self.is_cut_off:
+                yield pb.FetchResponse(epoch=4, leader_id=self.node_id)
+                continue
             if self.another and request.log_end.offset > 0:
                 told = pb.OffsetAndEpoch(offset=0, epoch=0)
-                yield pb.FetchResponse(epoch=9, leader_id=1, diverging=told)
+                yield pb.FetchResponse(
+                    epoch=self.log.epoch, leader_id=self.log.leader, diverging=told
+                )
                 continue
             if request.log_end.offset < self.snapshot_end:
                 told = pb.OffsetAndEpoch(offset=self.snapshot_end, epoch=1)
@@ -100,8 +139,8 @@ class FakeController(QuorumServiceServicer):
             )
             yield pb.FetchResponse(
                 error=self.error,
-                epoch=4,
-                leader_id=1,
+                epoch=self.log.epoch,
+                leader_id=self.log.leader,
                 high_watermark=self.log.end,
                 batches=b"" if self.error else data,
             )
@@ -142,9 +181,10 @@ class FollowingBroker:
         self.controllers = controllers
         self.log = log
         self.loader = Loader()
-        self.client = ControllerClient([controller.address for controller in controllers])
+        addresses = [controller.address for controller in controllers]
+        self.connections = Controllers(addresses, Transport(None, CLUSTER))
         self.follower = MetadataFollower(
-            self.client,
+            self.connections,
             self.loader,
             cluster_id=CLUSTER,
             node_id=NodeId(7),
@@ -152,15 +192,13 @@ class FollowingBroker:
         )
         self.task = asyncio.create_task(self.follower.run())
 
-    def feeding(self) -> FakeController:
-        return max(self.controllers, key=lambda controller: len(controller.requests))
-
 
 @asynccontextmanager
 async def world(controllers: int = 2) -> AsyncIterator[FollowingBroker]:
     log = FakeLog()
-    fakes = [FakeController(log) for _ in range(controllers)]  # type: ignore[abstract]  # the rest is UNIMPLEMENTED
+    fakes = [FakeController(number + 1, log) for number in range(controllers)]  # type: ignore[abstract]  # the rest is UNIMPLEMENTED
     for fake in fakes:
+        fake.peers = fakes
         await fake.server.start()
     world = FollowingBroker(fakes, log)
     try:
@@ -168,7 +206,7 @@ async def world(controllers: int = 2) -> AsyncIterator[FollowingBroker]:
     finally:
         world.task.cancel()
         await asyncio.gather(world.task, return_exceptions=True)
-        await world.client.close()
+        await world.connections.close()
         for fake in fakes:
             await fake.server.stop(grace_ms=0)
 
@@ -182,59 +220,57 @@ async def test_committed_records_are_loaded_once_and_in_order() -> None:
         await it.loader.reached(16)
         assert it.loader.loaded == [0, 3, 6, 9, 12, 15]
         assert it.follower.lag == 0
-        request = it.feeding().requests[-1]
+        request = it.controllers[0].requests[-1]
         assert request.observer
         assert (request.caller.cluster_id, request.caller.node_id) == (CLUSTER, 7)
 
 
-async def test_the_follower_changes_to_another_controller_if_one_is_killed() -> None:
-    async with world() as it:
-        it.log.commit()
-        await it.loader.reached(1)
-        await it.feeding().server.stop(grace_ms=0)
-        it.log.commit()
-        await it.loader.reached(2)
-        assert it.loader.loaded == [0, 1]
-
-
-async def test_the_follower_changes_to_the_leader_if_no_standby_is_left() -> None:
-    """As when a quorum has shrunk to one controller."""
-    async with world(3) as it:
-        leader, *standbys = it.controllers
-        it.client.controllers.leader = Leader(NodeId(1), Epoch(4), leader.address)
-        for standby in standbys:
-            await standby.server.stop(grace_ms=0)
-        it.log.commit()
-        await it.loader.reached(1)
-
-
-async def test_the_follower_changes_to_another_controller_if_one_does_not_respond(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize("fault", ["killed", "frozen", "cut off", "resigned"])
+async def test_the_follower_changes_to_the_next_leader(
+    fault: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(subject, "SILENCE_MS_MAX", 100)
+    """Also if the former leader keeps responding, or its stream stays open."""
+    monkeypatch.setattr(subject, "RESPONSE_TIMEOUT_MS", 600_000)
     async with world() as it:
+        former, successor = it.controllers
         it.log.commit()
         await it.loader.reached(1)
-        it.feeding().silent = True
+        match fault:
+            case "killed":
+                await former.server.stop(grace_ms=0)
+            case "frozen":
+                former.silent = True
+            case "cut off":
+                former.is_cut_off = True
+            case "resigned":
+                former.error = pb.QUORUM_ERROR_NOT_LEADER_OR_FOLLOWER
+        it.log.elect(successor.node_id)
+        it.log.commit()  # A fetch that waits already may still get this one.
+        await wait_until(lambda: successor.requests)
         it.log.commit()
-        await it.loader.reached(2)
+        await it.loader.reached(3)
+        assert it.loader.loaded == [0, 1, 2]
 
 
-async def test_the_follower_changes_to_another_controller_if_one_refuses() -> None:
+async def test_no_records_are_taken_while_no_controller_is_active() -> None:
     async with world() as it:
-        it.controllers[0].error = pb.QUORUM_ERROR_UNKNOWN_LEADER_EPOCH
+        it.log.elect(NO_NODE)
         it.log.commit()
+        await wait_until(lambda: all(controller.requests for controller in it.controllers))
+        assert it.loader.loaded == []
+        it.log.elect(2)
         await it.loader.reached(1)
 
 
-async def test_the_follower_uses_the_controllers_epoch() -> None:
+async def test_the_follower_tries_again_if_the_leader_is_overloaded() -> None:
     async with world() as it:
+        leader = it.controllers[0]
+        leader.error = pb.QUORUM_ERROR_OVERLOADED
         it.log.commit()
+        await wait_until(lambda: len(leader.requests) > 2)
+        leader.error = pb.QUORUM_ERROR_UNSPECIFIED
         await it.loader.reached(1)
-        it.log.commit()
-        await it.loader.reached(2)
-        assert it.feeding().requests[0].epoch == 0
-        assert it.feeding().requests[1].epoch == 4
+        assert leader.requests[-1].epoch == it.log.epoch
 
 
 async def test_a_restored_metadata_log_ends_the_broker_with_an_explanation() -> None:
@@ -249,28 +285,40 @@ async def test_a_restored_metadata_log_ends_the_broker_with_an_explanation() -> 
         assert "to offset 2" in it.follower.divergence
         assert "restart the broker" in it.follower.divergence
         assert it.loader.end.offset == 2, "a part of the response was applied"
-        it.controllers[0].another = False  # Only one controller was wrong.
+        it.log.elect(2)  # Only one controller was wrong.
         it.controllers[1].another = False
         await it.loader.reached(3)
         assert it.follower.divergence == ""
 
 
+async def test_controllers_that_count_their_epochs_anew_are_noticed() -> None:
+    async with world() as it:
+        it.log.commit(2)
+        await it.loader.reached(2)
+        await it.controllers[0].server.stop(grace_ms=0)
+        it.controllers[1].another = True
+        it.log.leader = 2
+        it.log.epoch = 1
+        await wait_until(lambda: it.follower.divergence)
+
+
 async def test_controllers_of_another_cluster_end_the_broker() -> None:
-    async with world(controllers=1) as it:
-        it.controllers[0].error = pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID
-        it.log.commit()
+    async with world() as it:
+        for controller in it.controllers:
+            controller.cluster_id = "another"
         with pytest.raises(StartError, match="a different cluster than 'abc'"):
             await it.task
 
 
-async def test_one_address_at_which_another_cluster_responds_is_left() -> None:
+async def test_one_address_at_which_another_cluster_responds_is_ignored() -> None:
     async with world() as it:
         ours, foreign = it.controllers
-        it.client.controllers.leader = Leader(NodeId(1), Epoch(4), ours.address)
-        foreign.error = pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID
+        foreign.cluster_id = "another"
+        it.log.elect(NO_NODE)
         it.log.commit()
+        await wait_until(lambda: len(foreign.requests) > 1)
+        it.log.elect(ours.node_id)
         await it.loader.reached(1)
-        assert foreign.requests
 
 
 @pytest.mark.parametrize("trouble", ["", "breaks", "damaged", "cut"])
@@ -291,6 +339,10 @@ async def test_the_follower_downloads_a_snapshot_if_the_log_begins_later(trouble
                 first.snapshot = whole[:2_500] + bytes([whole[2_500] ^ 8]) + whole[2_501:]
             case "cut":
                 first.snapshot = whole[:-70]
+        if trouble in ("damaged", "cut"):
+            await wait_until(lambda: sum(not chunk.position for chunk in first.chunks) > 1)
+            assert it.loader.images == []
+            first.snapshot = whole
         await it.loader.reached(image.provenance.offset)
         it.log.commit(2)
         await it.loader.reached(image.provenance.offset + 2)

@@ -267,13 +267,6 @@ async def test_a_broker_is_unfenced_when_it_has_applied_its_registration(
     assert (then.is_caught_up, then.is_fenced) == (True, False)
 
 
-async def test_heartbeats_report_the_applied_offset_to_the_quorum(world: ActiveWorld) -> None:
-    """So the leader knows the offsets of brokers that fetch from other controllers."""
-    epoch = await world.serving(1)
-    await world.beat(1, epoch, epoch + 7)
-    assert world.quorum.observers == {1: epoch + 7}
-
-
 async def test_heartbeats_with_an_old_broker_epoch_are_refused(world: ActiveWorld) -> None:
     epoch = await world.register(1)
     assert await refused(world.beat(1, Offset(epoch + 1), 99)) is ErrorCode.STALE_BROKER_EPOCH

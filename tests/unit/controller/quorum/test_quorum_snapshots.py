@@ -212,7 +212,7 @@ async def test_the_number_of_concurrent_downloads_is_limited(
         assert (await ask(active, 4, 1, observer=True)).error == pb.QUORUM_ERROR_OVERLOADED
 
 
-async def test_a_new_observer_gets_a_snapshot_from_any_controller(tmp_path: Path) -> None:
+async def test_a_new_observer_gets_a_snapshot(tmp_path: Path) -> None:
     async with members(tmp_path, count=1) as group:
         active = await group.active()
         await group.write(active, b"a", b"b")

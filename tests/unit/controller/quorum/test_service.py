@@ -71,13 +71,16 @@ async def test_invalid_requests_are_refused_and_change_nothing(tmp_path: Path) -
         assert group.all[0].node.epoch == epoch
 
 
-async def test_observers_get_committed_records_from_any_controller(tmp_path: Path) -> None:
+async def test_observers_get_committed_records_from_the_leader_only(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         active = await group.active()
         standby = next(member for member in group.all if member is not active)
         end = await group.write(active, b"a")
         await standby.machine.until(lambda: standby.machine.end == end)
         async with calling(standby) as stub:
+            refusal = await fetch(stub.Fetch(), observing())
+            assert (refusal.error, refusal.batches) == (pb.QUORUM_ERROR_NOT_LEADER_OR_FOLLOWER, b"")
+        async with calling(active) as stub:
             call = stub.Fetch()
             answer = await fetch(call, observing())
             assert answer.high_watermark == end
@@ -91,6 +94,17 @@ async def test_observers_get_committed_records_from_any_controller(tmp_path: Pat
             assert news.high_watermark == later
             (batch,) = describe_batches(news.batches)
             assert (batch.base_offset, batch.count) == (end, 1)
+
+
+async def test_a_leader_that_resigns_refuses_the_observers_that_wait(tmp_path: Path) -> None:
+    async with members(tmp_path) as group:
+        active = await group.active()
+        end = await group.write(active, b"a")
+        async with calling(active) as stub:
+            request = observing(end, active.node.epoch, wait_ms=30_000)
+            waiting = asyncio.create_task(fetch(stub.Fetch(), request))
+            await active.node.resign(DEADLINE_MS)
+            assert (await waiting).error == pb.QUORUM_ERROR_NOT_LEADER_OR_FOLLOWER
 
 
 async def test_observers_get_no_uncommitted_records(tmp_path: Path) -> None:
