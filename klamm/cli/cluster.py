@@ -246,11 +246,17 @@ def status(
 
 
 async def _status(controllers: Controllers, timeout_ms: int) -> dict[str, Any]:
-    from klamm.cli.quorum.describe import offline_voters
+    from klamm.cli.quorum.describe import offline_voters, records_behind
     from klamm.v1 import metadata_pb2 as pb
 
     answer = await controllers.describe_cluster(pb.DescribeClusterRequest(), timeout_ms=timeout_ms)
-    offline = offline_voters((await controllers.describe_quorum(timeout_ms=timeout_ms)).quorum)
+    quorum = (await controllers.describe_quorum(timeout_ms=timeout_ms)).quorum
+    offline = offline_voters(quorum)
+    voters_behind = records_behind(quorum, quorum.current_voters)
+    # A broker that got a new disk is listed with both; the one that has fetched last counts.
+    observers = sorted(quorum.observers, key=lambda observer: observer.last_fetch_timestamp_ms)
+    latest_observers = {observer.node_id: observer for observer in observers}
+    brokers_behind = records_behind(quorum, latest_observers.values())
     return {
         "cluster_id": answer.header.cluster_id,
         "leader_id": answer.header.leader_id,
@@ -262,10 +268,14 @@ async def _status(controllers: Controllers, timeout_ms: int) -> dict[str, Any]:
                 "grpc": controller.grpc,
                 "active": controller.active,
                 "offline": controller.node_id in offline,
+                "records_behind": voters_behind.get(controller.node_id, 0),
             }
             for controller in answer.controllers
         ],
-        "brokers": [broker_json(broker) for broker in answer.brokers],
+        "brokers": [
+            broker_json(broker) | {"records_behind": brokers_behind.get(broker.broker_id, 0)}
+            for broker in answer.brokers
+        ],
         "topics": answer.topic_count,
         "partitions": answer.partition_count,
         "offline_partitions": answer.offline_partition_count,
@@ -354,6 +364,8 @@ def _status_row(
 ) -> tuple[object, ...]:
     if local and node.get("pid", 0) is None:
         standing = "down"
+    elif node["records_behind"] and standing not in ("offline", "fenced"):
+        standing += f", metadata {node['records_behind']} records behind"
     if not local:
         return f"{kind}-{node['id']}", standing, address, leads
     name = node.get("name", f"{kind} {node['id']}")

@@ -1,5 +1,6 @@
 """Damaged and full disks of controllers."""
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -7,7 +8,8 @@ import pytest
 
 from klamm.common.errors import ErrorCode
 from klamm.v1 import admin_pb2
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
+from tests.process.commands import klamm
 from tests.process.running import Running, running
 from tests.process.small_disks import fill, small_disk
 
@@ -101,6 +103,37 @@ def test_an_active_controller_with_a_full_disk_resigns(cluster: Running) -> None
         assert cluster.log(victim).count("quorum opened") == lives, "the controller was restarted"
         cluster.fresh_topic("roomy-again", 3)
         cluster.stop(victim)
+
+
+def test_a_standby_with_a_full_disk_is_shown_as_behind_and_stops_no_broker(tmp_path: Path) -> None:
+    with running(tmp_path / "dir") as cluster:
+        victim = cluster.controllers[0]
+        cluster.stop(victim)
+        data = data_of(cluster, victim)
+
+        def is_shown() -> bool:
+            _, status, _ = klamm("status", "--dir", str(cluster.directory))
+            return bool(re.search(rf"{victim} .* standby, metadata \d+ records behind", status))
+
+        def brokers_are_up_to_date() -> bool:
+            metric = "broker_metadata_last_applied_lag_seconds"
+            return all(0 < gauge(cluster, broker, metric) < 2 for broker in cluster.brokers)
+
+        with small_disk(data):
+            cluster.start_node(victim)
+            fill(data / "ballast")
+            for number in range(4):  # More than fits in the last page of its log.
+                create_when_possible(cluster, f"unheard-{number}")
+            until(is_shown, "klamm status to show the standby as behind")
+            assert gauge(cluster, victim, "controller_last_applied_lag_seconds") > 2
+            until(brokers_are_up_to_date, "recent metadata at all brokers")
+            cluster.stop(victim)
+
+
+def gauge(cluster: Running, node: str, name: str) -> float:
+    found = re.search(rf"^{name} (\S+)$", cluster.metrics(node), re.MULTILINE)
+    assert found, f"{node} has no metric {name}"
+    return float(found[1])
 
 
 def create_when_possible(cluster: Running, name: str) -> None:

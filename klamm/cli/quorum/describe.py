@@ -1,6 +1,7 @@
 """`klamm quorum describe` and `transfer`. The output has the fields of `kafka-metadata-quorum`."""
 
 import json
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -258,6 +259,23 @@ def offline_voters(answer: "quorum.DescribeQuorumResponse") -> set[int]:
     oldest_ms = leader.last_fetch_timestamp_ms - FETCH_AGE_MS_MAX
     voters = answer.current_voters
     return {voter.node_id for voter in voters if voter.last_fetch_timestamp_ms < oldest_ms}
+
+
+def records_behind(
+    response: "quorum.DescribeQuorumResponse", replicas: "Iterable[quorum.ReplicaState]"
+) -> dict[int, int]:
+    """For each of `replicas` that has not recently caught up with the leader, the number of
+    committed records that it lacks, by node id. One that has never fetched is left out."""
+    leader = _leader(response)
+    if leader is None:
+        return {}
+    oldest_ms = leader.last_fetch_timestamp_ms - FETCH_AGE_MS_MAX
+    return {
+        replica.node_id: response.high_watermark - replica.log_end_offset
+        for replica in replicas
+        if 0 <= replica.log_end_offset < response.high_watermark
+        and replica.last_caught_up_timestamp_ms < oldest_ms
+    }
 
 
 def _leader(answer: "quorum.DescribeQuorumResponse") -> "quorum.ReplicaState | None":
