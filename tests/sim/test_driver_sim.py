@@ -11,6 +11,7 @@ import pytest
 from tests.sim.driver.clients import Clients
 from tests.sim.driver.failovers import FAILOVERS
 from tests.sim.driver.fault_schedule import PROFILES, WIPED
+from tests.sim.driver.lasting import LASTING
 from tests.sim.driver.mutants import MUTANTS, SLOW
 from tests.sim.driver.replay import _parser
 from tests.sim.driver.scenario import Run, fail, run_seed, shrink
@@ -72,6 +73,13 @@ def test_replicas_agree_on_one_state() -> None:
 
 def test_failovers_in_parts_outlast_elections() -> None:
     assert sum(run_seed(seed, FAILOVERS).failovers_inherited for seed in (1, 3))
+
+
+@pytest.mark.parametrize(
+    "seed", [0, 1, 3, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 60))]
+)
+def test_changes_commit_and_reach_brokers_while_faults_last(seed: int) -> None:
+    run_seed(seed, LASTING)
 
 
 def test_a_failing_run_is_reduced_to_a_smaller_one() -> None:

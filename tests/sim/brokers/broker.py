@@ -275,7 +275,7 @@ class SimBroker:
         await self.session.run()
 
     async def _follow(self, publishers: tuple[Callable[[Any, MetadataImage], None], ...]) -> None:
-        """Read the metadata log and report lost records, from the registration on."""
+        """Read the active controller's log and report lost records, from the registration on."""
         world, seen = self._world, 0
         controllers = world.controllers
         while True:
@@ -288,7 +288,7 @@ class SimBroker:
                     self._lost = []
                     self.replicas.checkpoints.on_losses_received()
             is_behind = seen < len(controllers.history)
-            if is_behind and self.hears_metadata and world.quorum.is_heard_by(self):
+            if is_behind and self.hears_metadata and world.connects(self, world.quorum.active):
                 upto = world.rng.randint(seen + 1, len(controllers.history))
                 self._apply(seen, upto, publishers)
                 seen = upto

@@ -4,6 +4,7 @@ after the other in random order, on three machines with a controller and a broke
 FalseAlarms   no healthy broker is fenced, and no node blames others for its own pause
 LostMachines  a lost machine is replaced within 1.5 s, and a killed process at once
 Leases        no record is lost that a leader has acknowledged with acks=1 while brokers are healthy
+LastingCuts   all partitions take records with acks=all while links of a controller stay cut
 
 That no broker is elected while another one has a lease is checked in all scenarios, by
 `SimSession.check`.
@@ -27,6 +28,7 @@ TOPIC = "outages"
 
 REPLACED_S = 1.5
 KILLED_S = 0.1
+WRITABLE_S = 20.0
 
 _OF_ACKS_ALL = {ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND}
 
@@ -49,7 +51,7 @@ class Writer(Client):
 
 
 class Outages(Scenario):
-    """The base of the three scenarios."""
+    """The base of these scenarios."""
 
     KINDS: tuple[str, ...] = ()
     """The names of the methods that each cause one fault, wait, and check its effect."""
@@ -241,6 +243,50 @@ class LostMachines(Outages):
         others = {*BROKERS, *CONTROLLERS, CLIENTS}.difference(machine)
         pairs = [[one, other][::way] for one in machine for other in others]
         self.world.network.cuts.update((sender, receiver) for sender, receiver in pairs)
+
+
+class LastingCuts(Outages):
+    """The quorum is a model here. tests/sim/driver/lasting.py has the real one, with its disks."""
+
+    KINDS = ("standby_from_controllers", "active_from_standbys", "active_from_two", "one_way")
+
+    def create_topics(self) -> None:
+        self.world.controllers.create_topic(TOPIC, len(BROKERS), {"min.insync.replicas": "2"})
+
+    async def _cause(self, kind: str) -> None:
+        """A broker is lost during the cut, unless the cut has cost one already."""
+        await super()._cause(kind)
+        await asyncio.sleep(self.world.rng.uniform(0, 3))
+        if all(self.world.reaches_active(broker) for broker in self.world.brokers.values()):
+            self._any_broker().end()
+        client = Client(self.world)
+        try:
+            async with asyncio.timeout(WRITABLE_S):
+                for index in range(len(BROKERS)):
+                    await client.append(index, TOPIC, [NewRecord(b"all")], acks=-1)
+        except TimeoutError:
+            raise AssertionError(f"no record is taken: {self._rows()}") from None
+
+    def _standby(self) -> NodeId:
+        active = self.world.quorum.active.id
+        return self.world.rng.choice([node_id for node_id in CONTROLLERS if node_id != active])
+
+    async def _standby_from_controllers(self) -> None:
+        standby = self._standby()
+        self._cut([standby], set(CONTROLLERS) - {standby})
+
+    async def _active_from_standbys(self) -> None:
+        active = self.world.quorum.active.id
+        self._cut([active], set(CONTROLLERS) - {active})
+
+    async def _active_from_two(self) -> None:
+        """From one standby and one broker."""
+        self._cut([self.world.quorum.active.id], [self._standby(), self._any_broker().id])
+
+    async def _one_way(self) -> None:
+        """The active controller's packets to one other node are lost."""
+        other = self.world.rng.choice([self._standby(), self._any_broker().id])
+        self.world.network.cuts.add((self.world.quorum.active.id, other))
 
 
 class Leases(Outages):

@@ -183,7 +183,7 @@ class Quorum:
         return controller is self.active and controller.leads and self._has_majority(controller)
 
     def is_heard_by(self, broker: "SimBroker") -> bool:
-        """Whether a broker reaches a controller that knows the active one, and has its log."""
+        """Whether a broker reaches a controller that knows the active one."""
         connects = self._world.connects
         return any(connects(broker, it) and connects(it, self.active) for it in self.all)
 

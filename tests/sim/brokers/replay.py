@@ -48,6 +48,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "lonely": (records.Records, fault_profiles.Lonely),
     "false alarms": (outages.FalseAlarms, FaultProfile),
     "lost machines": (outages.LostMachines, FaultProfile),
+    "lasting cuts": (outages.LastingCuts, FaultProfile),
     "leases": (outages.Leases, FaultProfile),
 }
 """For each profile, the scenario and the faults."""

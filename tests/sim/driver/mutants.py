@@ -28,7 +28,13 @@ from klamm.common.log.record_batch import iter_batches
 from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.records import ConfigRecord
 from klamm.v1 import quorum_pb2 as pb
-from tests.sim.driver import failovers, identity_mutants, lost_sector_mutants, snapshot_mutants
+from tests.sim.driver import (
+    failovers,
+    identity_mutants,
+    lasting,
+    lost_sector_mutants,
+    snapshot_mutants,
+)
 from tests.sim.driver.states import STATES
 from tests.sim.loop import NODE
 from tests.sim.planting import Mutant, Patch
@@ -356,6 +362,7 @@ MUTANTS = (
     ),
     *failovers.MUTANTS,
     *identity_mutants.MUTANTS,
+    *lasting.MUTANTS,
     *lost_sector_mutants.MUTANTS,
     *snapshot_mutants.MUTANTS,
 )

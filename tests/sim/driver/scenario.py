@@ -9,6 +9,7 @@ from tests.sim.driver.administrator import Administrator
 from tests.sim.driver.clients import Clients
 from tests.sim.driver.failovers import FAILOVERS, small_parts
 from tests.sim.driver.fault_schedule import KINDS, WIPED, FaultSchedule
+from tests.sim.driver.lasting import LASTING, progress_while_faults_last, seeded_module_random
 from tests.sim.driver.snapshots import Snapshots, small
 from tests.sim.driver.states import STATES, trouble_and_states
 from tests.sim.driver.world import DriverWorld, run
@@ -122,8 +123,8 @@ class Run:
     """Kinds of faults that must not happen."""
     trouble_s: float = TROUBLE_S
     profile: str = ""
-    """One of `fault_schedule.PROFILES`, or STATES or FAILOVERS to check metadata images as well.
-    If empty, the seed draws a mixture of faults."""
+    """One of `fault_schedule.PROFILES`, or STATES or FAILOVERS to check metadata images as well;
+    or LASTING. If empty, the seed draws a mixture of faults."""
 
     @property
     def voters(self) -> int:
@@ -140,6 +141,9 @@ class Run:
             elif self.profile == FAILOVERS:
                 with small_parts():
                     await trouble_and_states(world, self.trouble_s, self.without, with_brokers=True)
+            elif self.profile == LASTING:
+                with seeded_module_random(self.seed):
+                    await progress_while_faults_last(world)
             else:
                 await trouble_and_peace(world, self.trouble_s, self.without, self.profile)
 

@@ -12,11 +12,14 @@ from contextlib import suppress
 from functools import partial
 from typing import cast
 
+import grpc.aio
+
 from controller.active.controller import ActiveController
 from controller.active.snapshots import Snapshots
 from controller.plan.decision import Decision
 from controller.plan.view import View
 from controller.quorum.quorum import Quorum
+from controller.server.metadata_service import MetadataService
 from klamm.common.clock import Clock
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.errors import CommitUnknownError, DefiniteError, KlammError
@@ -25,6 +28,7 @@ from klamm.common.metadata.codec import encode
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.loader import MetadataLoader
 from klamm.common.metadata.records import Cause, ConfigRecord, MetadataRecord, ResourceType
+from klamm.v1.metadata_pb2_grpc import add_MetadataServiceServicer_to_server
 from tests.sim.chance import exponential
 from tests.sim.driver import failovers
 from tests.sim.driver.administrator import Administrator
@@ -147,6 +151,9 @@ class States:
     def _opened(self, node: Node, quorum: Quorum, clock: Clock) -> None:
         replica = self.replica(node)
         replica.open(quorum, clock, self._world)
+        server = cast("grpc.aio.Server", self._world.network.servers[node.id])
+        service = MetadataService(quorum, replica.active.log, clock)
+        add_MetadataServiceServicer_to_server(service, server)
         replica.claimed = partial(self._come, node)
         for work in (replica.active.run, replica.snapshots.run):
             self._world.network.spawn(node.incarnation, work)

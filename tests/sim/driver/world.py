@@ -22,14 +22,13 @@ from klamm.common.log.record_batch import BatchHeader, iter_batches
 from klamm.common.log.records import CorruptBatchError
 from klamm.common.metadata.records import Endpoint
 from klamm.common.net import names
-from klamm.common.rpc.transport import Transport
 from tests.sim.disk import SimFiles
 from tests.sim.driver import voting
 from tests.sim.driver.disks import CLUSTER, DIRECTORY, Disk
 from tests.sim.driver.model_check import ModelCheck, with_model_check
 from tests.sim.driver.network import Network
 from tests.sim.driver.recorder import History, Recorder
-from tests.sim.driver.transport import Channel, Server
+from tests.sim.driver.transport import Server, SimulatedTransport
 from tests.sim.loop import NODE, SimulatedLoop
 
 PORT = 9093
@@ -90,7 +89,7 @@ class Node:
         """How much its wall clock is ahead of the others'."""
         self._world = world
         self._count = 0
-        self._stopping = False
+        self.is_stopping = False
         self._life: asyncio.Task[None]
 
     @property
@@ -129,7 +128,7 @@ class Node:
         assert not self.alive
         self.alive = True
         self._count += 1
-        self._stopping = False
+        self.is_stopping = False
         self.incarnation = f"{self.id}.{self._count}"
         self.recorder = world.make_machine(self.incarnation)
         world.tell("start", self.incarnation)
@@ -168,27 +167,12 @@ class Node:
 
     def _open(self, incarnation: str) -> Quorum:
         world = self._world
-
-        class Simulated(Transport):
-            def open_channel(_, address: str) -> grpc.aio.Channel:  # noqa: N805 - self is the node
-                to = int(address.partition(":")[0].removeprefix("node"))
-                return cast("grpc.aio.Channel", Channel(world.network, self.id, incarnation, to))
-
-            async def wait_lost(
-                _,  # noqa: N805
-                address: str,
-                usual: grpc.aio.Channel,
-                on_connected: Callable[[], None],
-            ) -> bool:
-                to = cast("Channel", usual).to
-                return await world.network.wait_lost(self.id, to, on_connected)
-
         return Quorum.open(
             self._config(self.disk.open()),
             files=self.files,
             clock=SimClock(world.loop, 1_000_000 * self.id, self),
             rng=random.Random(f"{world.seed} {incarnation}"),
-            transport=Simulated(),
+            transport=SimulatedTransport(world.network, self.id, incarnation),
         )
 
     def _config(self, directory_id: DirectoryId) -> QuorumConfig:
@@ -279,8 +263,8 @@ class Node:
 
     async def stop(self) -> None:
         """Stop in order: cancel `run`, leave the quorum, and close the log."""
-        if self.running and not self._stopping:
-            self._stopping = True
+        if self.running and not self.is_stopping:
+            self.is_stopping = True
             self._world.tell("stop", self.incarnation)
             self._life.cancel()
 

@@ -10,6 +10,7 @@ clients.py     proposals and reads, and the check that their history is lineariz
 members.py     changes of the voters
 faults.py      which faults may happen in a run, drawn from its seed or given by a profile
 fault_schedule.py  causes these faults
+lasting.py     faults that do not end, and the progress that there must be meanwhile
 invariants.py  what must hold after every step
 mutants.py     planted bugs, which the simulator must find
 """

@@ -84,6 +84,8 @@ class Faults:
     transfer: bool = False
     change_every_ms: float = 0.0
     """Mean time between changes of the voters; 0 for none."""
+    lasting: bool = False
+    """After the other faults, a minority gets faults that last; see `lasting`."""
 
 
 REQUESTS = ("VoteRequest", "BeginQuorumEpochRequest", "EndQuorumEpochRequest", "FetchRequest")
@@ -377,6 +379,21 @@ def forgets(rng: random.Random) -> Faults:
     )
 
 
+def lasting(rng: random.Random) -> Faults:
+    """Crashes and cuts; then faults that last. Those before them have no timers that would end a
+    lasting one."""
+    election_timeout_ms = rng.choice((150, 500, 1_000))
+    return Faults(
+        voters=rng.choice((3, 3, 5)),
+        misfortune_every_ms=rng.choice((500.0, 3_000.0)),
+        proposal_every_ms=150.0,
+        election_timeout_ms=election_timeout_ms,
+        fetch_timeout_ms=2 * election_timeout_ms,
+        pause=False,
+        lasting=True,
+    )
+
+
 PROFILES = {
     "swarm": swarm,
     "votes": votes,
@@ -393,6 +410,7 @@ PROFILES = {
     "rot": rot,
     "wiped": wiped,
     "forgets": forgets,
+    "lasting": lasting,
 }
 
 ROTATION = (
@@ -411,6 +429,7 @@ ROTATION = (
     "rot",
     "forgets",
     "wiped",
+    "lasting",
 )
 
 

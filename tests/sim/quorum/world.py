@@ -24,6 +24,7 @@ from tests.sim.quorum.clients import Clients
 from tests.sim.quorum.fault_schedule import FaultSchedule
 from tests.sim.quorum.faults import Faults, of_seed
 from tests.sim.quorum.invariants import Invariants
+from tests.sim.quorum.lasting import check_progress_while_faults_last
 from tests.sim.quorum.members import VoterChanges
 from tests.sim.quorum.network import DEATH_HEARD_MS, Network
 from tests.sim.quorum.node import Node
@@ -31,6 +32,9 @@ from tests.sim.quorum.snapshots import trim, write
 
 HEAL_MS = 20_000.0
 """Time after the last fault within which a leader must be elected and commit records."""
+
+SETTLE_MS = 5_000.0
+"""In half of the runs with lasting faults, the quorum has this time to recover before them."""
 
 TROUBLE_MS = 45_000.0
 """Default duration of the faults."""
@@ -201,6 +205,10 @@ class QuorumWorld:
         self._snapshot(trim, self.faults.trim_every_ms)
         self.until(self.trouble_ms)
         self.fault_schedule.make_peace()
+        if self.faults.lasting:
+            self.until(self.now_ms + self.rng.choice((0, SETTLE_MS)))
+            check_progress_while_faults_last(self)
+            self.fault_schedule.make_peace()
         committed = len(self.invariants.committed)
         self.until(self.now_ms + HEAL_MS)
         self.check_progress(committed)
