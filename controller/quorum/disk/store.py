@@ -305,6 +305,8 @@ class LogStore:
                 replace(bounds, end_offset=self._log.end_offset, epoch=self._epoch)
             )
         except OSError as error:
+            if error.errno in NO_ROOM:
+                return  # The former bounds stay, as after a kill. They claim less, never more.
             raise StorageError(f"cannot write beside {self._log.directory}: {error}") from error
 
     async def _writing(self, what: Awaitable[None], needed_bytes: int = 0) -> None:
