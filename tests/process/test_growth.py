@@ -28,8 +28,8 @@ from klamm.local_cluster.processes import credentials
 from klamm.v1 import metadata_pb2 as metadata
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
-from tests.process.namespaces.clients import CALL_DEADLINE_S, CONFIG, describe, set_config
-from tests.process.namespaces.history import Entry, Kind, Outcome, Written, judge
+from tests.process.namespaces.clients import CALL_DEADLINE_S, describe, set_config
+from tests.process.namespaces.history import CONFIG, Entry, Kind, Outcome, Written, judge
 from tests.process.running import SECURE
 from tests.process.workload import Workload
 

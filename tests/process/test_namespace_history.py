@@ -4,7 +4,17 @@ from dataclasses import replace
 
 import pytest
 
-from tests.process.namespaces.history import Entry, Kind, Outcome, Written, judge
+from klamm.v1 import metadata_pb2 as metadata
+from klamm.v1.records_pb2 import MetadataRecord
+from tests.process.namespaces.history import (
+    ANY_NODE,
+    Entry,
+    Kind,
+    Outcome,
+    Written,
+    judge,
+    judge_watch,
+)
 
 LOG = (Written(10, "red", "a"), Written(12, "red", "b"), Written(13, "blue", "c"))
 
@@ -77,3 +87,65 @@ def test_a_repeated_value_in_the_log_is_found() -> None:
 def test_a_restarted_process_may_have_an_earlier_state() -> None:
     ahead, behind = entry(Kind.LOCAL, "b", 1, 2, 13), entry(Kind.LOCAL, "a", 3, 4, 12)
     assert judge([ahead, replace(behind, life=2)], LOG) == []
+
+
+REPEATING = (
+    Written(10, "red", "a", "1"),
+    Written(12, "red", "b", "2"),
+    Written(14, "red", "a", "3"),
+)
+
+
+def call(request_id: str, value: str, called: float, offset: int) -> Entry:
+    """A write through `klamm.client`, which takes one second."""
+    write = entry(Kind.WRITE, value, called, called + 1, offset)
+    return replace(write, node=ANY_NODE, request_id=request_id)
+
+
+@pytest.mark.parametrize(
+    ("last", "finding"),
+    [
+        (call("3", "a", 5, 15), ""),
+        (call("no-op", "b", 5, 13), ""),
+        (call("no-op", "a", 5, 13), "at this offset the log says b"),
+        (call("no-op", "a", 5, 11), "not linearizable by position"),
+        (replace(call("3", "a", 5, -1), outcome=Outcome.UNKNOWN), ""),
+        (replace(call("3", "a", 5, -1), outcome=Outcome.FAILED), "refused, and in the log"),
+        (replace(call("4", "a", 5, -1), outcome=Outcome.FAILED), ""),
+        (replace(entry(Kind.EXACT, "a", 5, 6, 11), min_offset=11), ""),
+        (replace(entry(Kind.EXACT, "a", 5, 6, 11), min_offset=13), "not at the offset"),
+    ],
+)
+def test_writes_of_values_that_repeat(last: Entry, finding: str) -> None:
+    wrong = judge([call("1", "a", 1, 11), call("2", "b", 3, 13), last], REPEATING)
+    assert bool(wrong) == bool(finding), wrong
+    assert finding in "".join(wrong)
+
+
+@pytest.mark.parametrize(
+    ("responses", "finding"),
+    [
+        ([(1, [0]), (1, []), (4, [1, 2, 3]), (5, [4])], ""),
+        ([(1, [0]), (4, [3])], "went from 1 to 4"),
+        ([(1, [0]), (3, [0, 1, 2])], "went from 1 to 3"),
+        ([(3, [0, 2, 1])], "went from 0 to 3"),
+        ([(1, [0]), (0, [])], "went from 1 to 0"),
+        ([(2, [0, 1]), (3, [2])], "ends within a decision"),
+    ],
+)
+def test_the_responses_of_a_watch(responses: list[tuple[int, list[int]]], finding: str) -> None:
+    """The log has four records, of which the second and third are one decision."""
+
+    def event(offset: int) -> metadata.WatchEvent:
+        request = "" if offset == 2 else "CreateTopics"
+        return metadata.WatchEvent(offset=offset, request=request, record=MetadataRecord())
+
+    sent = [
+        metadata.WatchResponse(
+            header=metadata.ResponseHeader(offset=end), events=map(event, offsets)
+        )
+        for end, offsets in responses
+    ]
+    wrong = judge_watch(sent, list(map(event, range(4))))
+    assert bool(wrong) == bool(finding), wrong
+    assert finding in "".join(wrong)

@@ -3,9 +3,11 @@
 network      a namespace for each controller, and a bridge; links can be cut, slow or lossy
 controllers  the processes, which can be started, paused and killed
 clients      write and read over gRPC, and record each call in a history
+callers      the same through `klamm.client`, with values that repeat; and a watcher
 nemesis      causes one fault after the other, from a seed
 history      checks the history against the controllers' log
 trial        one run of all this
+planted      bugs that a trial must find
 
 The clients run in the root namespace, which has an address on the bridge.
 """

@@ -1,13 +1,14 @@
 """Clients that write and read configs of topics, and record each call in a history.
 
-Calls are never repeated: an entry of the history is one request to one controller.
+The clients in this file never repeat a call: an entry of the history is one request to one
+controller. `Clients` also runs the `callers`.
 """
 
 import asyncio
 import random
 import time
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from types import TracebackType
 from typing import Self
 
@@ -19,17 +20,17 @@ from klamm.common.rpc.status import HintedNotControllerError, from_call
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import records_pb2 as records
+from tests.process.namespaces.callers import Caller
 from tests.process.namespaces.controllers import IDS, Controllers
-from tests.process.namespaces.history import Entry, Kind, Outcome
+from tests.process.namespaces.history import CONFIG, Entry, History, Kind, Outcome
 from tests.process.running import node_at
 
 CLIENTS = 5
+CALLERS = 3
 TOPICS = ("red", "green", "blue")
-CONFIG = "retention.ms"
 CALL_DEADLINE_S = 2.0
 PAUSE_S = 0.02
 """Pause between two calls of a client."""
-FIRST_VALUE = 1_000_000
 KINDS = (Kind.WRITE, Kind.LINEARIZABLE, Kind.BOUNDED, Kind.LOCAL)
 WEIGHTS = (10, 8, 2, 2)
 
@@ -40,41 +41,30 @@ LEVELS = {
 }
 
 
-@dataclass(slots=True)
-class History:
-    """The calls of all clients, in the order in which they ended."""
-
-    entries: list[Entry] = field(default_factory=list)
-    next_value: int = FIRST_VALUE
-    counts: dict[tuple[Kind, Outcome], int] = field(default_factory=dict)
-
-    def value(self) -> str:
-        """A value that was not written before."""
-        self.next_value += 1
-        return str(self.next_value)
-
-    def add(self, entry: Entry) -> None:
-        self.entries.append(entry)
-        which = entry.kind, entry.outcome
-        self.counts[which] = self.counts.get(which, 0) + 1
-
-    def count(self, kind: Kind, outcome: Outcome = Outcome.OK) -> int:
-        return self.counts.get((kind, outcome), 0)
-
-
 class Clients:
-    """Runs several clients until the block ends."""
+    """Runs several clients and callers until the block ends."""
 
     def __init__(self, controllers: Controllers, seed: int) -> None:
         self.history = History()
-        self._clients = [
+        addresses = list(controllers.addresses.values())
+        self.callers = [
+            Caller(addresses, self.history, random.Random(f"{seed} caller {caller}"))
+            for caller in range(CALLERS)
+        ]
+        clients = [
             _Client(controllers, self.history, random.Random(f"{seed} client {client}"))
             for client in range(CLIENTS)
         ]
+        self._clients: list[_Client | Caller] = [*clients, *self.callers]
+        self._busy = [asyncio.Lock() for _ in self._clients]
+        self._ending = False
         self._tasks: list[asyncio.Task[None]] = []
 
     async def __aenter__(self) -> Self:
-        self._tasks = [asyncio.create_task(client.run()) for client in self._clients]
+        self._tasks = [
+            asyncio.create_task(self._run(client, busy))
+            for client, busy in zip(self._clients, self._busy, strict=True)
+        ]
         return self
 
     async def __aexit__(
@@ -83,14 +73,27 @@ class Clients:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        for client in self._clients:
-            client.ending = True
+        self._ending = True
         # Each client completes its last call, so that no outcome is missing.
         ends = await asyncio.gather(*self._tasks, return_exceptions=True)
         await asyncio.gather(*(client.close() for client in self._clients))
         for end in ends:
             if isinstance(end, BaseException) and error is None:
                 raise end
+
+    async def _run(self, client: "_Client | Caller", busy: asyncio.Lock) -> None:
+        while not self._ending:
+            async with busy:
+                await client.step()
+            await asyncio.sleep(PAUSE_S)
+
+    @asynccontextmanager
+    async def resting(self) -> AsyncIterator[None]:
+        """In this block, no client has a call in progress or begins one by itself."""
+        async with AsyncExitStack() as held:
+            for busy in self._busy:
+                await held.enter_async_context(busy)
+            yield
 
     def check(self) -> None:
         """Raise the error with which a client has ended too early."""
@@ -101,7 +104,6 @@ class Clients:
 
 class _Client:
     def __init__(self, controllers: Controllers, history: History, chance: random.Random) -> None:
-        self.ending = False
         self._controllers = controllers
         self._history = history
         self._chance = chance
@@ -115,12 +117,10 @@ class _Client:
     async def close(self) -> None:
         await asyncio.gather(*(node.close() for node in self._nodes.values()))
 
-    async def run(self) -> None:
-        while not self.ending:
-            (kind,) = self._chance.choices(KINDS, WEIGHTS)
-            key = self._chance.choice(TOPICS)
-            await (self._write(key) if kind is Kind.WRITE else self._read(kind, key))
-            await asyncio.sleep(PAUSE_S)
+    async def step(self) -> None:
+        (kind,) = self._chance.choices(KINDS, WEIGHTS)
+        key = self._chance.choice(TOPICS)
+        await (self._write(key) if kind is Kind.WRITE else self._read(kind, key))
 
     async def _write(self, key: str) -> None:
         value, node, called = self._history.value(), self._leader, time.monotonic()

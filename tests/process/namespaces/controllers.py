@@ -14,6 +14,7 @@ from klamm.local_cluster.processes.layout import ClusterLayout, NodeKind, NodeLa
 from klamm.local_cluster.processes.node_process import NodeProcess
 from klamm.v1 import metadata_pb2 as metadata
 from tests.process import other_version
+from tests.process.namespaces import planted
 from tests.process.namespaces.network import Network
 from tests.process.running import node_at
 from tests.process.small_disks import fill, mount, unmount
@@ -44,6 +45,7 @@ class Controllers:
         network: Network,
         clocks: Path | None = None,
         keys: Mapping[str, str] | None = None,
+        bug: planted.Bug | None = None,
     ) -> None:
         """Write the configuration files. No process is started yet.
 
@@ -52,7 +54,9 @@ class Controllers:
             network: Has a namespace for each controller.
             clocks: See `faketime`. If None, clocks cannot be set.
             keys: Further configuration keys for all nodes.
+            bug: Is planted in the controllers of the present version.
         """
+        self._bug = bug
         self._keys = keys or {}
         self.network = network
         self._clocks = clocks
@@ -112,6 +116,8 @@ class Controllers:
             version = self.versions[layout.node_id]
             if version != other_version.PRESENT:
                 plain = (sys.executable, other_version.__file__, version, *plain[2:])
+            elif self._bug is not None:
+                plain = (sys.executable, "-P", planted.__file__, self._bug.__name__, plain[-1])
             return self.network.command(layout.node_id, (*self._clock(layout.node_id), *plain))
 
         return NodeProcess(node, self._layout, command, lambda: None)

@@ -10,7 +10,9 @@ import time
 from collections.abc import Callable, Iterator
 
 from tests.deadline import PROCESSES_S
-from tests.process.namespaces.controllers import IDS, Controllers
+from tests.process.namespaces.callers import VALUES
+from tests.process.namespaces.clients import Clients
+from tests.process.namespaces.controllers import IDS, Controllers, wait_for
 from tests.process.namespaces.network import CLIENT_HOST
 from tests.process.other_version import VERSIONS
 
@@ -20,7 +22,16 @@ PAUSE_S = (10.0, 12.0)
 DOWN_S = (0.5, 4.0)
 LOSS_PERCENT = (10, 20)
 
+FORMER_LEADER = "a former leader is asked for the value that it has"
+STANDBYS_PAUSED = "pause the standbys"
+RESPONSES_LOST = "the leader's responses are lost"
+AIMED = (FORMER_LEADER, STANDBYS_PAUSED, RESPONSES_LOST)
+"""Faults after which a response is easily untrue. Each run begins with them."""
+RESPONSES_LOST_S = 0.3
+"""Long enough for a commit, and short enough that the callers still have time to try again."""
+
 KINDS = (
+    *AIMED,
     "partition",
     "leader isolated",
     "leader cut off from everybody",
@@ -52,7 +63,10 @@ CLOCK_STEPS_S = (-10 * 31_557_600, -3_600, -1, 1, 3_600, 10 * 31_557_600)
 class Nemesis:
     """Causes faults. `strike` returns when the fault has ended."""
 
-    def __init__(self, controllers: Controllers, seed: int, tell: Callable[[str], None]) -> None:
+    def __init__(
+        self, controllers: Controllers, clients: Clients, seed: int, tell: Callable[[str], None]
+    ) -> None:
+        self._clients = clients
         self._controllers = controllers
         self._network = controllers.network
         self._chance = random.Random(f"{seed} nemesis")
@@ -67,6 +81,7 @@ class Nemesis:
             kinds = (*kinds, *DELAYS)
         if self._controllers.have_small_disks:
             kinds = (*kinds, *DISKS)
+        yield from AIMED
         while True:
             yield from self._chance.sample(kinds, len(kinds))
 
@@ -74,7 +89,13 @@ class Nemesis:
         leader = await self._controllers.wait_leader(PROCESSES_S)
         victim = self._chance.choice(IDS)
         duration_s = self._chance.uniform(*FAULT_S)
-        if kind == CLOCK:
+        if kind == FORMER_LEADER:
+            await self._ask_former_leader()
+        elif kind == STANDBYS_PAUSED:
+            await self._pause(*_others(leader), duration_s=duration_s)
+        elif kind == RESPONSES_LOST:
+            await self._lose_responses(leader)
+        elif kind == CLOCK:
             await self._step_clocks(duration_s)
         elif kind in DISKS:
             await self._fill_disk(leader if "leader" in kind else victim, duration_s)
@@ -87,7 +108,8 @@ class Nemesis:
         elif kind == ANOTHER_VERSION:
             await self._kill(victim, but_then=self._other_version(victim))
         elif kind.startswith("pause"):
-            await self._pause(leader if "leader" in kind else victim)
+            pause_s = self._chance.uniform(*PAUSE_S)
+            await self._pause(leader if "leader" in kind else victim, duration_s=pause_s)
         elif kind == "kill all":
             await self._kill(*IDS)
         elif kind.startswith("kill"):
@@ -98,7 +120,7 @@ class Nemesis:
     async def _cut(self, kind: str, victim: int, leader: int, duration_s: float) -> None:
         """Cut a node's links, in one or both directions, or a single link."""
         node = victim if kind == "partition" else leader
-        others = [node_id for node_id in IDS if node_id != node]
+        others = _others(node)
         out = [(node, other) for other in others]
         back = [(other, node) for other in others]
         links = {
@@ -157,10 +179,46 @@ class Nemesis:
         await self._hold(f"the disk of {node} is full", duration_s)
         self._controllers.make_room(node)
 
-    async def _pause(self, node: int) -> None:
-        self._controllers.pause(node)
-        await self._hold(f"{node} paused", self._chance.uniform(*PAUSE_S))
-        self._controllers.resume(node)
+    async def _pause(self, *nodes: int, duration_s: float) -> None:
+        for node in nodes:
+            self._controllers.pause(node)
+        await self._hold(f"{', '.join(map(str, nodes))} paused", duration_s)
+        for node in nodes:
+            self._controllers.resume(node)
+
+    async def _lose_responses(self, leader: int) -> None:
+        """The leader commits changes, but dies before any client has learned of that."""
+        self._network.cut(leader, CLIENT_HOST)
+        await self._hold(f"{RESPONSES_LOST}: {leader}", RESPONSES_LOST_S)
+        await self._controllers.kill(leader)
+        self._network.heal(IDS)
+        await self._hold(f"{leader} killed", self._chance.uniform(*DOWN_S))
+        await self._controllers.start(leader)
+
+    async def _ask_former_leader(self) -> None:
+        """A caller that has not noticed a failover sets a value back.
+
+        The other clients rest: a former leader with an uncommitted record responds to nobody.
+        """
+        unaware, aware = self._clients.callers[:2]
+        old, new = self._chance.sample(VALUES, 2)
+        async with self._clients.resting():
+            await unaware.write(old)
+            leader = await self._controllers.wait_leader(PROCESSES_S)
+            self._tell(f"{FORMER_LEADER}: {leader}")
+            for other in _others(leader):
+                self._network.cut(leader, other)
+                self._network.cut(other, leader)
+
+            async def successor() -> int | None:
+                found = await self._controllers.leader()
+                return None if found == leader else found
+
+            await wait_for(successor, "a successor", PROCESSES_S)
+            aware.forget_leader()
+            await aware.write(new)
+            await unaware.write(old)
+            self._network.heal(IDS)
 
     async def _kill(self, *nodes: int, but_then: str = "") -> None:
         await self._controllers.kill(*nodes)
@@ -188,3 +246,7 @@ class Nemesis:
         began = time.monotonic()
         while (left_s := began + duration_s - time.monotonic()) > 0:
             await asyncio.sleep(left_s)
+
+
+def _others(node: int) -> list[int]:
+    return [other for other in IDS if other != node]

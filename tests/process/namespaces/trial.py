@@ -1,8 +1,11 @@
 """One run: three controllers and clients under faults, and the checks afterwards."""
 
+import asyncio
 import time
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
+from itertools import repeat
 from pathlib import Path
 
 import grpc.aio
@@ -13,9 +16,11 @@ from klamm.common.errors import KlammError
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from tests.deadline import PROCESSES_S
-from tests.process.namespaces.clients import TOPICS, Clients, History, describe, set_config
+from tests.process.namespaces import callers, planted
+from tests.process.namespaces.callers import Watcher
+from tests.process.namespaces.clients import TOPICS, Clients, describe, set_config
 from tests.process.namespaces.controllers import IDS, Controllers, wait_for
-from tests.process.namespaces.history import Kind, Outcome, Written, judge
+from tests.process.namespaces.history import History, Kind, Outcome, judge, judge_watch, writes_in
 from tests.process.namespaces.nemesis import Nemesis
 from tests.process.namespaces.network import network
 from tests.process.running import node_at, repeat_until_known
@@ -27,6 +32,12 @@ READS_A_SECOND_MIN = 0.5
 """Minimum rates over the whole run: a tenth or less of what a slow machine achieves."""
 PROGRESS_MS = 100
 MS_A_CALL = 20_000
+KEYS = {"metadata.max.idle.interval.ms": "0"}
+"""Without no-op records, a former leader has nothing uncommitted until it gets a request."""
+
+
+class WrongHistoryError(AssertionError):
+    """What the clients or the watcher saw contradicts the log."""
 
 
 @dataclass(slots=True)
@@ -41,6 +52,10 @@ class Trial:
     """See `controllers.faketime`."""
     of_versions: bool = False
     """Only faults that mix versions: see other_version.py."""
+    only: str = ""
+    """If not empty, the only kind of fault."""
+    bug: planted.Bug | None = None
+    """Is planted in the clients and in the controllers."""
     story: list[str] = field(default_factory=list)
     on_tell: Callable[[str], None] = print
     began: float = field(default_factory=time.monotonic)
@@ -53,8 +68,8 @@ class Trial:
 
     async def run(self) -> History:
         """Run the trial. An error gets a note with the faults, the logs and the seed."""
-        with network(IDS) as net:
-            controllers = Controllers(self.directory, net, self.clocks)
+        with network(IDS) as net, (self.bug or nullcontext)():
+            controllers = Controllers(self.directory, net, self.clocks, KEYS, self.bug)
             try:
                 return await self._run(controllers)
             except Exception as error:
@@ -75,15 +90,29 @@ class Trial:
         await controllers.wait_leader(PROCESSES_S)
         await _create_topics(controllers)
         clients = Clients(controllers, self.seed)
-        async with clients:
-            began = time.monotonic()
-            await self._trouble(controllers, clients)
-            served_s = time.monotonic() - began
-        history = clients.history
-        self.tell(f"{_counts(history)}; the longest recovery took {self.recovery_s_max:.1f} s")
-        log = await self._end(controllers, history)
-        wrong = judge(history.entries, log)
-        assert not wrong, "\n".join(wrong[:10])
+        watcher = Watcher(list(controllers.addresses.values()))
+        watching = asyncio.create_task(watcher.run())
+        try:
+            async with clients:
+                began = time.monotonic()
+                await self._trouble(controllers, clients)
+                served_s = time.monotonic() - began
+            history = clients.history
+            self.tell(f"{_counts(history)}; the longest recovery took {self.recovery_s_max:.1f} s")
+            log = await self._end(controllers, history)
+
+            async def has_all() -> bool | None:
+                if watching.done():
+                    watching.result()
+                return watcher.offset >= len(log) or None
+
+            await wait_for(has_all, "the watcher to have the whole log", PROCESSES_S)
+        finally:
+            watching.cancel()
+            await asyncio.wait([watching])
+        wrong = judge(history.entries, writes_in(log)) + judge_watch(watcher.responses, log)
+        if wrong:
+            raise WrongHistoryError("\n".join(wrong[:10]))
         assert not controllers.tracebacks(), "\n".join(controllers.tracebacks())
         reads = history.count(Kind.LINEARIZABLE)
         assert history.count(Kind.WRITE) >= served_s * WRITES_A_SECOND_MIN, _counts(history)
@@ -92,10 +121,11 @@ class Trial:
 
     async def _trouble(self, controllers: Controllers, clients: Clients) -> None:
         """Cause faults, with pauses in which writes must succeed again."""
-        nemesis = Nemesis(controllers, self.seed, self.tell)
+        nemesis = Nemesis(controllers, clients, self.seed, self.tell)
         spent_s = 0.0
         await self._recover(clients)
-        for kind in nemesis.kinds(of_versions=self.of_versions):
+        kinds = repeat(self.only) if self.only else nemesis.kinds(of_versions=self.of_versions)
+        for kind in kinds:
             began = time.monotonic()
             await nemesis.strike(kind)
             spent_s += time.monotonic() - began
@@ -115,8 +145,11 @@ class Trial:
         await wait_for(gone_on, "writes to go on", PROCESSES_S)
         self.recovery_s_max = max(self.recovery_s_max, time.monotonic() - began)
 
-    async def _end(self, controllers: Controllers, history: History) -> Sequence[Written]:
-        """Make a last write, and check that all three controllers have the same log and state."""
+    async def _end(
+        self, controllers: Controllers, history: History
+    ) -> Sequence[metadata.WatchEvent]:
+        """Make a last write, and check that all three controllers have the same log and state.
+        Returns that log."""
         client = ControllerClient(list(controllers.addresses.values()))
         try:
             request = set_config(TOPICS[0], history.value())
@@ -144,18 +177,15 @@ class Trial:
                 await node.close()
         assert not [node_id for node_id, log in logs.items() if log != logs[IDS[0]]]
         assert not [state for state in states.values() if state != states[IDS[0]]]
-        return [
-            Written(event.offset, event.record.config.resource_name, event.record.config.value)
-            for event in logs[IDS[0]]
-            if event.record.WhichOneof("record") == "config"
-        ]
+        return logs[IDS[0]]
 
 
 async def _create_topics(controllers: Controllers) -> None:
     """Create the topics, with a broker that runs only for that."""
     client = ControllerClient(list(controllers.addresses.values()))
     topics = [
-        admin.NewTopic(name=topic, num_partitions=1, replication_factor=1) for topic in TOPICS
+        admin.NewTopic(name=topic, num_partitions=1, replication_factor=1)
+        for topic in (*TOPICS, callers.TOPIC)
     ]
 
     async def created() -> bool | None:
