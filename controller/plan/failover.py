@@ -1,7 +1,7 @@
 """Brings the partitions in line with the brokers, in parts of a limited size.
 
-    a broker's state changes ──▶ 1. elect leaders where the leader is not active, or there is none
-                                 2. remove brokers that are not active from the other ISRs
+    a broker's state changes ──▶ one pass over all partitions: remove brokers that are not active
+                                 from the ISR, and elect a leader where none is active
 
 The first part is written together with the broker's new state; in most clusters, it is the only
 one. Each later part is a decision of its own, on the metadata as they are then, so other requests
@@ -16,7 +16,7 @@ There is no index of partitions by broker. To examine a million partitions takes
 second, and to keep an index cost more than all the rest of creating them.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from controller.plan.decision import Decision
@@ -30,11 +30,10 @@ from klamm.common.persistent_map import Map
 CHANGES_MAX = 2_500
 """The most partitions that one part changes. That takes the active controller up to 0.1 s."""
 
-EXAMINED_MAX = 100_000
-"""A part also ends when it has examined this many partitions."""
-
-TOPIC_COST = 4
-"""How many examined partitions it counts for to look up a topic."""
+PARTITION_COST = 1 / 40
+TOPIC_COST = 1 / 10
+"""What it costs to examine a partition and to look up a topic, in changes. This counts towards
+CHANGES_MAX, so that a part which finds nothing to change is short, too."""
 
 
 class Progress(NamedTuple):
@@ -45,14 +44,14 @@ class Progress(NamedTuple):
     topics: tuple[TopicId, ...] = ()
     """The topics at that time. Partitions that are created later have only active brokers in their
     ISR."""
-    step: int = 0
-    """Each topic has two steps: first those of all topics for leaders, then those for ISRs."""
+    topic: int = 0
+    """The index of the first of `topics` that has not been examined completely."""
     partition: int = 0
-    """The first partition that this step has not examined."""
+    """The first partition of that topic that has not been examined."""
 
     def is_complete(self, view: View) -> bool:
         """Whether all partitions are in line with the brokers of `view`."""
-        return self.brokers is view.image.brokers and self.step == 2 * len(self.topics)
+        return self.brokers is view.image.brokers and self.topic == len(self.topics)
 
 
 def next_part(view: View, progress: Progress) -> Decision[Progress]:
@@ -72,34 +71,38 @@ def _begin(view: View) -> Progress:
 
 
 def _part(view: View, progress: Progress, active: frozenset[NodeId]) -> Decision[Progress]:
-    _, topics, step, first = progress
-    changes, left, examined = Changes(view), CHANGES_MAX, 0
-    all_active = active.issuperset
-    while step < 2 * len(topics) and left and examined < EXAMINED_MAX:
-        topic_id = topics[step % len(topics)]
+    """Go through the partitions from `progress` on, until CHANGES_MAX is used up."""
+    changes = Changes(view)
+    cost = 0.0
+    index = progress.topic
+    first_partition = progress.partition
+    while index < len(progress.topics) and cost < CHANGES_MAX:
+        topic_id = progress.topics[index]
         topic = view.image.topics.by_id.get(topic_id)
-        partitions = topic.partitions if topic else ()
-        some = partitions[first : first + EXAMINED_MAX]
-        if step < len(topics):
-            found = [it for it in some if it.leader not in active and _may_change(it, active)]
-        else:
-            done = changes.of(topic_id)
-            found = [it for it in some if not all_active(it.isr) and it.partition not in done]
-        rules = changes.rules(topic_id) if found else None
-        for partition in found[:left]:
+        partitions = () if topic is None else topic.partitions[first_partition:]
+        for partition in _out_of_line(partitions, active):
+            if cost >= CHANGES_MAX:
+                rest = progress._replace(topic=index, partition=partition.partition)
+                return Decision(changes.records(), rest)
             isr = tuple([replica for replica in partition.isr if replica in active])
-            changes.add(topic_id, partition, Update(isr), active.__contains__, rules)
-        first = found[left].partition if len(found) > left else first + len(some)
-        if first >= len(partitions):
-            step, first = step + 1, 0
-        left -= min(left, len(found))
-        examined += len(some) + TOPIC_COST
-    return Decision(changes.records(), progress._replace(step=step, partition=first))
+            changes.add(topic_id, partition, Update(isr), active.__contains__)
+            cost += 1
+        cost += TOPIC_COST + PARTITION_COST * len(partitions)
+        index += 1
+        first_partition = 0
+    return Decision(changes.records(), progress._replace(topic=index, partition=0))
 
 
-def _may_change(partition: PartitionImage, active: frozenset[NodeId]) -> bool:
-    """Whether an election may have a result: there is a leader to remove, or a replica to elect."""
-    return partition.leader != NO_NODE or not active.isdisjoint(partition.replicas)
+def _out_of_line(
+    partitions: Iterable[PartitionImage], active: frozenset[NodeId]
+) -> Iterator[PartitionImage]:
+    """The partitions with an inactive broker in their ISR, and those without a leader that have an
+    active replica, which might be elected."""
+    for partition in partitions:
+        if not active.issuperset(partition.isr) or (
+            partition.leader == NO_NODE and not active.isdisjoint(partition.replicas)
+        ):
+            yield partition
 
 
 def in_sync_on(

@@ -111,8 +111,10 @@ def _common_change(
         return None
     if partition.leader in isr and may_lead(partition.leader):
         return PartitionChange(partition.partition, isr)
-    leader = _elect_complete(partition._replace(isr=isr), may_lead)
-    return None if leader == NO_NODE else PartitionChange(partition.partition, isr, leader)
+    for replica in partition.replicas:
+        if replica in isr and may_lead(replica):
+            return PartitionChange(partition.partition, isr, replica)
+    return None
 
 
 def _any_change(
@@ -231,20 +233,24 @@ class Changes:
     def __init__(self, view: View) -> None:
         self._view = view
         self._by_topic: dict[TopicId, dict[int, PartitionChange]] = {}
-        self._rules: dict[str, Rules] = {}
-        """By the topic's name; "" for all topics without configs."""
+        self._rules: dict[TopicId, Rules] = {}
+        self._default_rules: Rules | None = None
+        """Those of all topics without configs."""
 
     def of(self, topic_id: TopicId) -> Collection[int]:
         """The numbers of the topic's partitions that have a change."""
         return self._by_topic.get(topic_id, ())
 
     def rules(self, topic_id: TopicId) -> Rules:
-        name = self._view.image.topics.by_id[topic_id].name
-        own = self._view.image.config(ResourceType.TOPIC, name)
-        key = name if own else ""
-        if key not in self._rules:
-            self._rules[key] = rules_of(self._view, name)
-        return self._rules[key]
+        rules = self._rules.get(topic_id)
+        if rules is None:
+            name = self._view.image.topics.by_id[topic_id].name
+            if self._view.image.config(ResourceType.TOPIC, name):
+                rules = rules_of(self._view, name)
+            else:
+                rules = self._default_rules = self._default_rules or rules_of(self._view, name)
+            self._rules[topic_id] = rules
+        return rules
 
     def add(
         self,

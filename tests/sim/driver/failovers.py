@@ -42,7 +42,7 @@ PEACE_S = 20.0
 
 
 def small_parts() -> AbstractContextManager[None]:
-    limits: list[Patch] = [(failover, "CHANGES_MAX", 2), (failover, "EXAMINED_MAX", 16)]
+    limits: list[Patch] = [(failover, "CHANGES_MAX", 2), (failover, "PARTITION_COST", 1 / 8)]
     return planted(Mutant("small parts", "not a bug", lambda: limits))
 
 

@@ -156,7 +156,7 @@ def test_applying_all_records_in_one_delta_gives_the_same_view(
 
 @settings(max_examples=120, deadline=None)
 @given(STEPS, st.sampled_from(["fence", "unfence", "shutdown"]), st.integers(0, 99))
-def test_a_failover_in_parts_has_the_same_result_and_elects_leaders_first(
+def test_a_failover_in_parts_has_the_same_result(
     steps: list[tuple[str, int]], verb: str, number: int
 ) -> None:
     view = cluster((1, 2, 3, 4, 5), rack=True)
@@ -169,18 +169,9 @@ def test_a_failover_in_parts_has_the_same_result_and_elects_leaders_first(
             records, progress = failover.next_part(view, progress)
             parts.append(records)
     assert (view.image.topics, view.image.brokers) == (at_once.image.topics, at_once.image.brokers)
-    elects = [
-        [
-            it.leader is not None
-            for one in part
-            if isinstance(one, PartitionChangeRecord)
-            for it in one.changes
-        ]
-        for part in parts
-    ]
-    assert all(len(part) <= 2 for part in elects)
-    in_order = [is_election for part in elects for is_election in sorted(part, reverse=True)]
-    assert in_order == sorted(in_order, reverse=True)
+    for part in parts:
+        records = [record for record in part if isinstance(record, PartitionChangeRecord)]
+        assert sum(len(record.changes) for record in records) <= 2
 
 
 @settings(max_examples=120, deadline=None)
