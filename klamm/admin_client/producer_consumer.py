@@ -28,6 +28,7 @@ from klamm.common.errors import (
     KlammError,
     UnreachableError,
 )
+from klamm.common.log.records import Record
 
 POLL_S = 0.1
 TOPIC_TRIES = 10
@@ -102,18 +103,16 @@ class Producer(confluent_kafka.Producer):
         self,
         topic: str,
         partition: int | None,
-        records: Iterable[tuple[str | bytes | None, str | bytes]],
+        records: Iterable[tuple[str | bytes | None, str | bytes] | Record],
         timeout_s: float,
     ) -> Produced:
-        """Send pairs of key and value, then wait at most `timeout_s` for their acknowledgements.
-        Stops at the first record that librdkafka refuses."""
+        """Send pairs of key and value, or records of a log, then wait at most `timeout_s` for their
+        acknowledgements. Stops at the first record that librdkafka refuses."""
         produced = Produced()
         try:
             try:
-                for key, value in records:
-                    self.send(
-                        topic, partition, key=key, value=value, on_delivery=produced.on_delivery
-                    )
+                for record in records:
+                    self.send(topic, partition, on_delivery=produced.on_delivery, **_fields(record))
                     self.poll(0)
             finally:
                 left = self.flush(timeout_s)
@@ -127,6 +126,19 @@ class Producer(confluent_kafka.Producer):
             left = self.flush(timeout_s)
         produced.failed += left
         return produced
+
+
+def _fields(record: tuple[str | bytes | None, str | bytes] | Record) -> dict[str, Any]:
+    """The arguments of `produce` for a record."""
+    if not isinstance(record, Record):
+        key, value = record
+        return {"key": key, "value": value}
+    return {
+        "key": record.key,
+        "value": record.value,
+        "headers": list(record.headers),
+        "timestamp": max(record.timestamp_ms, 0),  # For 0, librdkafka takes the current time.
+    }
 
 
 def client_config(
@@ -225,7 +237,7 @@ def _known(
 def produce(
     config: dict[str, Any],
     topic: str,
-    records: Iterable[tuple[bytes | None, bytes]],
+    records: Iterable[tuple[bytes | None, bytes] | Record],
     partition: int | None,
     timeout_s: float,
 ) -> Produced:

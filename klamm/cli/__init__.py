@@ -17,6 +17,7 @@
     network      interfaces for network access, which tests replace
     diagnosis    explains why the controllers do not respond
     log_files    reads the metadata log from a node's files
+    partition_files  reads the records in a partition's directory
     backup       `klamm metadata backup`
     output       prints tables, JSON and messages
 

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -17,8 +18,13 @@ from klamm.common.clock import SystemClock
 if TYPE_CHECKING:
     from confluent_kafka import Message
 
+    from klamm.common.log.records import Record
+
 LINE_BYTES_MAX = 1_000_000
 """Below the default of max.message.bytes."""
+
+STORED_BYTES_MAX = 1_000_000_000
+"""The most that librdkafka allows. For records from a log, only the topic's limit is to count."""
 
 
 def add_to(app: typer.Typer) -> None:
@@ -48,6 +54,15 @@ def produce(
     compression: Annotated[
         str, typer.Option("--compression", help="The compression: none, gzip, snappy, lz4 or zstd.")
     ] = "none",
+    from_log: Annotated[
+        Path | None,
+        typer.Option(
+            "--from-log",
+            metavar="DIR",
+            help="Produce the records in this directory of a partition, such as a stray one, with "
+            "their keys, headers and timestamps. Standard input is not read.",
+        ),
+    ] = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
     """Produce each line of standard input as a record, and wait for the acknowledgements.
@@ -55,19 +70,29 @@ def produce(
     \b
     seq 1000 | klamm produce numbers
     echo 'alice:3 apples' | klamm produce orders --key-separator :
+    klamm produce orders --partition 3 --from-log data/orders-3.0-stray
     """
     _check_word("--acks", acks, ("all", "-1", "1", "0"))
     _check_word("--compression", compression, ("none", "gzip", "snappy", "lz4", "zstd"))
+    if from_log is not None and key_separator is not None:
+        raise typer.BadParameter("--from-log and --key-separator exclude each other")
     servers, _, security = connection.kafka()
 
     from klamm.admin_client import producer_consumer
     from klamm.admin_client.librdkafka import producer_settings_of
+    from klamm.cli.partition_files import read_committed
 
     timeout_ms = str(connection.timeout_ms)
     properties = {"acks": acks, "compression.type": compression, "delivery.timeout.ms": timeout_ms}
     config = producer_consumer.client_config(servers, security, **producer_settings_of(properties))
-    lines = _records(sys.stdin.buffer, key_separator)
-    produced = producer_consumer.produce(config, topic, lines, partition, connection.timeout_s + 1)
+    records: Iterable[tuple[bytes | None, bytes] | Record]
+    if from_log is None:
+        records = _records(sys.stdin.buffer, key_separator)
+    else:
+        records = read_committed(from_log)
+        config["message.max.bytes"] = STORED_BYTES_MAX
+    timeout_s = connection.timeout_s + 1
+    produced = producer_consumer.produce(config, topic, records, partition, timeout_s)
     if format_ is Output.JSON:
         counts = {"acknowledged": produced.acknowledged, "failed": produced.failed}
         output.write_json({"topic": topic, **counts})
