@@ -5,7 +5,7 @@
     lease           decides what a leader may acknowledge, from the responses to heartbeats
     metadata_subscription  follows the active controller's log ──▶ MetadataLoader ──▶ publishers
       │             snapshots: downloads a snapshot of the metadata
-    directory_guard  stops the broker if controllers that do not know it would have it delete data
+    directory_guard  stops the broker if the controllers know nothing of its directory
     dynamic_config  applies configs that were changed while the broker runs
     isr             proposes changes of ISRs
     first_sync      keeps a broker that has started unready until it is in its ISRs

@@ -20,6 +20,7 @@
     fetch_sessions clients that fetch the same partitions repeatedly (KIP-227)
     fetchers       one fetcher for each leader; link: its connection
     storage        the files of the data directory
+    strays         whether a partition that is not assigned here is deleted, or kept
     checkpoints    saves offsets, and detects lost records after a start
     flushed_logs   the state of flushed logs, which the next start does not have to read
     maintenance    periodic work: ISRs, retention, compaction, flushing

@@ -20,6 +20,7 @@ from broker.replica.storage import PartitionStorage, Stored
 from klamm.common.ids import LOG_START, NO_NODE, NodeId, Offset, TopicPartition
 from klamm.common.log.log import Log
 from klamm.common.metadata.image import PartitionImage, TopicImage
+from klamm.common.metadata.strays import summarize_by_topic
 from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
@@ -147,16 +148,27 @@ class Checkpoints:
         """Report the replicas that have lost records to the controllers.
 
         Replicas in an ISR or ELR matter, since these count as complete. Others matter if there is
-        no leader: an unclean election prefers those that have lost nothing. A loss is certain if a
-        log cannot be opened, or ends below its last checkpointed high watermark. It is only
-        possible if the log does not exist, because the partition may be new; if the machine has
-        restarted without a clean shutdown; and see PERHAPS_LOST.
+        no leader: an unclean election prefers those that have lost nothing. So do those without a
+        readable topic id, which are only replaced once the controllers know.
+
+        A loss is certain if a log cannot be opened, or ends below its last checkpointed high
+        watermark. It is only possible if the log does not exist, because the partition may be new;
+        if the machine has restarted without a clean shutdown; and see PERHAPS_LOST.
         """
         waiting = frozenset(self._storage.waiting)
+        replaced: list[TopicPartition] = []
         for topic in topics:
             for partition in topic.partitions:
                 name = TopicPartition(topic.name, partition.partition)
                 self._report_loss(me, topic, partition, logs.get(name), is_waiting=name in waiting)
+                if partition.replicas == (me,) and partition.awaits_unclean_election:
+                    replaced.append(name)
+        if replaced:
+            _log.warning(
+                "this broker has another log directory than before. Partitions without another "
+                "replica go on with the records in it, if any: those in the former one are lost",
+                topics=summarize_by_topic(replaced),
+            )
         self._registered.set()
         self.on_losses_received()
 
@@ -180,14 +192,16 @@ class Checkpoints:
     ) -> None:
         """See `report_losses`. `is_waiting`: there was no disk space to open the log."""
         is_complete = me in (*image.isr, *image.elr)
-        if me not in image.replicas or not (is_complete or image.leader == NO_NODE):
-            return
         name = TopicPartition(topic.name, image.partition)
+        matters = is_complete or image.leader == NO_NODE or name in self._storage.unidentified
+        if me not in image.replicas or not matters:
+            return
         of_another = stored is not None and stored.topic_id != topic.topic_id
         is_there = stored is not None and not of_another
         end = Offset(0) if stored is None else stored.log.end_offset
         # A log that is there may have lost its checkpoint only.
-        former = self._former.get(name, LOST if self._is_new and end == 0 else 0)
+        is_emptied = self._is_new and end == 0 and not image.awaits_unclean_election
+        former = self._former.get(name, LOST if is_emptied else 0)
         is_lost = (former & ~PERHAPS_LOST) > end and not of_another and not is_waiting
         may_lack = former & PERHAPS_LOST or self._boot_id_written != self._boot_id
         if name in self._storage.damaged or is_lost:

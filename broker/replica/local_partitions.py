@@ -1,10 +1,10 @@
 """The partitions on this broker's disk: opened, created, set aside and removed.
 
-    start ──load──▶ logs on the disk ──create──▶ Partition ──drop──▶ directory set aside ──▶ removed
-                          └── those that the metadata do not assign here: strays ──▶ ┘
+    start ──load──▶ logs on the disk ──create──▶ Partition ──drop──▶ deleted, or kept as a stray
+                          └── those that the metadata do not assign here ──▶ ┘
 
-A partition whose log cannot be used is offline. If only disk space was missing, its log is opened
-or created later.
+`strays` decides between the two. A partition whose log cannot be used is offline. If only disk
+space was missing, its log is opened or created later.
 """
 
 import asyncio
@@ -25,13 +25,15 @@ from klamm.common.errors import (
     StorageError,
     lacks_descriptor,
 )
-from klamm.common.ids import TopicId, TopicPartition
+from klamm.common.ids import NO_NODE, TopicId, TopicPartition
 from klamm.common.log.files import NO_ROOM
 from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage
 from klamm.common.net import descriptors
 from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
+
+_UNPROVEN = "the metadata do not assign it to this broker, but it may never have been deleted"
 
 
 class LocalPartitions:
@@ -84,11 +86,11 @@ class LocalPartitions:
         return name in self._offline
 
     def stored(self) -> Iterator[tuple[TopicPartition, TopicId]]:
-        """All partitions on the disk, with their topic ids. The id is zero if the log cannot be
-        opened."""
+        """All partitions on the disk, with their topic ids. An id that cannot be read is zero."""
         yield from ((partition.name, partition.topic_id) for partition in self)
         yield from ((name, stored.topic_id) for name, stored in self.loaded.items())
-        yield from ((name, TopicId(UUID(int=0))) for name in sorted(self._storage.failed))
+        for name in sorted(self._storage.failed):
+            yield name, self._storage.topic_ids.get(name, TopicId(UUID(int=0)))
 
     # Start and stop.
 
@@ -97,12 +99,15 @@ class LocalPartitions:
         StartError."""
         try:
             self.loaded = self._storage.load(config, boot_id)
+            self._checkpoints.load(self.loaded)
         except (OSError, NoSpaceError) as error:
-            if not lacks_descriptor(error):
-                raise
-            why = "The partitions on this broker need more open files than it may have."
-            raise StartError(f"{why} {RAISE_LIMIT}.") from error
-        self._checkpoints.load(self.loaded)
+            if lacks_descriptor(error):
+                why = "The partitions on this broker need more open files than it may have."
+                raise StartError(f"{why} {RAISE_LIMIT}.") from error
+            raise StartError(
+                f"The broker's directory cannot be loaded: {error}. Check the disk, and that the "
+                "user that runs the broker may read and write all files in it."
+            ) from error
 
     async def close(self, broker_epoch: int) -> None:
         """Answer all requests that wait, and close all logs."""
@@ -124,6 +129,13 @@ class LocalPartitions:
         """Add a partition, with its log on the disk or a new one. None if its log directory cannot
         be used."""
         name = TopicPartition(topic.name, image.partition)
+        if name in self.loaded and self.loaded[name].topic_id != topic.topic_id:
+            self._discard(name, self.loaded.pop(name))
+        if name in self.loaded and self._would_be_truncated(self.loaded[name], image):
+            reason = "the partition has gone on without these records, after an unclean election"
+            self._keep_open_log_as_stray(name, self.loaded.pop(name), reason)
+        if name in self._storage.unidentified and self._can_copy(image):
+            self._keep_as_stray(name, "its topic id cannot be read; the leader's log replaces it")
         if name in self._storage.failed:
             self._offline.add(name)
             return None
@@ -145,25 +157,34 @@ class LocalPartitions:
         self._by_topic.setdefault(name.topic, {})[name.partition] = partition
         return partition
 
+    def _would_be_truncated(self, stored: Stored, image: PartitionImage) -> bool:
+        """Whether a log on a disk that has been away may have the only copy of records, which it
+        would delete as a follower."""
+        complete = (*image.isr, *image.elr)
+        return (
+            not self._storage.history.proves_deletion
+            and bool(complete)
+            and self._context.me not in complete
+            and stored.log.end_offset > stored.log.log_start_offset
+            and stored.log.epochs.last_epoch < image.unclean_epoch
+        )
+
+    def _can_copy(self, image: PartitionImage) -> bool:
+        """Whether an empty log may take this replica's place: another broker leads, and the
+        controllers know that this one lacks records until it has caught up."""
+        return self._context.me in image.lost and image.leader not in (NO_NODE, self._context.me)
+
     def _open_or_create(
         self, name: TopicPartition, topic: TopicImage, image: PartitionImage, config: TopicConfig
     ) -> Stored | None:
         """None if the log directory cannot be used."""
-        stored = self.loaded.pop(name, None)
+        if name in self.loaded:
+            return self.loaded.pop(name)
         try:
-            if stored is not None and stored.topic_id != topic.topic_id:
-                _log.info("stray", partition=name, topic_id=stored.topic_id)
-                self._set_aside.put_nowait(self._storage.set_aside(name, stored))
-                stored = None
-            if stored is None:
-                descriptors.check_not_few()
-                self._checkpoints.forget(name)
-                return self._storage.create(name, topic.topic_id, config)
-            return stored
+            descriptors.check_not_few()
+            self._checkpoints.forget(name)
+            return self._storage.create(name, topic.topic_id, config)
         except (OSError, StorageError) as error:
-            if stored is not None:
-                stored.log.abandon()
-                self._storage.on_failed(name, error)
             self._on_unusable(name, error)
             return None
 
@@ -204,7 +225,7 @@ class LocalPartitions:
     # Deletions.
 
     def drop(self, partition: Partition) -> None:
-        """Delete a partition; its files, later."""
+        """Remove a partition that the metadata no longer assign to this broker."""
         _log.info("dropped", partition=partition.name, topic_id=partition.topic_id)
         partition.retire()
         del self._all[partition.name]
@@ -212,21 +233,72 @@ class LocalPartitions:
         del of_topic[partition.name.partition]
         if not of_topic:
             del self._by_topic[partition.name.topic]
-        self._set_aside_if_possible(partition.name, _stored(partition))
+        self._discard(partition.name, _stored(partition))
 
-    def drop_strays(self) -> None:
-        """Set aside what is on the disk but, by the first image, is not assigned to this broker, or
-        not any more."""
-        strays, self.loaded = self.loaded, {}
-        for name, stored in strays.items():
-            _log.info("stray", partition=name, topic_id=stored.topic_id)
-            self._set_aside_if_possible(name, stored)
+    def drop_unused(self) -> None:
+        """Remove the logs that were found on the disk, but are not assigned to this broker."""
+        unused = self.loaded
+        self.loaded = {}
+        for name, stored in unused.items():
+            _log.info("dropped", partition=name, topic_id=stored.topic_id)
+            self._discard(name, stored)
 
-    def _set_aside_if_possible(self, name: TopicPartition, stored: Stored) -> None:
+    def drop_unusable(self, image: MetadataImage) -> bool:
+        """Keep as strays the directories that cannot be opened, and that `image` does not assign to
+        this broker. Returns False if one of them could not be renamed."""
+        storage = self._storage
+        # One that only waits for disk space is deleted once it is open, if that is proven.
+        names = storage.damaged if storage.history.proves_deletion else storage.failed
+        unassigned = [name for name in sorted(names) if not self._is_assigned(name, image)]
+        for name in unassigned:
+            self._keep_as_stray(name, "it cannot be opened, and is not assigned to this broker")
+        return storage.failed.isdisjoint(unassigned)
+
+    def _is_assigned(self, name: TopicPartition, image: MetadataImage) -> bool:
+        """Whether a directory that cannot be opened is assigned to this broker. Without a topic id,
+        it belongs to the first topic that is seen with its name."""
+        topic = image.topics.named(name.topic)
+        if topic is None:
+            return False
+        topic_id = self._storage.topic_ids.setdefault(name, topic.topic_id)
+        partition = image.topics.partition(topic_id, name.partition)
+        return partition is not None and self._context.me in partition.replicas
+
+    def _discard(self, name: TopicPartition, stored: Stored) -> None:
+        """Delete a log's files later if the metadata prove that it was deleted or moved; otherwise
+        keep it as a stray."""
+        if not self._storage.history.proves_deletion:
+            self._keep_open_log_as_stray(name, stored, _UNPROVEN)
+            return
         try:
             self._set_aside.put_nowait(self._storage.set_aside(name, stored))
         except (OSError, StorageError) as error:
-            _log.warning("not removed", partition=name, error=error)
+            self._on_not_renamed(name, stored, error)
+
+    def _keep_open_log_as_stray(self, name: TopicPartition, stored: Stored, reason: str) -> None:
+        try:
+            stored.log.abandon()
+            self._storage.keep_as_stray(name, reason)
+        except (OSError, StorageError) as error:
+            self._on_not_renamed(name, stored, error)
+
+    def _on_not_renamed(
+        self, name: TopicPartition, stored: Stored, error: OSError | StorageError
+    ) -> None:
+        """Leave the directory to `drop_unusable`, which tries again."""
+        _log.warning("not renamed", partition=name, error=error)
+        self._storage.topic_ids[name] = stored.topic_id
+        self._storage.on_failed(name, error)
+
+    def _keep_as_stray(self, name: TopicPartition, reason: str) -> None:
+        try:
+            self._storage.keep_as_stray(name, reason)
+        except OSError as error:
+            _log.warning("not renamed", partition=name, error=error)
+            return
+        if name in self._offline:
+            self._offline.remove(name)
+            self._pending.add([name])  # A new partition may have been waiting for the name.
 
     async def remove_dropped(self) -> None:
         """Remove the directories that were set aside, until cancelled."""

@@ -8,12 +8,13 @@
         producers.snapshot             the producer state, and the log end offset that it belongs to
         cleaner-offset-checkpoint      the offset up to which the log was compacted
       orders-3.<topic id>-delete/      a deleted partition, removed soon or at the next start
-      orders-3.<number>-stray/         a directory without a topic id; you may delete it
+      orders-3.<number>-stray/         kept until a person removes it; see `strays`
       replication-offset-checkpoint    high watermarks
       recovery-point-offset-checkpoint offsets before which a log needs no check after a crash
       log-start-offset-checkpoint      log start offsets, if earlier records are still on the disk
       boot-id                          the boot of the machine in which the directory was last used
       broker-epoch                     the last broker epoch in which the directory was used
+      history-id                       the history of the metadata that was followed last
       flushed-logs                     the state of each log when it was flushed last
       .kafka_cleanshutdown             the broker epoch of a clean shutdown, until the next start
 
@@ -30,7 +31,6 @@ from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import count
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -38,6 +38,7 @@ from broker.replica import flushed_logs
 from broker.replica.flushed_logs import FlushedPartition
 from broker.replica.partition_log import log_config
 from broker.replica.producer_state_manager import ProducerStateManager
+from broker.replica.strays import FollowedHistory, Strays
 from klamm.common.clock import Clock
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
@@ -72,7 +73,6 @@ HIGH_WATERMARKS = checkpoint.REPLICATION_OFFSET_CHECKPOINT
 FLUSHED_LOGS = "flushed-logs"
 DELETE_SUFFIX = "-delete"
 RECREATED_SUFFIX = ".younger"
-STRAY_SUFFIX = "-stray"
 
 TOPIC_CHARACTERS_KEPT = 200
 """How much of a topic's name is in directory names with a suffix: file systems allow 255 bytes."""
@@ -91,6 +91,10 @@ class Stored:
     topic_id: TopicId
     log: Log
     producers: ProducerStateManager
+
+
+class UnknownTopicIdError(StorageError):
+    """A directory has records, but its topic id cannot be read."""
 
 
 class ChangedPartitions(NamedTuple):
@@ -135,6 +139,12 @@ class PartitionStorage:
         """Partitions whose logs could not be opened. For membership only, as `damaged`."""
         self.damaged: set[TopicPartition] = set()
         """Those of `failed` that do not wait for disk space; see `waiting`."""
+        self.unidentified: set[TopicPartition] = set()
+        """Those of `damaged` that have records, but no readable topic id."""
+        self.topic_ids: dict[TopicPartition, TopicId] = {}
+        """The topic ids of the partitions in `failed`, as far as they are known."""
+        self.history = FollowedHistory(files, directory)
+        self.strays = Strays(files, directory)
 
     def room(self) -> tuple[int, int]:
         """Free bytes and total bytes of the disk. Raises: OSError."""
@@ -158,6 +168,7 @@ class PartitionStorage:
         Raises:
             OSError, NoSpaceError: The directory cannot be read, or too many files are open.
         """
+        self.history.load()
         self._take_epochs()
         self._is_all_durable = self.clean_shutdown_epoch >= 0 or (
             bool(boot_id) and boot_id == self.read_boot_id()
@@ -165,6 +176,7 @@ class PartitionStorage:
         self._recovery_points = self._read_offsets(RECOVERY_POINTS)
         found: dict[TopicPartition, Stored] = {}
         entries = self._files.list(self._directory)
+        self.strays.load(entries)
         flushed, data_config = self._read_flushed(), log_config(config)
         for at, entry in enumerate(entries):
             self.progress = f"{at} of {len(entries)} directories opened, "
@@ -203,6 +215,8 @@ class PartitionStorage:
         self.failed.add(name)
         if not is_short_of_room(error):
             self.damaged.add(name)
+        if isinstance(error, UnknownTopicIdError):
+            self.unidentified.add(name)
 
     def reopen(self, name: TopicPartition, config: TopicConfig) -> Stored | None:
         """Open the log of a partition in `waiting`, as `load` does; the caller then calls
@@ -221,20 +235,32 @@ class PartitionStorage:
             _log.warning("not removed", path=path, error=error)
 
     def _load_checked(self, name: TopicPartition, config: TopicConfig) -> Stored | None:
-        """Open a partition that is not in `flushed-logs`. Returns None if the directory has no
-        topic id. Raises: OSError, StorageError."""
+        """Open a partition that is not in `flushed-logs`. Returns None if the directory has neither
+        a topic id nor records, as after a crash while it was created. Raises: OSError,
+        StorageError."""
         path = self._path(name)
-        if not self._files.exists(path / PARTITION_METADATA):
-            return None
         topic_id = self._topic_id(name)
         if topic_id is None:
-            _log.warning("no topic id", path=path)
+            if self._has_records(path):
+                raise UnknownTopicIdError(
+                    f"{path / PARTITION_METADATA} is missing, damaged, or in another format, so "
+                    "the topic of the records beside it is unknown. They are kept. If no other "
+                    "replica takes over, see 'A partition whose files cannot be read' in "
+                    "docs/how-to/manage-partitions.md"
+                )
             return None
+        self.topic_ids[name] = topic_id
         if self._files.exists(path / f"{topic_id.hex}{RECREATED_SUFFIX}"):
             self.recreated[name] = topic_id
             self._recovery_points.pop(name, None)
         self._unsynced.append(path)  # The last process may have ended before it synced it.
-        return self._open(name, topic_id, config)
+        stored = self._open(name, topic_id, config)
+        del self.topic_ids[name]
+        return stored
+
+    def _has_records(self, path: Path) -> bool:
+        segments = (path / entry for entry in self._files.list(path) if entry.endswith(".log"))
+        return any(stat is not None and stat[0] > 0 for stat in map(self._files.stat, segments))
 
     def _read_flushed(self) -> dict[str, tuple[FlushedPartition, bytes]]:
         """Returns the entries of `flushed-logs` with their lines, by directory."""
@@ -280,7 +306,7 @@ class PartitionStorage:
                     f"{self._directory} does not distinguish capital letters, and another topic's "
                     "name differs only in them"
                 )
-            self._files.rename(path, self._stray_path(name))
+            self.strays.add(path, _short_name(name), "a new partition needs its name")
         try:
             self._files.make_directory(path)
             file = self._files.open(path / PARTITION_METADATA)
@@ -340,6 +366,18 @@ class PartitionStorage:
             self._remove_tree(doomed)
         self._files.rename(self._path(name), doomed)
         return doomed
+
+    def keep_as_stray(self, name: TopicPartition, reason: str) -> None:
+        """Rename a partition's directory so that it no longer counts, and is never removed. Its log
+        must not be open. Raises: OSError."""
+        self._flushed.pop(str(name), None)
+        if self._files.exists(self._path(name)):
+            self.strays.add(self._path(name), _short_name(name), reason)
+        self._deleted_since_checkpoint.add(name)
+        self._recovery_points.pop(name, None)
+        self.topic_ids.pop(name, None)
+        for names in (self.failed, self.damaged, self.unidentified):
+            names.discard(name)
 
     def remove(self, path: Path) -> None:
         self._remove_tree(path)
@@ -597,11 +635,6 @@ class PartitionStorage:
         for entry in self._files.list(directory):
             self._files.remove(directory / entry)
         self._files.remove_directory(directory)
-
-    def _stray_path(self, name: TopicPartition) -> Path:
-        short = _short_name(name)
-        numbers = (self._directory / f"{short}.{number}{STRAY_SUFFIX}" for number in count())
-        return next(path for path in numbers if not self._files.exists(path))
 
     def _path(self, name: TopicPartition) -> Path:
         return self._directory / str(name)

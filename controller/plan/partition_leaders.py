@@ -18,6 +18,9 @@ In case 4, committed records may be lost, and the record of the change says so: 
 other replicas delete what the leader lacks. In case 3 they do not: one that has more committed
 records reports that, and the partition is offline until somebody decides (`losses`).
 
+If the only replica of a partition gets another log directory, there is nothing to decide: it leads
+with whatever it has, by case 3, and that counts as unclean (`Changes.accept_loss`).
+
 The leader epoch is raised when the leader changes or a replica is removed, but not when the ISR
 shrinks (as in Kafka since metadata.version 3.6-IV0). It is also raised when a replica has lost
 records, so that the leader forgets what that one has acknowledged.
@@ -177,7 +180,8 @@ def _elect(
         elr=() if is_full or (may_lack and is_elected) else excluding(partition.elr, isr),
         lost=excluding(partition.lost, isr),
     )
-    return after, may_lack and is_elected and rules.unclean
+    is_loss_accepted = rules.unclean or partition.awaits_unclean_election
+    return after, may_lack and is_elected and is_loss_accepted
 
 
 def _elect_complete(partition: PartitionImage, may_lead: MayLead) -> NodeId:
@@ -265,6 +269,14 @@ class Changes:
         if change is not None:
             self._by_topic.setdefault(topic_id, {})[partition.partition] = change
         return change
+
+    def accept_loss(self, topic_id: TopicId, partition: PartitionImage) -> None:
+        """Let the only replica of a partition lead again once its broker is unfenced, whichever
+        records it has then."""
+        change = PartitionChange(
+            partition.partition, isr=(), leader=NO_NODE, elr=(), lost=(), unclean=True
+        )
+        self._by_topic.setdefault(topic_id, {})[partition.partition] = change
 
     def records(self) -> tuple[PartitionChangeRecord, ...]:
         """The records, one for each topic."""

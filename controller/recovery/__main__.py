@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 from controller.recovery.compare import Comparison, compare
-from controller.recovery.epoch_bump import OFFSET_JUMP
 from controller.recovery.generation import begin_generation, divergence
 from controller.recovery.inspection import Survivor, inspect, locate, read_meta, records_from
 from controller.recovery.restore import Restored, restore
@@ -76,8 +75,7 @@ def _recover(options: argparse.Namespace, locks: ExitStack) -> None:
     else:
         _print(
             f"Node {compared.chosen.meta.node_id} is the only voter, from epoch "
-            f"{compared.new_epoch} on. Its log continues after offset {OFFSET_JUMP}. "
-            f"Report: {report}"
+            f"{compared.new_epoch} on. Its log continues at a much higher offset. Report: {report}"
         )
 
 

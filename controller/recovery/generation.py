@@ -19,10 +19,10 @@ from controller.quorum.disk.known_voters import no_peers
 from controller.quorum.disk.store import LogStore
 from controller.raft.effects import SaveQuorumState
 from controller.recovery.compare import Comparison
-from controller.recovery.epoch_bump import bump_epochs
+from controller.recovery.epoch_bump import bump_epochs, epoch_jump
 from klamm.common.clock import Clock
 from klamm.common.errors import KlammError, StartError, StorageError, UnknownRecordError
-from klamm.common.ids import NO_NODE, Offset, format_uuid
+from klamm.common.ids import NO_NODE, Offset, format_uuid, random_uuid
 from klamm.common.log.checkpoint import write_atomically
 from klamm.common.log.files import Files
 from klamm.common.log.log import LogConfig
@@ -72,7 +72,7 @@ async def _snapshot(store: LogStore, compared: Comparison, clock: Clock) -> tupl
     loader = await _replay(store)
     if loader.end.offset != compared.chosen.end_offset:
         raise StartError(f"The log now ends at {loader.end.offset}. Nothing was changed.")
-    image = bump_epochs(loader.image)
+    image = bump_epochs(loader.image, epoch_jump(clock.wall_ms()), random_uuid())
     pieces = snapshot_pieces(
         image,
         compared.new_voters,

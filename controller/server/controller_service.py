@@ -5,7 +5,6 @@ The status of failed calls is as in `admin_service`.
 
 from collections.abc import AsyncIterator
 from contextlib import ExitStack
-from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 from controller.active.controller import ActiveController
@@ -17,7 +16,7 @@ from controller.server.error_responder import ErrorResponder
 from controller.server.freshness import Freshness
 from klamm.common.errors import KlammError
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.strays import unconfirmed_strays
+from klamm.common.metadata.strays import is_foreign
 from klamm.v1 import controller_pb2 as pb
 from klamm.v1.controller_pb2_grpc import ControllerServiceServicer
 from klamm.v1.metadata_pb2 import Consistency
@@ -49,13 +48,12 @@ class ControllerService(ControllerServiceServicer):
     async def RegisterBroker(
         self, request: pb.RegisterBrokerRequest, context: "Context"
     ) -> pb.RegisterBrokerResponse:
-        """Register an incarnation of a broker. Returns when that is committed; or, without
-        registering it, with the partitions that the broker must not delete on this quorum's
-        word."""
+        """Register an incarnation of a broker, and return when that is committed. A broker whose
+        partitions are all foreign to this quorum is not registered."""
         try:
             validation.check(validation.register_broker(request))
             asked = requests.registration(request)
-            strays = await self._strays(request, asked)
+            strays = request.stored if await self._is_foreign(request, asked) else ()
             if strays or request.validate_only:
                 return pb.RegisterBrokerResponse(broker_epoch=NO_BROKER_EPOCH, strays=strays)
             broker_epoch = await self._controller.register_broker(
@@ -67,20 +65,13 @@ class ControllerService(ControllerServiceServicer):
             broker_epoch=broker_epoch, controller_epoch=self._quorum.epoch
         )
 
-    async def _strays(
-        self, request: pb.RegisterBrokerRequest, asked: Registration
-    ) -> list[pb.StoredTopic]:
-        """See `unconfirmed_strays`. The image is linearizable, because an older one may lack the
-        broker's registration. A broker of another cluster gets another error."""
+    async def _is_foreign(self, request: pb.RegisterBrokerRequest, asked: Registration) -> bool:
+        """See `is_foreign`. The image is linearizable, because an older one may lack the broker's
+        registration. A broker of another cluster gets another error."""
         if not request.stored or request.cluster_id != self._quorum.cluster_id:
-            return []
+            return False
         image = await self._freshness.image(Consistency())
-        stored = requests.stored_partitions(request)
-        strays = unconfirmed_strays(image, asked.broker_id, asked.log_dirs, stored)
-        return [
-            pb.StoredTopic(topic_id=topic_id.bytes, partitions=[number for _, number in of_topic])
-            for topic_id, of_topic in groupby(strays, key=lambda stray: stray[0])
-        ]
+        return is_foreign(image, asked.broker_id, asked.log_dirs, requests.stored_topics(request))
 
     async def Session(
         self, request_iterator: AsyncIterator[pb.SessionRequest], context: "Context"

@@ -16,7 +16,7 @@ from klamm.admin_client.changes import INTERNAL, Change, Key, NodeEvent, Value
 from klamm.admin_client.controllers import Controllers, all_pages
 from klamm.admin_client.reasons import Reason, reason
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import Offset
+from klamm.common.ids import NO_NODE, Offset
 
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
     from klamm.v1 import metadata_pb2 as pb
@@ -183,13 +183,20 @@ class History:
             if first.principal:  # Otherwise, the decision began in the response before.
                 self._cause = first.principal, first.request
             who, why = reason(*self._cause, changed, self._controller)
-        is_unclean = any(
-            change.unclean for event in events for change in event.record.partition_change.changes
-        )
+        unclean_leaders = {
+            change.leader
+            for event in events
+            for change in event.record.partition_change.changes
+            if change.unclean
+        }
+        if NO_NODE in unclean_leaders:
+            why = Reason(f"{why.what} with another log directory", reasons.NEW_DISK, why.sources)
+        elif unclean_leaders:
+            why = why._replace(what=f"{why.what}; records may be lost")
         decision = Decision(
             offset=first.offset,
             at_ms=first.timestamp_ms,
-            what=f"{why.what}; records may be lost" if is_unclean else why.what,
+            what=why.what,
             changes=tuple(changed),
             who=who,
             request=self._cause[1] if who else "",

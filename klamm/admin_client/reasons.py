@@ -15,6 +15,7 @@ DIES, RETURNS = f"{FAILOVER}#a-broker-dies", f"{FAILOVER}#it-comes-back"
 STOPS, LAGS = f"{FAILOVER}#a-broker-stops-in-order", f"{FAILOVER}#a-replica-falls-behind"
 
 ELECTION = "docs/explanation/quorum.md#one-leader-per-epoch"
+NEW_DISK = "docs/how-to/manage-partitions.md#the-only-replica-gets-a-new-disk"
 
 Source = tuple[Key, str]
 """A value whose last change led to the decision."""

@@ -218,8 +218,8 @@ class RegisterBrokerResponse(_message.Message):
     """The controller's epoch."""
     @_builtins.property
     def strays(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredTopic]:
-        """If the controllers have no registration with the broker's log directories: those of `stored`
-        that are not assigned to it. The broker would delete them, so it is not registered.
+        """All of `stored`, if the controllers know neither the broker's log directories nor any of these
+        topics. Then the broker is not registered.
         """
 
     def __init__(

@@ -234,6 +234,7 @@ class RegisterBrokerRecord(_message.Message):
     LOG_DIRS_FIELD_NUMBER: _builtins.int
     BROKER_EPOCH_FIELD_NUMBER: _builtins.int
     FEATURES_FIELD_NUMBER: _builtins.int
+    HISTORY_ID_FIELD_NUMBER: _builtins.int
     broker_id: _builtins.int
     """node.id of the broker."""
     incarnation_id: _builtins.bytes
@@ -242,6 +243,11 @@ class RegisterBrokerRecord(_message.Message):
     """broker.rack, if set."""
     broker_epoch: _builtins.int
     """The broker epoch, in snapshots only, where records have other offsets. Absent in the log."""
+    history_id: _builtins.bytes
+    """A random id that stays the same while the controllers know this log directory without
+    interruption; 16 bytes. A restore or a recovery replaces it. The broker deletes partitions only
+    if it has followed this history before. Empty if an earlier version wrote the record.
+    """
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___Endpoint]:
         """Its listeners, the inter-broker listener first."""
@@ -264,10 +270,11 @@ class RegisterBrokerRecord(_message.Message):
         log_dirs: _abc.Iterable[_builtins.bytes] | None = ...,
         broker_epoch: _builtins.int | None = ...,
         features: _abc.Iterable[Global___SupportedFeature] | None = ...,
+        history_id: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_broker_epoch", b"_broker_epoch", "_rack", b"_rack", "broker_epoch", b"broker_epoch", "rack", b"rack"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_broker_epoch", b"_broker_epoch", "_rack", b"_rack", "broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "endpoints", b"endpoints", "features", b"features", "incarnation_id", b"incarnation_id", "log_dirs", b"log_dirs", "rack", b"rack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_broker_epoch", b"_broker_epoch", "_rack", b"_rack", "broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "endpoints", b"endpoints", "features", b"features", "history_id", b"history_id", "incarnation_id", b"incarnation_id", "log_dirs", b"log_dirs", "rack", b"rack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__broker_epoch: _TypeAlias = _typing.Literal["broker_epoch"]  # noqa: Y015
     _WhichOneofArgType__broker_epoch: _TypeAlias = _typing.Literal["_broker_epoch", b"_broker_epoch"]  # noqa: Y015
@@ -535,7 +542,7 @@ class PartitionChange(_message.Message):
     """
     unclean: _builtins.bool
     """True: the new leader may lack committed records. Replicas with more records truncate their logs
-    to match it.
+    to match it. If the partition has no leader after this change, that holds for the next one.
     """
     @_builtins.property
     def isr(self) -> Global___BrokerList:

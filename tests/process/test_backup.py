@@ -16,7 +16,8 @@ from typing import Any
 
 import pytest
 
-from controller.recovery.epoch_bump import OFFSET_JUMP, PARTITION_EPOCHS_JUMP, bump_epochs
+from controller.recovery.compare import EPOCH_JUMP
+from controller.recovery.epoch_bump import OFFSETS_PER_EPOCH, bump_epochs
 from klamm.common.log.files import SystemFiles
 from klamm.common.metadata.backup import read
 from klamm.local_cluster.processes.node_process import node_environment
@@ -185,10 +186,11 @@ def _check_same(nodes: Cluster, root: Path, taken: dict[str, Any], before: dict[
     """Check that the quorum's state is as before."""
     after = nodes.image()
     assert after["cluster_id"] == before["cluster_id"]
-    assert after["offset"] > taken["offset"] + OFFSET_JUMP
+    jump = (after["offset"] - taken["offset"]) // OFFSETS_PER_EPOCH
+    assert jump >= EPOCH_JUMP
     for partition in (partition for topic in after["topics"] for partition in topic["partitions"]):
-        partition["leader_epoch"] -= PARTITION_EPOCHS_JUMP
-        partition["partition_epoch"] -= PARTITION_EPOCHS_JUMP
+        partition["leader_epoch"] -= jump
+        partition["partition_epoch"] -= jump
     assert after["topics"] == before["topics"]
     assert after["brokers"] == before["brokers"]
     assert [topic["configs"] for topic in after["topics"]] == [CONFIGS]
@@ -196,7 +198,9 @@ def _check_same(nodes: Cluster, root: Path, taken: dict[str, Any], before: dict[
     first, again = (
         read(SystemFiles(), root / name).image for name in ("monday.klamm", "again.klamm")
     )
-    assert again == replace(bump_epochs(first), provenance=again.provenance)
+    (history_id,) = {broker.history_id for broker in again.brokers.values()}
+    assert history_id not in {broker.history_id for broker in first.brokers.values()}
+    assert again == replace(bump_epochs(first, jump, history_id), provenance=again.provenance)
 
 
 def _check_old_controller_is_refused(nodes: Cluster, root: Path) -> None:
@@ -239,7 +243,7 @@ def test_a_broker_continues_with_records_that_are_newer_than_the_backup(
 def _leads(nodes: Cluster) -> bool:
     (topic,) = json.loads(nodes.ask("topics", "describe", TOPIC, "-o", "json"))
     (partition,) = topic["partitions"]
-    later = partition["leader_epoch"] >= PARTITION_EPOCHS_JUMP
+    later = partition["leader_epoch"] >= EPOCH_JUMP
     return later and partition["leader_id"] == BROKER and nodes.states()[BROKER] == "active"
 
 

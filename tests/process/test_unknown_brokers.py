@@ -72,7 +72,7 @@ def test_brokers_keep_their_data_when_all_controllers_begin_anew(cluster: Runnin
     cluster.resume(is_paused)
     check_stops(cluster, is_paused)
     for broker in (restarts, restarts, runs):
-        with pytest.raises(StartError, match=f"{UNKNOWN}.* orders-0.* restore the controllers"):
+        with pytest.raises(StartError, match=f"{UNKNOWN}.* topics: orders .* restore them"):
             cluster.start_node(broker)
     assert {broker: segments(cluster, broker) for broker in before} == before
 
@@ -104,9 +104,12 @@ def test_an_unregistered_broker_comes_back(cluster: Running) -> None:
 
     unregister()
     cluster.delete_topics("deleted")
-    with pytest.raises(StartError, match=rf"{UNKNOWN}.* delete deleted-0\."):
-        cluster.start_node("broker-4")
-    (data(cluster, "broker-4") / "deleted-0").rename(cluster.directory / "deleted-0")
     cluster.start_node("broker-4")
     cluster.wait_in_sync(PROCESSES_S)
     assert segments(cluster, "broker-4") == before
+    (stray,) = data(cluster, "broker-4").glob("*-stray")
+    assert stray.name == "deleted-0.0-stray"
+    assert "partition kept as a stray" in cluster.log("broker-4")
+    assert "broker_stray_partitions 1.0" in cluster.metrics("broker-4")
+    shutil.rmtree(stray)
+    assert "broker_stray_partitions 0.0" in cluster.metrics("broker-4")

@@ -8,7 +8,7 @@
     access         ACLs and passwords; access_codec: their records
     quotas         which quota applies to a client
     backup         reads backups
-    strays         which partitions a broker must not delete for controllers that do not know it
+    strays         whether the controllers know nothing of a broker's log directory
     topic_names    which names topics can have
     snapshot_batches  writes a snapshot's records in batches, and reads them back
 

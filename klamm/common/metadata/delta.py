@@ -152,6 +152,7 @@ class MetadataDelta:
             rack=record.rack,
             log_dirs=record.log_dirs,
             features=record.features,
+            history_id=record.history_id,
         )
 
     def _change_registration(self, record: BrokerRegistrationChangeRecord) -> None:

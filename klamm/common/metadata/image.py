@@ -29,7 +29,7 @@ from klamm.common.ids import (
 )
 from klamm.common.metadata.access import AccessControlEntry, ScramCredential, ScramUser
 from klamm.common.metadata.features import Supported
-from klamm.common.metadata.records import Endpoint, QuotaEntity, ResourceType
+from klamm.common.metadata.records import FIRST_HISTORY, Endpoint, QuotaEntity, ResourceType
 from klamm.common.metadata.records import PartitionImage as PartitionImage
 from klamm.common.persistent_map import Map
 
@@ -48,6 +48,9 @@ class BrokerImage:
     fenced: bool = True
     in_controlled_shutdown: bool = False
     features: Supported = ()
+    history_id: UUID = FIRST_HISTORY
+    """Random, and the same for as long as the controllers know this log directory without
+    interruption. The broker deletes partitions only if it has followed this history before."""
 
     @property
     def active(self) -> bool:

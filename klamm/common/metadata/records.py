@@ -16,6 +16,9 @@ from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offs
 from klamm.common.metadata.access import AccessControlEntry, ScramCredential, ScramUser
 from klamm.common.metadata.features import Supported
 
+FIRST_HISTORY = UUID(int=0)
+"""The history id of registrations from before there were history ids."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Endpoint:
@@ -41,6 +44,8 @@ class RegisterBrokerRecord:
     broker_epoch: Offset | None = None
     """Only set in snapshots, whose records have other offsets."""
     features: Supported = ()
+    history_id: UUID = FIRST_HISTORY
+    """See `BrokerImage`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,6 +102,12 @@ class PartitionImage(NamedTuple):
         return bool(self.adding or self.removing)
 
     @property
+    def awaits_unclean_election(self) -> bool:
+        """Whether there is no leader, and it is already accepted that the next one lacks records:
+        the broker of the only replica has got another log directory."""
+        return self.leader == NO_NODE and self.unclean_epoch == self.leader_epoch
+
+    @property
     def joining(self) -> tuple[NodeId, ...]:
         """Replicas that are being added and will stay."""
         return tuple(node_id for node_id in self.adding if node_id not in self.removing)
@@ -128,7 +139,8 @@ class PartitionChange(NamedTuple):
     replicas: tuple[NodeId, ...] | None = None
     elr: tuple[NodeId, ...] | None = None
     unclean: bool = False
-    """The leader was elected uncleanly, and may lack committed records."""
+    """The leader was elected uncleanly, and may lack committed records. Without a leader: see
+    `PartitionImage.awaits_unclean_election`."""
     lost: tuple[NodeId, ...] | None = None
     adding: tuple[NodeId, ...] | None = None
     removing: tuple[NodeId, ...] | None = None

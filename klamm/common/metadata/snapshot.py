@@ -107,6 +107,7 @@ def _broker_records(broker: BrokerImage) -> Iterator[MetadataRecord]:
         log_dirs=broker.log_dirs,
         broker_epoch=broker.broker_epoch,
         features=broker.features,
+        history_id=broker.history_id,
     )
     if not broker.fenced or broker.in_controlled_shutdown:
         yield BrokerRegistrationChangeRecord(

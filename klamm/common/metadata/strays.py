@@ -1,34 +1,51 @@
-"""Which partitions a broker would delete on the word of controllers that do not know it. Pure.
+"""Tells whether a broker's log directory is foreign to the controllers, so that it must stop. Pure.
 
-A stray is a partition in a broker's log directory that the metadata do not assign to the broker,
-for example because its topic was deleted while the broker was down. Brokers delete strays. But to
-controllers that have lost their disks and begun anew with the same cluster id, all partitions are
-strays. Such controllers have no registration with the id of the broker's log directory, which is
-random. See docs/decisions/043-no-deletion-by-unknown-controllers.md.
+Controllers that have lost their disks may begin anew with the same cluster id. They have neither
+the id of the broker's log directory nor any of its topic ids, all of which are random. If the
+broker joined them, it would set aside all its partitions, and serve an empty cluster.
+
+`broker/replica/strays.py` has what happens to single partitions that the metadata do not assign to
+the broker. See docs/decisions/051-one-rule-for-deleting.md.
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterable
 
-from klamm.common.ids import DirectoryId, NodeId, TopicId
+from klamm.common.ids import DirectoryId, NodeId, TopicId, TopicPartition
 from klamm.common.metadata.image import MetadataImage
 
-PartitionId = tuple[TopicId, int]
-"""A topic's id, and the number of one of its partitions."""
+TOPICS_SHOWN_MAX = 20
+"""The most topics that a message names."""
 
 
-def unconfirmed_strays(
+def is_foreign(
     image: MetadataImage,
     broker_id: NodeId,
     log_dirs: Collection[DirectoryId],
-    stored: Iterable[PartitionId],
-) -> list[PartitionId]:
-    """The partitions among `stored` that `image` does not assign to the broker; none of them if
-    `image` has a registration of the broker with one of these log directories."""
+    stored: Iterable[TopicId],
+) -> bool:
+    """Whether the broker has partitions, and `image` knows neither its log directory nor any of
+    their topics.
+
+    Args:
+        stored: The topic ids of the partitions on the broker's disk.
+    """
     registered = image.brokers.get(broker_id)
     if registered is not None and any(log_dir in log_dirs for log_dir in registered.log_dirs):
-        return []
-    return [
-        partition
-        for partition in stored
-        if (known := image.topics.partition(*partition)) is None or broker_id not in known.replicas
-    ]
+        return False
+    topic_ids = set(stored)
+    return bool(topic_ids) and not any(topic_id in image.topics.by_id for topic_id in topic_ids)
+
+
+def summarize_by_topic(partitions: Iterable[TopicPartition]) -> str:
+    """Returns text such as `orders (1 partition), __consumer_offsets (50 partitions)`. Internal
+    topics come last."""
+    counts = Counter(partition.topic for partition in partitions)
+    topics = sorted(counts, key=lambda topic: (topic.startswith("__"), topic))
+    text = ", ".join(
+        f"{topic} ({counts[topic]} partition{'' if counts[topic] == 1 else 's'})"
+        for topic in topics[:TOPICS_SHOWN_MAX]
+    )
+    if len(topics) > TOPICS_SHOWN_MAX:
+        text += f" and {len(topics) - TOPICS_SHOWN_MAX} more"
+    return text

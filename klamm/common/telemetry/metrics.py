@@ -371,6 +371,13 @@ GROUP_LAG = _gauge(
     "topic",
     "partition",
 )
+BROKER_STRAY_PARTITIONS = _gauge(
+    _B,
+    "broker_stray_partitions",
+    "",
+    "Directories named `*-stray`, which may have the only copy of records. Only a person removes "
+    "them.",
+)
 BROKER_FENCED = _gauge(_B, "broker_fenced", "BrokerState", "1 while this broker is fenced.")
 KAFKA_REQUESTS = _counter(
     _B, "kafka_requests_total", "RequestMetrics", "Completed requests.", "api", "error"

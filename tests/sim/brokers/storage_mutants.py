@@ -102,7 +102,7 @@ def _as_read(self: Log, start: Offset, max_bytes: int, up_to: Offset | None = No
 
 
 def _still_eligible(view: View, broker: NodeId, **_: Any) -> Any:
-    return _remove(view, broker, is_stale=False)
+    return _remove(view, broker, is_stale=False, is_replaced=False)
 
 
 def _nothing(*_: Any, **__: Any) -> None:

@@ -219,15 +219,6 @@ class TestRestart:
             "a deleted partition must be removed at the next start at the latest"
         )
 
-    async def test_a_log_without_a_topic_id_is_set_aside(self, replicas: Replicas) -> None:
-        replicas.publish(partition_image())
-        append(replicas, b"a")
-        (replicas.directory / "orders-0" / "partition.metadata").write_bytes(b"")
-        again = await started(replicas)
-        again.publish(partition_image(leader_epoch=2))
-        assert directories(again) == ["orders-0", "orders-0.0-stray"]
-        assert again.partition().log.end_offset == 0
-
 
 class LocalLink:
     """A connection to a leader in the same process, which calls the real handler."""

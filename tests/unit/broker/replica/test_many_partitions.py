@@ -246,7 +246,7 @@ def test_partitions_deleted_meanwhile_are_not_created(tmp_path: Path) -> None:
     while replicas.manager._pending:
         replicas.manager.create_some()
     assert not len(replicas.manager)
-    assert not [path for path in tmp_path.iterdir() if not path.name.endswith("-delete")]
+    assert all(path.name.endswith("-delete") for path in tmp_path.iterdir() if path.is_dir())
 
 
 def test_a_partition_that_is_deleted_while_it_is_flushed(tmp_path: Path) -> None:

@@ -135,7 +135,8 @@ def test_a_new_partition_is_created_when_there_is_space(
         found = replicas.partition(index)
         assert found.append_as_leader(batch(b"first"), needs_in_sync=False).base_offset == 0
     assert not replicas.manager._pending._waiting
-    assert {path.parent.name for path in files.snapshot()} == {"orders-0", "orders-1"}
+    directories = {path.parent for path in files.snapshot()} - {replicas.directory}
+    assert {path.name for path in directories} == {"orders-0", "orders-1"}
 
 
 def test_records_that_cannot_be_flushed_are_not_acknowledged(
@@ -206,7 +207,7 @@ def test_new_partitions_are_synced_by_the_next_attempt(replicas: Replicas, files
     with pytest.raises(OSError, match="Too many open files"):
         storage.sync_new()
     files.heal()
-    assert not files.durable()
+    assert PARTITION_METADATA not in {path.name for path in files.durable()}
     storage.sync_new()
     assert PARTITION_METADATA in {path.name for path in files.durable()}
 

@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from controller.plan import brokers, failover
+from controller.plan import brokers, failover, losses
 from controller.plan.brokers import NO_BROKER_EPOCH, Registration
 from controller.plan.decision import Decision
 from controller.plan.topics import usable_brokers
@@ -20,6 +20,7 @@ from klamm.common.metadata.records import (
     ResourceType,
 )
 from tests.unit.controller.plan.views import (
+    TOPIC,
     cluster,
     nodes,
     partition,
@@ -268,3 +269,83 @@ def test_a_broker_that_registers_during_its_failover_stays_eligible(
     view = replayed(view, brokers.fence(view, nodes(2, 3)).records)
     view = replayed(view, register(view, asked(), alive=False).records)
     assert partition(view, 1).elr == partition(view, 0).elr == (2, 3)
+
+
+# Log directories: which history they follow, and what happens if they are replaced.
+
+
+def returned(view: View, registration: Registration) -> View:
+    """The view after broker 2 has failed, and has registered in as many parts as it takes."""
+    if TWO in view.image.brokers:
+        view = replayed(view, brokers.fence(view, [TWO]).records)
+    while True:
+        decision = register(view, registration, alive=False)
+        view = replayed(view, decision.records)
+        if decision.results is not None:
+            return view
+
+
+def unfenced(view: View) -> View:
+    return replayed(view, brokers.unfence(view, view.image.brokers[TWO]).records)
+
+
+def reported_lost(view: View) -> View:
+    epoch = view.image.brokers[TWO].broker_epoch
+    return replayed(view, losses.report(view, TWO, epoch, (losses.LostReplica(TOPIC, 0),)).records)
+
+
+@pytest.mark.parametrize(
+    ("registration", "is_continued"),
+    [
+        pytest.param(asked(), True, id="same directory"),
+        pytest.param(replace(asked(), previous_broker_epoch=Offset(1)), True, id="its older copy"),
+        pytest.param(asked(directory=7), False, id="another directory"),
+        pytest.param(replace(asked(), previous_broker_epoch=Offset(99)), False, id="older log"),
+    ],
+)
+def test_a_registration_continues_the_history_only_for_a_directory_that_it_knows(
+    registration: Registration, is_continued: bool
+) -> None:
+    view = cluster()
+    history_id = returned(view, registration).image.brokers[TWO].history_id
+    assert (history_id == view.image.brokers[TWO].history_id) is is_continued
+
+
+def test_an_unregistered_broker_begins_another_history() -> None:
+    view = cluster()
+    after = returned(replayed(view, brokers.unregister(view, TWO).records), asked())
+    assert after.image.brokers[TWO].history_id != view.image.brokers[TWO].history_id
+
+
+def test_the_only_replica_leads_uncleanly_with_each_other_directory() -> None:
+    view = with_topic(cluster(), ((2,), (2,), 2))
+    for incarnation, directory in ((2, 7), (3, 92)):
+        view = returned(view, asked(incarnation, directory))
+        view = unfenced(returned(view, asked(10 + incarnation, directory)))  # A crash in between.
+        assert standing(view) == ((2,), 2)
+        assert partition(view).unclean_epoch == partition(view).leader_epoch
+    view = unfenced(returned(view, asked(4, 92)))
+    assert partition(view).unclean_epoch < partition(view).leader_epoch
+
+
+@pytest.mark.parametrize("directory", [92, 7])
+def test_the_only_replica_with_a_damaged_log_waits_until_it_gets_a_new_disk(directory: int) -> None:
+    view = with_topic(cluster(), ((2,), (2,), 2))
+    view = unfenced(reported_lost(returned(view, asked(2, directory))))
+    assert standing(view) == ((), NO_NODE)
+    assert standing(unfenced(returned(view, asked(3, directory=8)))) == ((2,), 2)
+
+
+def test_the_last_in_sync_of_several_replicas_does_not_lead_with_a_new_disk() -> None:
+    view = returned(with_topic(cluster(), ((2, 3), (2,), 2)), asked(directory=7))
+    assert not partition(view).awaits_unclean_election
+    assert standing(unfenced(reported_lost(view))) == ((), NO_NODE)
+
+
+def test_a_new_disk_is_accepted_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(failover, "CHANGES_MAX", 2)
+    view = with_topic(cluster(), *[((2,), (2,), 2), ((2, 3), (2, 3), 2)] * 3)
+    view = returned(view, asked(directory=7))
+    awaited = [partition(view, number).awaits_unclean_election for number in range(6)]
+    assert awaited == [True, False] * 3
+    assert not failover.is_in_an_isr(view, TWO)

@@ -3,15 +3,12 @@ again."""
 
 from dataclasses import replace
 from random import Random
+from uuid import UUID
 
 import pytest
 
-from controller.recovery.epoch_bump import (
-    OFFSET_JUMP,
-    PARTITION_EPOCHS_JUMP,
-    PRODUCER_IDS_JUMP,
-    bump_epochs,
-)
+from controller.recovery.compare import EPOCH_JUMP
+from controller.recovery.epoch_bump import OFFSETS_PER_EPOCH, bump_epochs, epoch_jump
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.common.metadata.image import (
     EMPTY,
@@ -23,14 +20,22 @@ from klamm.common.metadata.image import (
 from klamm.common.persistent_map import Map
 from tests.unit.klamm.common.metadata.histories import history
 
+HISTORY = UUID(int=77)
+OFFSET_JUMP = EPOCH_JUMP * OFFSETS_PER_EPOCH
+"""The smallest one: that of a clock before 2026, such as `FakeClock`."""
+
+
+def bumped(image: MetadataImage) -> MetadataImage:
+    return bump_epochs(image, EPOCH_JUMP, HISTORY)
+
 
 def lowered(image: MetadataImage) -> MetadataImage:
-    """Undo the effect of `bump_epochs`."""
+    """Undo the effect of `bump_epochs` on numbers."""
     by_id = {topic.topic_id: _lowered(topic) for topic in image.topics.by_id.values()}
     return replace(
         image,
         topics=TopicsImage(Map(by_id), image.topics.by_name),
-        next_producer_id=image.next_producer_id - PRODUCER_IDS_JUMP,
+        next_producer_id=image.next_producer_id - OFFSET_JUMP,
         provenance=replace(image.provenance, offset=Offset(image.provenance.offset - OFFSET_JUMP)),
     )
 
@@ -41,33 +46,41 @@ def _lowered(topic: TopicImage) -> TopicImage:
 
 def _earlier(partition: PartitionImage) -> PartitionImage:
     return partition._replace(
-        leader_epoch=Epoch(partition.leader_epoch - PARTITION_EPOCHS_JUMP),
-        partition_epoch=partition.partition_epoch - PARTITION_EPOCHS_JUMP,
+        leader_epoch=Epoch(partition.leader_epoch - EPOCH_JUMP),
+        partition_epoch=partition.partition_epoch - EPOCH_JUMP,
     )
 
 
 @pytest.mark.parametrize("seed", range(6))
 def test_only_epochs_and_ids_change(seed: int) -> None:
     _, image = history(Random(seed), 300)
-    after = bump_epochs(image)
-    assert lowered(after) == image
+    after = bumped(image)
+    brokers = {id_: replace(broker, history_id=HISTORY) for id_, broker in image.brokers.items()}
+    assert lowered(after) == replace(image, brokers=Map(brokers))
+
+
+def test_a_later_restore_jumps_further_within_limits() -> None:
+    in_2027_ms = 1_800_000_000_000
+    assert epoch_jump(in_2027_ms + 60_000) == epoch_jump(in_2027_ms) + 60
+    assert epoch_jump(0) == EPOCH_JUMP
+    assert epoch_jump(2**60) < 2**30
 
 
 def test_ids_increase_even_in_an_empty_state() -> None:
     """There may have been producers and topics after the backup."""
-    assert bump_epochs(EMPTY).next_producer_id == PRODUCER_IDS_JUMP
-    assert bump_epochs(EMPTY).provenance.offset == OFFSET_JUMP
+    assert bumped(EMPTY).next_producer_id == OFFSET_JUMP
+    assert bumped(EMPTY).provenance.offset == OFFSET_JUMP
 
 
 def test_an_error_if_no_higher_epoch_or_id_is_left() -> None:
     with pytest.raises(OverflowError):
-        bump_epochs(replace(EMPTY, next_producer_id=2**63 - 1))
+        bumped(replace(EMPTY, next_producer_id=2**63 - 1))
     with pytest.raises(OverflowError):
-        bump_epochs(replace(EMPTY, provenance=OffsetAndEpoch(Epoch(1), Offset(2**63 - 1))))
+        bumped(replace(EMPTY, provenance=OffsetAndEpoch(Epoch(1), Offset(2**63 - 1))))
     _, image = history(Random(3), 300)
     late = next(topic for topic in image.topics if topic.partitions)
     last = late.partitions[0]._replace(leader_epoch=Epoch(2**31 - 1))
     topic = replace(late, partitions=(last, *late.partitions[1:]))
     topics = TopicsImage(image.topics.by_id.set(topic.topic_id, topic), image.topics.by_name)
     with pytest.raises(OverflowError, match="no epoch is left"):
-        bump_epochs(replace(image, topics=topics))
+        bumped(replace(image, topics=topics))

@@ -15,10 +15,8 @@ from controller.quorum.disk.store import LogStore
 from controller.raft.effects import AppendRecords, AppendVoters, SaveQuorumState
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from controller.recovery.compare import EPOCH_JUMP, common_end, compare
-from controller.recovery.epoch_bump import OFFSET_JUMP
 from controller.recovery.generation import begin_generation
 from controller.recovery.inspection import Survivor, inspect, records_from
-from klamm.common.clock import SystemClock
 from klamm.common.directory import META_PROPERTIES, MetaProperties
 from klamm.common.errors import StartError
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
@@ -30,8 +28,10 @@ from klamm.common.log.snapshot import format_name
 from klamm.common.metadata.codec import to_proto
 from klamm.common.metadata.image import EMPTY
 from klamm.common.metadata.records import NoOpRecord
+from tests.clock import FakeClock
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.controller.quorum.flushes import flushed
+from tests.unit.controller.recovery.test_epoch_bump import OFFSET_JUMP
 
 CLUSTER = "a-cluster"
 NOTHING = to_proto(NoOpRecord()).SerializeToString()
@@ -67,7 +67,7 @@ async def node(
     if snapshot is not None:
         await _install(files, where, snapshot)
     peers = peers_of(NodeId(id_), configured=True)
-    store = LogStore.open(files, where, SystemClock(), LogConfig(), has_peers=peers)
+    store = LogStore.open(files, where, FakeClock(), LogConfig(), has_peers=peers)
     first = Epoch(epochs[0][0])
     await store.save(SaveQuorumState(epoch=first, voted_for=None, leader=NO_NODE))
     end = Offset(0 if snapshot is None else snapshot.offset)
@@ -89,7 +89,7 @@ async def node(
 
 async def _install(files: Files, where: Path, end: OffsetAndEpoch) -> None:
     """A snapshot without a log. The next start begins a log at its end."""
-    store = LogStore.open(files, where, SystemClock(), LogConfig(), has_peers=no_peers)
+    store = LogStore.open(files, where, FakeClock(), LogConfig(), has_peers=no_peers)
     await store.save(SaveQuorumState(epoch=end.epoch, voted_for=None, leader=NO_NODE))
     part = store.snapshots.create(end)
     image = replace(EMPTY, provenance=end)
@@ -145,8 +145,8 @@ async def test_a_log_that_begins_at_a_snapshot_can_be_chosen() -> None:
     assert compare((older, replace(one, path=one.path)), None).common_ends == {3: 21}
     alone = compare((two,), None)
     assert not alone.has_majority
-    await begin_generation(files, alone, SystemClock(), "somebody")
-    store = LogStore.open(files, path(2), SystemClock(), LogConfig(), has_peers=no_peers)
+    await begin_generation(files, alone, FakeClock(), "somebody")
+    store = LogStore.open(files, path(2), FakeClock(), LogConfig(), has_peers=no_peers)
     loaded = store.load()
     store.close()
     end = OffsetAndEpoch(epoch=Epoch(2), offset=Offset(45 + OFFSET_JUMP))
@@ -182,7 +182,7 @@ async def test_damaged_records_are_reported_and_do_not_count() -> None:
     assert any(f"byte {batch.position}" in notice for notice in after.notices)
     compared = compare((after,), None)
     with pytest.raises(StartError):
-        await begin_generation(files, compared, SystemClock(), "somebody")
+        await begin_generation(files, compared, FakeClock(), "somebody")
 
 
 @pytest.mark.parametrize("at", ["length", "body"])
@@ -207,10 +207,10 @@ async def test_an_incomplete_end_is_recognised_as_at_a_start(which: int, at: str
     said = "torn tail" if which == -1 else "ignored everything after damage"
     assert any(said in notice for notice in after.notices)
     if which == -1:
-        await begin_generation(files, compare((after,), None), SystemClock(), "somebody")
+        await begin_generation(files, compare((after,), None), FakeClock(), "somebody")
         return
     with pytest.raises(StartError):
-        await begin_generation(files, compare((after,), None), SystemClock(), "somebody")
+        await begin_generation(files, compare((after,), None), FakeClock(), "somebody")
 
 
 async def test_a_log_shorter_than_its_bounds_counts_as_damaged() -> None:
@@ -244,7 +244,7 @@ async def test_an_undamaged_log_is_chosen_before_a_longer_damaged_one() -> None:
     compared = compare((damaged,), None)
     assert compared.chosen is damaged
     with pytest.raises(StartError):
-        await begin_generation(files, compared, SystemClock(), "somebody")
+        await begin_generation(files, compared, FakeClock(), "somebody")
     assert files.exists(snapshot), "the snapshot must not be moved, because no other voter has it"
     assert not inspect(files, path(2)).intact
 
@@ -257,12 +257,12 @@ async def test_a_crash_leaves_the_old_or_the_new_generation() -> None:
         assert not compared.has_majority
         files.crash_at_operation = files.operations + operation
         try:
-            await begin_generation(files, compared, SystemClock(), "somebody")
+            await begin_generation(files, compared, FakeClock(), "somebody")
             ended = True
         except PowerCutError:
             ended = False
         files.crash(Random(operation))
-        store = LogStore.open(files, path(3), SystemClock(), LogConfig(), has_peers=no_peers)
+        store = LogStore.open(files, path(3), FakeClock(), LogConfig(), has_peers=no_peers)
         loaded = store.load()
         store.close()
         if loaded.log.end_offset == 7:

@@ -15,9 +15,7 @@ from controller.quorum.disk.startup_recovery import METADATA_LOG, RESTORING
 from controller.quorum.disk.store import LogStore
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from controller.recovery.compare import EPOCH_JUMP
-from controller.recovery.epoch_bump import OFFSET_JUMP, bump_epochs
 from controller.recovery.restore import restore
-from klamm.common.clock import SystemClock
 from klamm.common.directory import META_PROPERTIES, MetaProperties
 from klamm.common.errors import StartError
 from klamm.common.ids import EPOCH_MAX, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
@@ -29,7 +27,9 @@ from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import EMPTY, MetadataImage
 from klamm.common.metadata.records import ConfigRecord, ResourceType
 from klamm.common.metadata.snapshot_batches import SnapshotReader, image_batches
+from tests.clock import FakeClock
 from tests.sim.disk import PowerCutError, SimFiles
+from tests.unit.controller.recovery.test_epoch_bump import OFFSET_JUMP, bumped
 from tests.unit.klamm.common.metadata.histories import history
 from tests.unit.klamm.common.metadata.test_backup_file import backup_of
 
@@ -67,18 +67,18 @@ def prepare() -> tuple[SimFiles, bytes]:
 
 async def test_the_restored_state_is_the_same_with_one_voter() -> None:
     files, data = prepare()
-    await restore(files, SOURCE, NEW, SystemClock())
-    store = LogStore.open(files, NEW, SystemClock(), LogConfig(), has_peers=no_peers)
+    await restore(files, SOURCE, NEW, FakeClock())
+    store = LogStore.open(files, NEW, FakeClock(), LogConfig(), has_peers=no_peers)
     loaded = store.load()
     assert (loaded.log.end_offset, loaded.log.last_epoch) == (40 + OFFSET_JUMP, 7)
     assert loaded.saved.epoch == 7 + EPOCH_JUMP
     assert voters_of(partial(store.snapshots.read, NEW_ID)).ids == (9,)
     restored = store.snapshots.read(NEW_ID, 0, store.snapshots.size(NEW_ID))
     store.close()
-    assert _image(restored, NEW_ID) == bump_epochs(_image(data, ID))
+    assert _image(restored, NEW_ID) == bumped(_image(data, ID))
     assert _image(restored, NEW_ID).configs == _image(data, ID).configs != EMPTY.configs
     with pytest.raises(StartError, match="already"):
-        await restore(files, SOURCE, NEW, SystemClock())
+        await restore(files, SOURCE, NEW, FakeClock())
 
 
 async def test_a_damaged_snapshot_is_refused_and_nothing_is_written() -> None:
@@ -89,7 +89,7 @@ async def test_a_damaged_snapshot_is_refused_and_nothing_is_written() -> None:
     with pytest.raises(
         StartError, match=r"checkpoint is not a valid snapshot.*at offset 2 has a wrong checksum"
     ):
-        await restore(files, SOURCE, NEW, SystemClock())
+        await restore(files, SOURCE, NEW, FakeClock())
     assert set(files.list(NEW)) == {META_PROPERTIES}
 
 
@@ -108,7 +108,7 @@ async def test_a_crash_leaves_nothing_or_the_complete_state() -> None:
         files, _ = prepare()
         files.crash_at_operation = files.operations + operation
         try:
-            await restore(files, SOURCE, NEW, SystemClock())
+            await restore(files, SOURCE, NEW, FakeClock())
         except PowerCutError:
             files.crash(Random(operation))
         else:
@@ -117,10 +117,10 @@ async def test_a_crash_leaves_nothing_or_the_complete_state() -> None:
         if files.exists(NEW / RESTORING):
             halves += 1
             with pytest.raises(StartError, match="did not finish"):
-                LogStore.open(files, NEW, SystemClock(), LogConfig(), has_peers=no_peers)
+                LogStore.open(files, NEW, FakeClock(), LogConfig(), has_peers=no_peers)
         if files.exists(NEW / RESTORING) or not files.exists(NEW / METADATA_LOG):
-            await restore(files, SOURCE, NEW, SystemClock())
-        store = LogStore.open(files, NEW, SystemClock(), LogConfig(), has_peers=no_peers)
+            await restore(files, SOURCE, NEW, FakeClock())
+        store = LogStore.open(files, NEW, FakeClock(), LogConfig(), has_peers=no_peers)
         assert store.load().log.end_offset == NEW_ID.offset, operation
         store.close()
     assert finished > 20
@@ -146,11 +146,11 @@ def a_backup() -> tuple[SimFiles, bytes]:
 
 async def test_the_old_voters_have_no_vote_in_the_restored_cluster() -> None:
     files, _ = a_backup()
-    done = await restore(files, BACKUP, NEW, SystemClock())
+    done = await restore(files, BACKUP, NEW, FakeClock())
     assert done.backup.image == history(Random(6), 40)[1]
     assert done.backup.origin is not None
     assert done.epoch == done.backup.end.epoch + EPOCH_JUMP
-    store = LogStore.open(files, NEW, SystemClock(), LogConfig(), has_peers=no_peers)
+    store = LogStore.open(files, NEW, FakeClock(), LogConfig(), has_peers=no_peers)
     loaded = store.load()
     voters = voters_of(partial(store.snapshots.read, done.end))
     store.close()
@@ -170,7 +170,7 @@ async def test_a_damaged_backup_is_refused_and_nothing_is_written(seed: int) -> 
     bad[random.randrange(len(bad))] ^= 1 << random.randrange(8)
     write_atomically(files, BACKUP, bytes(bad) if seed % 2 else data[: random.randrange(len(data))])
     with pytest.raises(StartError, match="/backup/monday cannot be restored: /backup/monday is no"):
-        await restore(files, BACKUP, NEW, SystemClock())
+        await restore(files, BACKUP, NEW, FakeClock())
     assert set(files.list(NEW)) == {META_PROPERTIES}
 
 
@@ -179,4 +179,4 @@ async def test_a_backup_with_the_last_possible_epoch_is_refused() -> None:
     last = OffsetAndEpoch(epoch=Epoch(EPOCH_MAX - EPOCH_JUMP + 1), offset=Offset(4))
     write_atomically(files, BACKUP, backup_of(replace(EMPTY, provenance=last)))
     with pytest.raises(StartError, match="no epoch is left above"):
-        await restore(files, BACKUP, NEW, SystemClock())
+        await restore(files, BACKUP, NEW, FakeClock())

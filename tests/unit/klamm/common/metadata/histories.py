@@ -128,6 +128,7 @@ def _register(rng: random.Random) -> RegisterBrokerRecord:
         rack=rng.choice([None, "", "a"]),
         log_dirs=tuple(DirectoryId(UUID(int=number + 1)) for number in range(rng.randrange(3))),
         features=(SupportedFeature("f", 0, 3), SupportedFeature("g", 2, 2))[incarnation % 3 :],
+        history_id=UUID(int=incarnation % 2),
     )
 
 

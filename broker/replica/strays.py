@@ -1,0 +1,132 @@
+"""Decides whether a partition that the metadata do not assign to this broker may be deleted.
+
+The broker's registration has a random *history id*. The controllers keep it for as long as they
+know this log directory without interruption; a restore or a recovery replaces it. The file
+`history-id` has the one that the broker followed last.
+
+    the same id   ──▶ the partition was deleted or moved: delete it
+    anything else ──▶ remove the file ──▶ rename such partitions to …-stray ──▶ write the new id
+
+So the file only names a history that has assigned all partitions in the directory to this broker,
+wherever the process crashes. Only a person removes strays.
+See docs/decisions/051-one-rule-for-deleting.md.
+"""
+
+from collections.abc import Iterable
+from itertools import count
+from pathlib import Path
+from uuid import UUID
+
+from klamm.common.ids import format_uuid, parse_uuid
+from klamm.common.log import checkpoint
+from klamm.common.log.checksummed_text import decode_lines, encode_lines
+from klamm.common.log.files import Files
+from klamm.common.telemetry.logs import logger
+
+_log = logger(__name__)
+
+HISTORY_ID = "history-id"
+STRAY_SUFFIX = "-stray"
+
+ADVICE = "see 'Stray partitions' in docs/how-to/back-up-and-recover.md"
+
+
+class FollowedHistory:
+    """The history of the metadata that a log directory belongs to.
+
+    For each image, call `compare`, then deal with all partitions that it does not assign to this
+    broker, then call `adopt`. The disk is only used when the history changes, which is rare.
+    """
+
+    def __init__(self, files: Files, directory: Path) -> None:
+        self._files = files
+        self._path = directory / HISTORY_ID
+        self._id: UUID | None = None
+        self._has_write_failed = False
+
+    @property
+    def proves_deletion(self) -> bool:
+        """Whether the last image continues the history that this directory has followed."""
+        return self._id is not None
+
+    def load(self) -> None:
+        """Read the file. If it is missing or damaged, no deletion is proven. Raises: OSError."""
+        try:
+            data = checkpoint.read_whole(self._files, self._path)
+            if data is not None:
+                self._id = parse_uuid(decode_lines(data).decode().strip())
+        except (checkpoint.CorruptCheckpointError, ValueError) as error:
+            _log.warning(
+                "a file cannot be read, so this start deletes no partition. It will be replaced",
+                file=self._path,
+                error=error,
+            )
+
+    def compare(self, history_id: UUID | None) -> None:
+        """Stop following the history unless it has this id; None if the broker is not
+        registered."""
+        if self._id in (None, history_id):
+            return
+        _log.warning(
+            "the controllers do not continue the metadata that this broker has followed. "
+            "Partitions that they do not assign to it are kept as strays"
+        )
+        self._id = None
+        try:
+            self._files.remove(self._path)
+            self._files.sync_directory(self._path.parent)
+        except OSError as error:
+            _log.warning("not removed", path=self._path, error=error)
+
+    def adopt(self, history_id: UUID) -> None:
+        """Follow this history. It must assign all partitions in the directory to this broker. If
+        the file cannot be written, the next call tries again."""
+        if self._id == history_id and not self._has_write_failed:
+            return
+        self._id = history_id
+        data = encode_lines(f"{format_uuid(history_id)}\n".encode())
+        try:
+            # After a power failure, a stray must not have its former name beside the new id.
+            self._files.sync_directory(self._path.parent)
+            checkpoint.write_atomically(self._files, self._path, data)
+        except OSError as error:
+            if not self._has_write_failed:
+                _log.warning("not written, to be tried again", path=self._path, error=error)
+            self._has_write_failed = True
+        else:
+            self._has_write_failed = False
+
+
+class Strays:
+    """The directories that were set aside for a person to look at."""
+
+    def __init__(self, files: Files, directory: Path) -> None:
+        self._files = files
+        self._directory = directory
+        self._paths: list[Path] = []
+
+    def load(self, entries: Iterable[str]) -> None:
+        """Find the strays among the names in the log directory, and log a warning for them."""
+        self._paths = [self._directory / name for name in entries if name.endswith(STRAY_SUFFIX)]
+        if self._paths:
+            _log.warning(
+                f"stray partitions are kept until you remove them: {ADVICE}",
+                count=len(self._paths),
+                paths=self._directory / f"*{STRAY_SUFFIX}",
+            )
+
+    def add(self, source: Path, name: str, reason: str) -> None:
+        """Rename a partition's directory to NAME.NUMBER-stray, and log a warning.
+
+        Raises:
+            OSError: The directory still has its former name.
+        """
+        paths = (self._directory / f"{name}.{number}{STRAY_SUFFIX}" for number in count())
+        target = next(path for path in paths if not self._files.exists(path))
+        self._files.rename(source, target)
+        self._paths.append(target)
+        _log.warning(f"partition kept as a stray: {ADVICE}", path=target, reason=reason)
+
+    def count(self) -> int:
+        """The number of strays that nobody has removed yet."""
+        return sum(map(self._files.exists, set(self._paths)))

@@ -1,0 +1,153 @@
+"""Real nodes whose data do not match the metadata: a restored backup, a new disk for the only
+replica, and files in another format. Each test takes the steps that the documentation teaches."""
+
+import json
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.deadline import PROCESSES_S, until
+from tests.process.commands import kafka_command, klamm
+from tests.process.running import Running, running
+from tests.process.test_unknown_brokers import data
+
+pytestmark = pytest.mark.process
+
+ORDERS = ["three apples", "two pears"]
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Running]:
+    with running(tmp_path / "dir", controllers=1, brokers=2, secure=False) as cluster:
+        yield cluster
+
+
+def run(cluster: Running, *words: str, typed: str = "") -> str:
+    status, output, errors = klamm(*words, "--dir", str(cluster.directory), typed=typed)
+    assert status == 0, errors
+    return output
+
+
+def admin(cluster: Running, command: str, *words: str) -> None:
+    kafka_command(command, "--bootstrap-server", cluster.bootstrap_servers, *words)
+
+
+def create(cluster: Running, topic: str, replicas: str) -> None:
+    admin(cluster, "kafka-topics", "--create", "--topic", topic, "--replica-assignment", replicas)
+    cluster.produce(topic, *ORDERS)
+
+
+def strays(cluster: Running, broker: str) -> list[str]:
+    return sorted(path.name for path in data(cluster, broker).glob("*-stray"))
+
+
+def restore(cluster: Running, backup: Path) -> None:
+    """Replace the controller's disk by one that is restored from the backup."""
+    (controller,) = cluster.controllers
+    cluster.stop(controller)
+    restored = backup.with_name("restored")
+    status, _, errors = klamm(
+        *("metadata", "restore", "--from", str(backup), "--dir", str(restored)),
+        *("--id", str(cluster.node_id(controller)), "--listen", cluster.address(controller)),
+    )
+    assert status == 0, errors
+    shutil.rmtree(data(cluster, controller))
+    (restored / "data").rename(data(cluster, controller))
+    shutil.rmtree(restored)
+    cluster.start_node(controller)
+
+
+def test_a_backup_that_is_restored_twice_costs_no_records(cluster: Running, tmp_path: Path) -> None:
+    backup = tmp_path / "monday.backup"
+    create(cluster, "moved", "1")
+    create(cluster, "grown", "2")
+    run(cluster, "metadata", "backup", str(backup))
+    run(cluster, "reassign", "--away-from", "1")
+    grow = ("--alter", "--topic", "grown", "--partitions", "2", "--replica-assignment", "2,2")
+    admin(cluster, "kafka-topics", *grow)
+    run(cluster, "produce", "grown", "--partition", "1", typed="one plum\n")
+    for broker in cluster.brokers:
+        cluster.stop(broker)
+    restore(cluster, backup)
+    for broker in cluster.brokers:
+        cluster.start_node(broker)
+    assert strays(cluster, "broker-2") == ["grown-1.0-stray", "moved-0.0-stray"]
+
+    # The restored controllers delete again, but their topics are not in the backup.
+    create(cluster, "deleted", "2")
+    create(cluster, "newer", "2")
+    cluster.produce("grown", "one fig")
+    cluster.stop("broker-2")
+    cluster.delete_topics("deleted")
+    cluster.start_node("broker-2")
+    cluster.stop("broker-1")
+    restore(cluster, backup)  # Under a running broker.
+    expected = ["grown-1.0-stray", "moved-0.0-stray", "newer-0.0-stray"]
+    until(lambda: strays(cluster, "broker-2") == expected, "the third stray")
+
+    shutil.rmtree(data(cluster, "broker-1") / "moved-0")
+    (data(cluster, "broker-2") / "moved-0.0-stray").rename(data(cluster, "broker-1") / "moved-0")
+    (data(cluster, "broker-1") / "history-id").unlink()
+    cluster.start_node("broker-1")
+    cluster.wait_in_sync(PROCESSES_S)
+    assert cluster.records("moved") == ORDERS
+    admin(cluster, "kafka-topics", *grow)
+    stray = data(cluster, "broker-2") / "grown-1.0-stray"
+    run(cluster, "produce", "grown", "--partition", "1", "--from-log", str(stray))
+    cluster.produce("grown", "one nut")
+    run(cluster, "produce", "grown", "--partition", "0", typed="one date\n")
+    expected = [*ORDERS, "one plum", "one fig", "one nut", "one date"]
+    assert sorted(cluster.records("grown")) == sorted(expected)
+
+
+def test_the_only_replica_leads_with_a_new_disk_and_with_its_former_one(cluster: Running) -> None:
+    create(cluster, "orders", "1")
+    disk = data(cluster, "broker-1")
+    cluster.stop("broker-1")
+    disk.rename(disk.with_name("former"))
+    cluster.start_node("broker-1")
+    cluster.produce("orders", "one plum")
+    assert cluster.records("orders") == ["one plum"]
+    assert "orders (1 partition)" in cluster.log("broker-1")
+    assert "controller_unclean_elections_total 1.0" in cluster.metrics("controller-1")
+    why = run(cluster, "why", "orders")
+    assert "records may be lost" in why
+    assert "broker 1 registered with another log directory" in why
+
+    cluster.stop("broker-1")
+    shutil.rmtree(disk)
+    disk.with_name("former").rename(disk)
+    cluster.start_node("broker-1")
+    cluster.produce("orders", "one fig")
+    assert cluster.records("orders") == [*ORDERS, "one fig"]
+
+
+def test_records_in_another_format_stay_offline_until_they_can_be_read(cluster: Running) -> None:
+    def described() -> str:
+        (topic,) = json.loads(run(cluster, "topics", "describe", "orders", "-o", "json"))
+        return str(topic["partitions"][0].get("offline_reason", ""))
+
+    create(cluster, "orders", "1:2")
+    cluster.wait_in_sync(PROCESSES_S)
+    paths = [data(cluster, broker) / "orders-0/partition.metadata" for broker in cluster.brokers]
+    intact = paths[0].read_text()
+    for broker, path in zip(cluster.brokers, paths, strict=True):
+        cluster.stop(broker)
+        (data(cluster, broker) / "flushed-logs").unlink()
+        for file in (path, *data(cluster, broker).glob("*-offset-checkpoint")):
+            file.write_text(file.read_text().partition("checksum")[0])
+    for broker, path in zip(cluster.brokers, paths, strict=True):
+        cluster.start_node(broker)
+        assert str(path) in cluster.log(broker)
+        assert not strays(cluster, broker)
+    assert "no replica has all committed records" in described()
+
+    for broker, path in zip(cluster.brokers, paths, strict=True):
+        cluster.stop(broker)
+        path.write_text(intact)
+        cluster.start_node(broker)
+    admin(cluster, "kafka-leader-election", "--election-type", "unclean", "--all-topic-partitions")
+    cluster.wait_in_sync(PROCESSES_S)
+    assert cluster.records("orders") == ORDERS

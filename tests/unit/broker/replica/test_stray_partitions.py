@@ -1,0 +1,208 @@
+"""A broker deletes a partition only if the metadata prove its deletion, and never lets an empty log
+lead in place of records that it cannot identify."""
+
+import errno
+import shutil
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+from uuid import UUID
+
+import pytest
+
+from broker.replica.storage import HIGH_WATERMARKS, PARTITION_METADATA
+from broker.replica.strays import HISTORY_ID
+from klamm.common.errors import StartError
+from klamm.common.ids import NO_NODE, Epoch
+from klamm.common.metadata.records import FIRST_HISTORY
+from tests.sim.disk import SimFiles
+from tests.unit.broker.api.worlds import ME, THREE, TOPIC, TWO, Replicas, partition_image
+from tests.unit.broker.replica.test_manager import OTHER_ID, append, directories, restarted, started
+
+RESTORED = UUID(int=5)
+HERE = partition_image()
+ELSEWHERE = partition_image(replicas=(TWO, THREE), leader=TWO, leader_epoch=2, partition_epoch=2)
+STRAY = "orders-0.0-stray"
+
+
+def set_history(replicas: Replicas, history_id: UUID) -> None:
+    """Give the broker's registration this id in the next image."""
+    own = replace(replicas.image.brokers[ME], history_id=history_id)
+    replicas.image = replace(replicas.image, brokers=replicas.image.brokers.set(ME, own))
+
+
+def kept(replicas: Replicas) -> list[str]:
+    """The directories that have the record, and are not about to be deleted."""
+    segments = sorted(replicas.directory.glob("*/*.log"))
+    names = [path.parent.name for path in segments if b"precious" in path.read_bytes()]
+    return [name for name in names if not name.endswith("-delete")]
+
+
+def fill(replicas: Replicas) -> None:
+    replicas.publish(HERE)
+    append(replicas, b"precious")
+
+
+@pytest.mark.parametrize("is_restarted", [True, False], ids=["at the start", "while running"])
+@pytest.mark.parametrize("change", ["moved", "created again", "fewer partitions"])
+@pytest.mark.parametrize(("history_id", "expected"), [(FIRST_HISTORY, []), (RESTORED, [STRAY])])
+async def test_only_the_followed_history_deletes(
+    replicas: Replicas, is_restarted: bool, change: str, history_id: UUID, expected: list[str]
+) -> None:
+    fill(replicas)
+    if is_restarted:
+        replicas = await restarted(replicas)
+    set_history(replicas, history_id)
+    if change == "created again":
+        replicas.publish(HERE, topic_id=OTHER_ID)
+        assert replicas.partition().log.end_offset == 0
+    else:
+        replicas.publish(*([ELSEWHERE] if change == "moved" else []))
+    assert kept(replicas) == expected
+
+
+@pytest.mark.parametrize(("history_id", "expected"), [(RESTORED, []), (FIRST_HISTORY, [STRAY])])
+async def test_a_new_history_takes_the_place_of_the_former_one(
+    replicas: Replicas, history_id: UUID, expected: list[str]
+) -> None:
+    fill(replicas)
+    set_history(replicas, RESTORED)
+    replicas.publish(HERE)
+    again = await started(replicas)
+    set_history(again, history_id)
+    again.publish(ELSEWHERE)
+    assert kept(again) == expected
+
+
+def test_an_unregistered_broker_deletes_nothing(replicas: Replicas) -> None:
+    fill(replicas)
+    replicas.image = replace(replicas.image, brokers=replicas.image.brokers.delete(ME))
+    replicas.remove()
+    assert kept(replicas) == [STRAY]
+
+
+@pytest.mark.parametrize("content", [None, b"", b"\xff" * 40])
+async def test_without_a_readable_history_id_nothing_is_deleted(
+    replicas: Replicas, content: bytes | None
+) -> None:
+    fill(replicas)
+    (replicas.directory / HISTORY_ID).unlink()
+    if content is not None:
+        (replicas.directory / HISTORY_ID).write_bytes(content)
+    again = await restarted(replicas)
+    again.publish(ELSEWHERE)
+    assert kept(again) == [STRAY]
+
+
+@pytest.mark.parametrize("failure", ["none", "rename", "sync_directory", "remove"])
+@pytest.mark.parametrize("seed", range(4))
+async def test_a_stray_survives_disk_errors_and_a_power_failure(failure: str, seed: int) -> None:
+    files = SimFiles()
+    directory = Path("/data")
+    files.make_directory(directory)
+    replicas = Replicas(directory, files=files)
+    fill(replicas)
+    await replicas.manager.stop()
+    for attempt in range(3):
+        replicas = Replicas(directory, files=files)
+        await replicas.manager.load()
+        if attempt == 0 and failure != "none":
+            path = "orders-0" if failure == "rename" else ""
+            files.fail(failure, errno.EIO, path=path, once=False)
+        set_history(replicas, RESTORED)
+        replicas.publish(ELSEWHERE)
+        files.heal()
+        files.crash(Random(seed))
+    (segment,) = (path for path, data in files.snapshot().items() if b"precious" in data)
+    assert segment.parent.name == STRAY
+
+
+async def test_a_former_disk_keeps_the_records_that_it_would_truncate(replicas: Replicas) -> None:
+    """The partition went on without them on a new disk, and has got another replica since."""
+    fill(replicas)
+    again = await restarted(replicas)
+    set_history(again, RESTORED)
+    image = partition_image(leader=TWO, leader_epoch=5, isr=(TWO,))
+    again.publish(image._replace(unclean_epoch=Epoch(3)))
+    assert kept(again) == [STRAY]
+    assert again.partition().fetch_position() is not None
+
+
+async def without_topic_id(replicas: Replicas, content: bytes | None = b"version: 0\n") -> Replicas:
+    """Kill the broker, damage the topic id of its partition, and start it again."""
+    fill(replicas)
+    path = replicas.directory / "orders-0" / PARTITION_METADATA
+    path.unlink()
+    if content is not None:
+        path.write_bytes(content)
+    return await started(replicas)
+
+
+@pytest.mark.parametrize("content", [None, b"", b"version: 0\n"])
+async def test_records_without_a_topic_id_are_not_replaced_by_a_log_that_leads(
+    replicas: Replicas, content: bytes | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    again = await without_topic_id(replicas, content)
+    before = {path: path.read_bytes() for path in again.directory.glob("orders-0/*")}
+    offline = partition_image(leader=NO_NODE, leader_epoch=2, isr=())
+    again.publish(offline._replace(elr=(ME,)))
+    assert again.losses.reported == [(0, None, False)]
+    again.publish(offline._replace(lost=(ME,)))
+    again.publish(partition_image(leader_epoch=3, isr=(ME,)))  # An unclean election.
+    assert again.manager.partition(TOPIC, 0) is None
+    assert {path: path.read_bytes() for path in again.directory.glob("orders-0/*")} == before
+    assert any(f"orders-0/{PARTITION_METADATA}" in str(vars(line)) for line in caplog.records)
+
+
+async def test_records_without_a_topic_id_give_way_once_the_controllers_know(
+    replicas: Replicas,
+) -> None:
+    again = await without_topic_id(replicas)
+    led_by_another = partition_image(leader=TWO, leader_epoch=2, isr=(TWO,))
+    again.publish(led_by_another)
+    assert again.losses.reported == [(0, None, False)]
+    assert kept(again) == ["orders-0"]
+    again.publish(led_by_another._replace(lost=(ME,), leader_epoch=Epoch(3)))
+    assert kept(again) == [STRAY]
+    assert again.partition().fetch_position() is not None
+
+
+async def test_records_without_a_topic_id_do_not_block_the_next_topic_of_that_name(
+    replicas: Replicas,
+) -> None:
+    again = await without_topic_id(replicas)
+    again.publish(partition_image(leader=NO_NODE, leader_epoch=2, isr=()))
+    again.publish(HERE, topic_id=OTHER_ID)
+    assert kept(again) == [STRAY]
+    assert again.partition().leader is not None
+
+
+async def test_a_directory_without_topic_id_and_records_is_no_loss(replicas: Replicas) -> None:
+    """A power failure leaves that of a new partition."""
+    replicas.publish(HERE)
+    (replicas.directory / HIGH_WATERMARKS).write_bytes(b"")
+    (replicas.directory / "orders-0" / PARTITION_METADATA).write_bytes(b"")
+    again = await started(replicas)
+    again.publish(HERE)
+    assert again.losses.reported == [(0, None, True)]
+    assert directories(again) == ["orders-0", STRAY]
+
+
+async def test_the_only_replica_on_a_new_disk_reports_no_loss(replicas: Replicas) -> None:
+    """The controllers have accepted it already; a report would take the partition offline."""
+    new = await started(replicas)
+    image = partition_image(replicas=(ME,), leader=NO_NODE, leader_epoch=3, isr=())
+    new.publish(image._replace(unclean_epoch=Epoch(3)), image._replace(partition=1))
+    assert new.losses.reported == [(1, None, False)]
+
+
+async def test_a_checkpoint_that_cannot_be_opened_is_named(replicas: Replicas) -> None:
+    fill(replicas)
+    await replicas.manager.stop()
+    path = replicas.directory / HIGH_WATERMARKS
+    path.unlink()
+    path.mkdir()  # Permissions would not bind root.
+    with pytest.raises(StartError, match=f"{HIGH_WATERMARKS}.* Check the disk"):
+        await started(replicas)
+    shutil.rmtree(path)
+    assert kept(await started(replicas)) == ["orders-0"]
