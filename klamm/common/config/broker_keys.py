@@ -188,8 +188,10 @@ BROKER_KEYS: KeyTable = table(
     ),
     _broker.integer(
         "offsets.topic.segment.bytes",
-        104_857_600,
-        "The segment size of __consumer_offsets.",
+        4 * MIB,
+        "The segment size of __consumer_offsets. Used when the topic is created. Smaller than "
+        "Kafka's 100 MiB: the active segment is never compacted, and a new coordinator has to read "
+        "all of it.",
         low=MIB,
     ),
     _broker.integer(
@@ -296,8 +298,9 @@ BROKER_KEYS: KeyTable = table(
     ),
     _broker.integer(
         "transaction.state.log.segment.bytes",
-        104_857_600,
-        "The segment size of __transaction_state.",
+        4 * MIB,
+        "The segment size of __transaction_state. Used when the topic is created. Smaller than "
+        "Kafka's 100 MiB, for the same reason as offsets.topic.segment.bytes.",
         low=MIB,
     ),
     _broker.integer(

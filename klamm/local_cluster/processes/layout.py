@@ -125,11 +125,9 @@ class ClusterLayout:
             "min.insync.replicas": self.min_insync_replicas,
             "offsets.topic.replication.factor": str(min(3, len(self.brokers))),
             "offsets.topic.num.partitions": COORDINATOR_PARTITIONS,
-            "offsets.topic.segment.bytes": str(4 * 1024 * 1024),  # Small logs are read quickly.
             "transaction.state.log.num.partitions": COORDINATOR_PARTITIONS,
             "transaction.state.log.replication.factor": str(min(3, len(self.brokers))),
             "transaction.state.log.min.isr": str(min(2, len(self.brokers))),
-            "transaction.state.log.segment.bytes": str(4 * 1024 * 1024),
             "transaction.abort.timed.out.transaction.cleanup.interval.ms": "1000",
             "group.initial.rebalance.delay.ms": "0",
             "group.min.session.timeout.ms": "100",  # For quick tests of timeouts.
