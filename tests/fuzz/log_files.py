@@ -118,8 +118,7 @@ def _files(data: bytes, *, seal: bool) -> SimFiles:
 def _decode_index(name: str, content: bytes) -> None:
     try:
         if name.endswith(".index"):
-            index = OffsetIndex.decode(Offset(0), content, 2**31)
-            assert index.encode() == content
+            assert OffsetIndex.decode(Offset(0), content).encode() == content
         elif name.endswith(".timeindex"):
             assert TimeIndex.decode(Offset(0), content).encode() == content
     except CorruptIndexError:

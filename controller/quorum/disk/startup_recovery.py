@@ -134,7 +134,9 @@ class _StartupRecovery:
         self._files = files
         self._root = metadata_log_dir
         self._directory = metadata_log_dir / METADATA_LOG
-        self._config = replace(config, on_corruption=OnCorruption.REFUSE, epochs_checksummed=True)
+        self._config = replace(
+            config, on_corruption=OnCorruption.REFUSE, epochs_checksummed=True, stays_loaded=True
+        )
         self._ask_peers = has_peers
         self._is_voter = is_voter
         self._notices: list[str] = []

@@ -1,7 +1,7 @@
 """Log storage, in Kafka's files and formats. Both the metadata log and partitions use it.
 
     batches ──▶ Log.append ──▶ Segment ──▶ 00000000000000000000.log
-                   │              └──────▶ .index, .timeindex     written on roll and close
+                   │              └──────▶ .index, .timeindex     extended at each checkpoint
                    ├── epochs: EpochChain ──▶ leader-epoch-checkpoint
     batches ◀── Log.read            Log.flush: may be called in another thread
 
@@ -13,6 +13,7 @@
     flushed        the state of a flushed log, which the next start does not have to read
     segments       the segments of a log: finds the segment of an offset, adds and deletes them
     segment        one segment, with its indexes (index)
+    open_segments  limits the closed segments that keep their file open
     damage         finds damaged batches in a segment; damaged_batch: the rules. Pure
     segment_reader reads batches, verifies them, and skips damaged batches; verify: the checks
     timestamp_lookup  finds records by timestamp

@@ -11,6 +11,7 @@ from klamm.common.log.epoch_checkpoint import EpochCheckpoint
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.files import Files
 from klamm.common.log.log_config import LogConfig
+from klamm.common.log.open_segments import OpenSegments
 from klamm.common.log.recovery import Recovered, Recovery
 from klamm.common.log.segment import Segment, log_path
 
@@ -59,11 +60,17 @@ def reopen(
     found, segments = files.stat(directory), list[Segment]()
     if found is None or found[1] != flushed.modified_ns:
         return None
+    open_segments = None if config.stays_loaded else OpenSegments()
     for base, size_bytes, modified_ns, timestamp_ms in flushed.segments:
         if files.stat(log_path(directory, base)) != (size_bytes, modified_ns):
             return None
         segment = Segment(
-            files, directory, base, config.index_interval_bytes, size_bytes=size_bytes
+            files,
+            directory,
+            base,
+            config.index_interval_bytes,
+            size_bytes=size_bytes,
+            open_segments=open_segments,
         )
         segment.flushed_timestamp_ms = timestamp_ms
         segments.append(segment)

@@ -250,6 +250,7 @@ class Log:
         if self._segments.active.size_bytes:
             with self._failure.attempting("roll", NO_ROOM):
                 self._roll()
+            self._segments.seal_closed()
 
     def _append_with_rolls(self, batches: memoryview, headers: list[BatchHeader]) -> None:
         """Append batch by batch, and begin a new segment whenever one is full."""
@@ -260,6 +261,7 @@ class Log:
                 self._roll()
             self._segments.active.append(batch, [header])
             position += header.size_bytes
+        self._segments.seal_closed()  # Only now: after an error, the append is taken back.
 
     def _roll(self) -> None:
         """Begin a new segment after the active one."""
@@ -406,13 +408,15 @@ class Log:
                 active.rewrite(active.position_of(start))
 
     def write_indexes(self) -> None:
-        """Write the indexes of the active segment, so that recovery does not have to begin with its
-        first batch. To be called on the event loop, before `checkpoint`. Raises: As `flush`."""
+        """Write the new index entries of the active segment, so that recovery does not have to
+        begin with its first batch, and they need no memory. To be called on the event loop, before
+        `checkpoint`. Raises: As `flush`."""
         self._check()
         active = self._segments.active
         if active.size_bytes:
             with self._failure.attempting("write the indexes of", NO_ROOM):
                 active.write_indexes()
+            active.unload_indexes()
 
     def checkpoint(self) -> Offset:
         """Flush, and write down where the log begins. Returns the recovery point for `open`.

@@ -31,3 +31,6 @@ class LogConfig:
     epochs_checksummed: bool = False
     """Whether batches repeat their epoch in a field that the checksum covers, as those of the
     metadata log do. See `is_epoch_intact`."""
+    stays_loaded: bool = False
+    """Whether segments keep their files open and their indexes in memory, so that a read needs no
+    free file descriptor. For the metadata log, which snapshots keep short."""

@@ -46,13 +46,14 @@ from klamm.common.log.files import NO_ROOM, Files
 from klamm.common.log.index import RELATIVE_OFFSET_MAX
 from klamm.common.log.log_config import LogConfig, OnCorruption
 from klamm.common.log.lost_sectors import was_not_written
+from klamm.common.log.open_segments import OpenSegments
 from klamm.common.log.record_batch import (
     HEADER_BYTES,
     OFFSET_MAX,
     BatchHeader,
 )
 from klamm.common.log.scan import SCAN_BYTES, Damage, Scan
-from klamm.common.log.segment import CLEANED_SUFFIX, Segment
+from klamm.common.log.segment import CLEANED_SUFFIX, Segment, log_path
 from klamm.common.log.tails import Tails
 
 DAMAGED_MAX = 100
@@ -136,10 +137,7 @@ class Recoverer:
         self._recovery_point = recovery_point
         self._known_durable = known_durable
         self._on_checked = on_checked
-        bases = self._find_bases() or [LOG_START]
-        self._segments = [
-            Segment(files, directory, base, config.index_interval_bytes) for base in bases
-        ]
+        self._segments = self._open_segments(self._find_bases() or [LOG_START])
         self._tails = Tails(self._segments)
         self._checkpoint = (
             None if self._refuses else EpochCheckpoint(files, directory, recovery_point)
@@ -208,6 +206,25 @@ class Recoverer:
                 bases.append(Offset(int(stem)))
         return bases
 
+    def _open_segments(self, bases: list[Offset]) -> list[Segment]:
+        """The segments with these base offsets. The file of a closed one is opened only when it is
+        read, since there may be more of them than file descriptors."""
+        open_segments = None if self._config.stays_loaded else OpenSegments()
+        segments: list[Segment] = []
+        for base in bases:
+            is_lazy = open_segments is not None and base != bases[-1]
+            found = self._files.stat(log_path(self._directory, base)) if is_lazy else None
+            segment = Segment(
+                self._files,
+                self._directory,
+                base,
+                self._config.index_interval_bytes,
+                size_bytes=None if found is None else found[0],
+                open_segments=open_segments,
+            )
+            segments.append(segment)
+        return segments
+
     def _scan_from(self, first: int) -> None:
         """Check every batch from segment `first` on, and truncate the log at the first damage."""
         at = first - 1
@@ -228,6 +245,8 @@ class Recoverer:
                     else:
                         self._remove_from(at)
                     return
+            if at > 0:
+                self._segments[at - 1].seal()
             damage = self._scan(segment)
             if damage is not None:
                 self._cut(at, damage)

@@ -1,8 +1,12 @@
 """One segment of a log: a file of batches, named by its base offset, and its two indexes.
 
     00000000000000000170.log        consecutive batches
-    00000000000000000170.index      offset index, written when the segment is rolled or closed
-    00000000000000000170.timeindex  time index, written at the same time
+    00000000000000000170.index      offset index, extended at checkpoints, rolls and the shutdown
+    00000000000000000170.timeindex  time index, extended at the same times
+
+What a segment holds does not depend on its size. Of its indexes, only the last entries stay in
+memory. Once it is sealed, because another one has become the active segment, it keeps its file open
+only while it is among those that were read last (`open_segments`).
 
 The log makes sure that batches are consecutive. Methods raise OSError if the disk fails, and
 CorruptLogError if data is damaged.
@@ -10,7 +14,7 @@ CorruptLogError if data is damaged.
 Long because finding a batch takes the file and both indexes.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
@@ -31,6 +35,7 @@ from klamm.common.log.index import (
     TimeIndex,
 )
 from klamm.common.log.log_config import SEGMENT_MS_MAX, LogConfig
+from klamm.common.log.open_segments import OpenSegments
 from klamm.common.log.ranges import Ranges
 from klamm.common.log.record_batch import (
     HEADER_BYTES,
@@ -46,6 +51,9 @@ REBUILD_WALK_BYTES = 256 * 1024
 """Bytes that are read at a time to check for zeros."""
 MEMO_MAX = 16
 """Limit for cached positions, for readers that continue where they stopped."""
+INDEX_ENTRIES_KEPT = 256
+"""Entries of each index of the active segment that stay in memory after they were written. By
+default they cover the last megabyte, where most readers are. A sealed segment keeps one entry."""
 
 CLEANED_SUFFIX = ".cleaned"
 """Suffix of files that compaction is writing."""
@@ -66,11 +74,14 @@ class Segment:
         index_interval_bytes: int,
         suffix: str = "",
         size_bytes: int | None = None,
+        open_segments: OpenSegments | None = None,
     ) -> None:
         """
         Args:
             suffix: Added to the names of the files, until `take_place` removes it.
             size_bytes: If given, the file exists with this size, and is opened when it is needed.
+            open_segments: Shared by the segments of a log. If None, the file stays open and the
+                indexes stay in memory.
         """
         self.base_offset = base_offset
         self.end_offset = base_offset
@@ -79,7 +90,9 @@ class Segment:
         self.indexes_unsynced = False
         """The index files were written, but not synced."""
         self.end_unsynced = False
-        """The file was truncated, and that was not synced."""
+        """This process has changed the file, and has not synced that."""
+        self.open_segments = open_segments
+        self._is_sealed = False
         self._files = files
         self._file = (
             files.open(self.path) if size_bytes is None else files.open_later(self.path, size_bytes)
@@ -153,6 +166,7 @@ class Segment:
             self._load_indexes()
         position = self._file.size
         self._file.append(data)
+        self.end_unsynced = True
         self.verified.add(position, position + len(data))
         for header in headers:
             self.note_batch(header, position)
@@ -160,7 +174,7 @@ class Segment:
 
     def overwrite(self, position: int, header: bytes) -> None:
         """Give the batch at `position` another header. Durable after the next `sync`."""
-        self._file.overwrite(position, header)
+        self._in_use().overwrite(position, header)
         self.end_unsynced = True
         self._memo.clear()
 
@@ -193,7 +207,7 @@ class Segment:
         known = self._memo.get(offset)
         if known is not None:
             return known
-        walk = self._walk_from(self._offset_index.at_or_before(offset))
+        walk = self._walk_from(lambda index: index.at_or_before(offset))
         for position, header in walk:
             if header.base_offset == offset:
                 self.remember(offset, position)
@@ -212,12 +226,9 @@ class Segment:
 
         Returns `start` if that batch is longer.
         """
-        entry = self._offset_index.at_or_before_position(limit)
         end, next_offset = start, None
-        walk = self._walk_from(entry) if entry and entry.position > start else self.walk(start)
+        walk = self._walk_from(lambda index: index.at_or_before_position(limit), start)
         for position, header in walk:
-            if position < start:
-                continue
             end, next_offset = position, Offset(header.base_offset)
             if position + header.size_bytes > limit:
                 break
@@ -229,14 +240,17 @@ class Segment:
     def offset_at(self, position: int) -> Offset:
         """The offset of the batch at `position`, or the segment's end."""
         if position < self.size_bytes:
-            for at, header in self._walk_from(self._offset_index.at_or_before_position(position)):
+            for at, header in self._walk_from(lambda index: index.at_or_before_position(position)):
                 if at >= position:
                     return Offset(header.base_offset)
         return self.end_offset
 
     def entry_before(self, position: int) -> OffsetEntry | None:
-        """The last index entry for a batch that begins before `position`."""
-        return self._offset_index.at_or_before_position(position - 1) if position else None
+        """The last index entry for a batch that begins before `position`; None if there is none,
+        or if the index is damaged."""
+        with suppress(CorruptIndexError):
+            return self._offset_index.at_or_before_position(position - 1) if position else None
+        return None
 
     def batch_end(self, position: int) -> int:
         """The position after the batch at `position`."""
@@ -246,7 +260,7 @@ class Segment:
 
     def read(self, start: int, end: int) -> bytes:
         """Bytes of the file between two positions."""
-        data = self._file.read_at(start, end - start)
+        data = self.read_some(start, end - start)
         if len(data) != end - start:
             raise CorruptLogError(
                 str(self.path), start + len(data), f"the file ends before byte {end}"
@@ -266,11 +280,11 @@ class Segment:
     ) -> bytes | FileSlice:
         """As `read_batches`, for a socket; see `File.slice`."""
         self._check_first(self.read(start, start + HEADER_BYTES), start, end, offset, epoch)
-        return self._file.slice(start, end - start, self.verified.clear)
+        return self._in_use().slice(start, end - start, self.verified.clear)
 
     def read_some(self, start: int, size: int) -> bytes:
         """Up to `size` bytes from `start`; fewer only at the end of the file."""
-        return self._file.read_at(start, size)
+        return self._in_use().read_at(start, size)
 
     def remember(self, offset: Offset, position: int) -> None:
         """Cache the position of the batch that begins at `offset`, because a reader will need it
@@ -285,8 +299,11 @@ class Segment:
 
     def position_before(self, timestamp_ms: int) -> int:
         """A position before which all batches are older than `timestamp_ms`."""
-        entry = self._time_index.at_or_before(timestamp_ms)
-        if entry is not None and not self._is_true(entry):
+        try:
+            entry = self._time_index.at_or_before(timestamp_ms)
+            if entry is not None and not self._is_true(entry):
+                raise CorruptIndexError("an entry does not match the log")
+        except CorruptIndexError:
             self.rebuild_indexes()
             entry = self._time_index.at_or_before(timestamp_ms)
         return 0 if entry is None else self.position_of(entry.last_offset)
@@ -313,7 +330,7 @@ class Segment:
         while position < end:
             at = position - window_start
             if len(window) < at + HEADER_BYTES:
-                window, window_start, at = self._file.read_at(position, window_bytes), position, 0
+                window, window_start, at = self.read_some(position, window_bytes), position, 0
             if len(window) < HEADER_BYTES:
                 raise self._damage_at(position, before, "a truncated header")
             try:
@@ -334,7 +351,7 @@ class Segment:
     def _damage_at(self, position: int, before: int, reason: str) -> CorruptLogError:
         """The error for a header that is wrong. The batch at position `before` has led to it, with
         its length and its offsets. If its checksum does not confirm them, that batch is damaged."""
-        data = self._file.read_at(before, position - before)
+        data = self.read_some(before, position - before)
         if data and not verify_checksum(data) and not is_placeholder(data):
             return CorruptLogError(str(self.path), before, "the checksum does not match the bytes")
         return CorruptLogError(str(self.path), position, reason)
@@ -349,8 +366,12 @@ class Segment:
         self._first_timestamp_ms = None
         self.verified.cut(position)
         self.end_offset = to
-        offset_index.truncate(position)
-        time_index.truncate(to)
+        try:
+            offset_index.truncate(position)
+            time_index.truncate(to)
+        except CorruptIndexError:
+            self.rebuild_indexes()
+            return
         # The time index has the largest timestamp up to the last entry of the offset index.
         self._youngest = time_index.last() or TimeEntry(NO_TIMESTAMP, self.base_offset)
         entry = offset_index.last()
@@ -368,19 +389,61 @@ class Segment:
         self.end_unsynced = True
 
     def write_indexes(self) -> None:
-        """Write both index files. Durable after `sync_indexes`."""
-        self._time_index.add(self._youngest_entry())
-        for path, data in (
-            (self.index_path, self._offset_index.encode()),
-            (self.time_index_path, self._time_index.encode()),
-        ):
-            file = self._files.open(path)
-            try:
-                file.truncate(0)
-                file.append(data)
-            finally:
-                file.close()
+        """Append the new entries to both index files. Durable after `sync_indexes`."""
+        try:
+            self._save_indexes()
+        except CorruptIndexError:
+            self.rebuild_indexes()
+            self._save_indexes()
+
+    def _save_indexes(self) -> None:
+        youngest = self._youngest_entry()
+        self._time_index.add(youngest)
+        # The time index first: it is taken to cover all batches that the offset index covers.
+        self._time_index.save(self._files, self.time_index_path)
+        self._offset_index.save(self._files, self.index_path)
         self.indexes_unsynced = True
+
+    def unload_indexes(self) -> None:
+        """Free the memory of the index entries that are in the files, except for the last ones."""
+        if self._indexes is not None and self.open_segments is not None:
+            kept = 1 if self._is_sealed else INDEX_ENTRIES_KEPT
+            self._offset_index.unload(self._files, self.index_path, kept)
+            self._time_index.unload(self._files, self.time_index_path, kept)
+
+    def seal(self) -> None:
+        """Another segment follows this one, so nothing is appended any more: release what it
+        holds."""
+        if self.open_segments is not None and not self._is_sealed:
+            self._is_sealed = True
+            self.release()
+
+    def unseal(self) -> None:
+        """This segment is the active one again, because the log is being truncated."""
+        self._is_sealed = False
+
+    def release(self) -> None:
+        """Give up the file descriptor and the memory of the indexes, if the segment is sealed.
+        Indexes that were rebuilt are written first; if that fails, they stay in memory."""
+        if not self._is_sealed:
+            return
+        if not all(index.is_saved for index in self._indexes or ()):
+            with suppress(OSError, CorruptIndexError):
+                self._save_indexes()
+        self.unload_indexes()
+        self._release_file()
+
+    def _release_file(self) -> None:
+        if self._is_sealed and not self.end_unsynced:
+            # The file is not closed, since another thread or a slice may be using it. Its
+            # descriptor is closed with the last reference.
+            self._file = self._files.open_later(self.path, self._file.size)
+
+    def _in_use(self) -> File:
+        """The .log file, for an access in the log's own thread."""
+        if self._is_sealed and self.open_segments is not None:
+            self.open_segments.use(self)
+        return self._file
 
     def rewrite(self, position: int) -> None:
         """Write all bytes from `position` on again. Durable after the next `sync`."""
@@ -405,23 +468,22 @@ class Segment:
         except CorruptLogError:
             return False  # Reads report the damage, and no more is written to this segment.
 
-    @property
-    def file(self) -> File:
-        """The .log file, only for syncing it."""
-        return self._file
-
     def sync(self) -> None:
         """Make all batches durable that were written so far, and the end of the file."""
+        file = self._file
         self.end_unsynced = False
-        self._file.sync()
+        file.sync()
+        self._release_file()
 
     def sync_indexes(self) -> None:
         """Sync the index files. If too many files are open, that is done later: indexes can be
         rebuilt."""
+        self.indexes_unsynced = False  # Entries that are written meanwhile set it again.
         for path in (self.index_path, self.time_index_path):
             try:
                 file = self._files.open(path)
             except OSError as error:
+                self.indexes_unsynced = True
                 if error.errno in NO_DESCRIPTOR:
                     return
                 raise
@@ -429,14 +491,14 @@ class Segment:
                 file.sync()
             finally:
                 file.close()
-        self.indexes_unsynced = False
 
     def close(self) -> None:
+        self._is_sealed = False  # So that `release` does not open the file again.
         self._file.close()
 
     def remove(self) -> None:
         """Delete the segment's files, the .log file last, because the others belong to it."""
-        self._file.close()
+        self.close()
         for path in (self.index_path, self.time_index_path, self.path):
             if self._files.exists(path):
                 self._files.remove(path)
@@ -477,7 +539,7 @@ class Segment:
             data = file.read_at(start, OFFSET_ENTRY_BYTES)
         finally:
             file.close()
-        return OffsetIndex.decode(self.base_offset, data, self.size_bytes).last()
+        return self._decode_offsets(data).last()
 
     def resume_indexes(self, before: Offset) -> tuple[int, BatchHeader] | None:
         """Load the index files up to the last entry before the offset `before`. Returns the
@@ -512,6 +574,7 @@ class Segment:
         cleaned = Segment(
             self._files, self.path.parent, self.base_offset, self._interval_bytes, CLEANED_SUFFIX
         )
+        cleaned.open_segments = self.open_segments
         cleaned.cut_tail(0)  # A failed attempt may have left data.
         cleaned.begin_indexes()
         return cleaned
@@ -546,19 +609,24 @@ class Segment:
             self.forget_positions()
             raise CorruptLogError(str(self.path), start, reason)
 
-    def _walk_from(self, entry: OffsetEntry | None) -> Iterator[tuple[int, BatchHeader]]:
-        """Yield batches from an index entry on. If the entry is wrong, rebuild the indexes."""
-        if entry is None:
-            return self.walk(0)
-        with suppress(CorruptLogError):
+    def _walk_from(
+        self, find: Callable[[OffsetIndex], OffsetEntry | None], start: int = 0
+    ) -> Iterator[tuple[int, BatchHeader]]:
+        """Yield batches from the index entry on that `find` returns, or from the batch at `start`
+        if that is later. If the entry is wrong, rebuild the indexes."""
+        index = self._offset_index
+        with suppress(CorruptLogError, CorruptIndexError):
+            entry = find(index)
+            if entry is None or entry.position <= start:
+                return self.walk(start)
             walk = self.walk(entry.position)
             for first in walk:
                 if first[1].last_offset == entry.last_offset:
                     return chain((first,), walk)
                 break
         self.rebuild_indexes()
-        entry = self._offset_index.at_or_before(entry.last_offset)
-        return self.walk(0 if entry is None else entry.position)
+        entry = find(self._offset_index)
+        return self.walk(start if entry is None else max(start, entry.position))
 
     def _is_true(self, entry: TimeEntry) -> bool:
         """Whether there is a batch with this offset and timestamp. If not, its checksum tells
@@ -577,7 +645,7 @@ class Segment:
     def _has_younger(self, youngest: TimeEntry) -> bool:
         """Whether a batch after the last entry has a larger timestamp: then the end of the time
         index is missing."""
-        walk = self._walk_from(self._offset_index.last())
+        walk = self._walk_from(OffsetIndex.last)
         return any(header.max_timestamp_ms > youngest.timestamp_ms for _, header in walk)
 
     def _youngest_entry(self) -> TimeEntry:
@@ -599,13 +667,19 @@ class Segment:
         assert self._indexes is not None
         entry = self._indexes[0].last()
         self._bytes_since_entry = self.size_bytes - (0 if entry is None else entry.position)
+        self.unload_indexes()
         return self._indexes
 
     def _read_indexes(self) -> tuple[OffsetIndex, TimeIndex]:
         return (
-            OffsetIndex.decode(self.base_offset, self._read_all(self.index_path), self.size_bytes),
+            self._decode_offsets(self._read_all(self.index_path)),
             TimeIndex.decode(self.base_offset, self._read_all(self.time_index_path)),
         )
+
+    def _decode_offsets(self, data: bytes) -> OffsetIndex:
+        index = OffsetIndex.decode(self.base_offset, data)
+        index.check_within(self.size_bytes)
+        return index
 
     def _read_all(self, path: Path) -> bytes:
         if not self._files.exists(path):

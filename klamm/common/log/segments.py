@@ -32,6 +32,8 @@ class Segments:
         self._names_unsynced = True
         self._replaced: list[Segment] = []
         """Compacted segments whose files still exist; see `replace`."""
+        self.seal_closed()
+        self.active.unload_indexes()
 
     def __iter__(self) -> Iterator[Segment]:
         """Those that exist now: another thread may add and remove some meanwhile."""
@@ -52,12 +54,23 @@ class Segments:
 
     def begin(self, base_offset: Offset, index_interval_bytes: int) -> None:
         """Create a segment after the active one, which becomes the active one."""
-        segment = Segment(self._files, self._directory, base_offset, index_interval_bytes)
+        segment = Segment(
+            self._files,
+            self._directory,
+            base_offset,
+            index_interval_bytes,
+            open_segments=self.active.open_segments,
+        )
         segment.begin_indexes()
         self._all.append(segment)
         self._bases.append(base_offset)
         self.active = segment
         self._names_unsynced = True
+
+    def seal_closed(self) -> None:
+        """Let all segments but the active one release their files and indexes."""
+        for segment in self._all[:-1]:
+            segment.seal()
 
     def remove_after(self, segment: Segment | None) -> None:
         """Delete the segments after this one; all, if it is None."""
@@ -68,6 +81,7 @@ class Segments:
             self._files.sync_directory(self._directory)
         del self._all[first:], self._bases[first:]
         if segment is not None:
+            segment.unseal()
             self.active = segment
 
     def before(self, offset: Offset) -> tuple[Segment, ...]:
@@ -92,6 +106,7 @@ class Segments:
         new.take_place()
         self._all[first:behind], self._bases[first:behind] = [new], [new.base_offset]
         old[0].close()
+        self.seal_closed()
         self._replaced += old[1:]
         self._names_unsynced = True
         return True

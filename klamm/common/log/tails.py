@@ -44,6 +44,8 @@ class Tails:
             if tail is None or (following and tail != following[0].base_offset):
                 return Accepted(number, end)
             segment.end_offset = end = tail
+            if following:
+                segment.seal()
         return Accepted(count, end)
 
     def _find_tail(self, segment: Segment, epochs: EpochChain) -> Offset | None:
