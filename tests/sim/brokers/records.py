@@ -40,7 +40,7 @@ NUMBERS = 60
 KEYS = 5
 PAUSE_S_MAX = 1.0
 
-SMALL = {"min.insync.replicas": "2", "internal.segment.bytes": "500"}
+SMALL = {"min.insync.replicas": "2", "internal.segment.bytes": "500", "index.interval.bytes": "100"}
 COMPACTED = {
     **SMALL,
     "cleanup.policy": "compact",
