@@ -7,6 +7,7 @@
     snapshot.py         commits while snapshots of a million partitions are written
     scale.py            the controllers alone with up to millions of partitions; Klamm and Kafka
     many_partitions.py  idle brokers, failovers and restarts with thousands of partitions
+    large_logs.py       memory, writes and restarts of a broker with 1 GB and with 20 GB
     startup.py          the start of a cluster until its first acknowledged record, and its memory
     create_topics.py, records.py, groups.py, transactions.py, idle_partitions.py
                         Klamm and Apache Kafka, with the same clients
