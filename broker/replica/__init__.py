@@ -21,6 +21,7 @@
     fetchers       one fetcher for each leader; link: its connection
     storage        the files of the data directory
     strays         whether a partition that is not assigned here is deleted, or kept
+    disk_reserve   keeps a part of the disk free, so that a full disk has a way out
     checkpoints    saves offsets, and detects lost records after a start
     flushed_logs   the state of flushed logs, which the next start does not have to read
     maintenance    periodic work: ISRs, retention, compaction, flushing

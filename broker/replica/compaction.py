@@ -17,15 +17,17 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple, ParamSpec, TypeVar
+from weakref import WeakSet
 
 from broker import records_thread
+from broker.replica.disk_reserve import Priority
 from broker.replica.partition import Partition
 from broker.replica.storage import PartitionStorage
 from klamm.common.clock import Clock
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
-from klamm.common.errors import ApiError, CorruptLogError, StorageError
+from klamm.common.errors import ApiError, CorruptLogError, NoSpaceError, StorageError
 from klamm.common.ids import Offset, OffsetAndEpoch
 from klamm.common.log.cleaner import KEY_BYTES, Cleaner, LatestOffsets
 from klamm.common.log.damage import append_damaged
@@ -101,6 +103,8 @@ class Compaction:
         self._clock = clock
         self._storage = storage
         self._compacting = asyncio.Lock()
+        self._without_room: WeakSet[Partition] = WeakSet()
+        """Those whose last compaction found no room, which was logged."""
 
     async def run(self) -> None:
         """Compact periodically, until cancelled."""
@@ -146,6 +150,11 @@ class Compaction:
             dirty = dirty_part(closed, start, self._clock.wall_ms(), partition.config)
             if dirty is not None and partition.usable:
                 await self._compact(partition, closed, dirty)
+            self._without_room.discard(partition)
+        except NoSpaceError as error:
+            if partition not in self._without_room:
+                self._without_room.add(partition)
+                _log.warning("not compacted", partition=partition.name, error=error)
         except CorruptLogError as error:
             _log.warning("not compacted", partition=partition.name, error=error)
             partition.on_damage(error)
@@ -239,7 +248,7 @@ async def _rewrite(partition: Partition, old: Sequence[Segment], cleaner: Cleane
     try:
         for segment in old:
             if segment is not old[0]:
-                if not _fits(new, segment, partition.config.segment_size):
+                if not _fits(new, segment, log.config.segment_bytes):
                     break
                 group.append(segment)
             at = segment.base_offset
@@ -254,6 +263,7 @@ async def _rewrite(partition: Partition, old: Sequence[Segment], cleaner: Cleane
                         await asyncio.to_thread(_keep, new, cleaner, _read_unverified(segment, at))
                     at = after
                     continue
+                partition.storage.reserve.take(len(data), Priority.UPKEEP)
                 at = await _run_at_half_speed(_append_cleaned, new, cleaner, data)
         await asyncio.to_thread(_finish, new, cleaner)
         replaced = partition.usable and log.replace(group, new)

@@ -94,7 +94,7 @@ class Gauges:
     def __init__(self) -> None:
         self._shown = [0] * len(_COUNTERS)
 
-    def show(self, partitions: Iterable[Partition]) -> None:
+    def show(self, partitions: Iterable[Partition], *, is_disk_full: bool) -> None:
         held = led = under_replicated = under_min_isr = at_min_isr = moving = 0
         sums = [0] * len(_COUNTERS)
         for partition in partitions:
@@ -111,6 +111,7 @@ class Gauges:
                 moving += epoch_state.moves
                 under_min_isr += len(epoch_state.isr) < epoch_state.min_insync
                 at_min_isr += len(epoch_state.isr) == epoch_state.min_insync
+        metrics.BROKER_DISK_FULL.set(is_disk_full)
         metrics.BROKER_PARTITIONS.set(held)
         metrics.BROKER_LEADERS.set(led)
         metrics.BROKER_UNDER_REPLICATED.set(under_replicated)

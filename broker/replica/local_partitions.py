@@ -14,6 +14,7 @@ from uuid import UUID
 
 from broker.replica.checkpoints import Checkpoints, offsets_of
 from broker.replica.context import ReplicaContext
+from broker.replica.disk_reserve import PARTITION_BYTES, Priority
 from broker.replica.partition import Partition
 from broker.replica.pending_partitions import PendingPartitions
 from broker.replica.storage import PartitionStorage, Stored
@@ -182,6 +183,7 @@ class LocalPartitions:
             return self.loaded.pop(name)
         try:
             descriptors.check_not_few()
+            self._context.reserve.take(PARTITION_BYTES, Priority.UPKEEP)
             self._checkpoints.forget(name)
             return self._storage.create(name, topic.topic_id, config)
         except (OSError, StorageError) as error:

@@ -10,8 +10,10 @@ import random
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 
 from broker.replica.context import FetchRow
+from broker.replica.disk_reserve import DiskReserve, Priority
 from broker.replica.flushing import Flushing
 from broker.replica.producer_state_manager import Aborted, ProducerStateManager
 from broker.replica.retention import Retention
@@ -47,10 +49,12 @@ class PartitionLog:
         producers: ProducerStateManager,
         config: TopicConfig,
         clock: Clock,
+        reserve: DiskReserve,
         log_start_offset: Offset,
     ) -> None:
         self.log = data
         self.producers = producers
+        self.reserve = reserve
         self.reconfigure(config)
         self.retention = Retention(data, log_start_offset)
         self.flushing = Flushing(data)
@@ -63,7 +67,8 @@ class PartitionLog:
 
     def reconfigure(self, config: TopicConfig) -> None:
         self.config = config
-        self.log.config = log_config(config)
+        segment_bytes = min(config.segment_size, self.reserve.segment_bytes_max())
+        self.log.config = replace(log_config(config), segment_bytes=segment_bytes)
 
     def append(self, batch: memoryview, headers: list[BatchHeader]) -> NoSpaceError | None:
         """Append a batch as the leader. `headers` has only its header, with the offset.
@@ -76,6 +81,7 @@ class PartitionLog:
             NoSpaceError: Nothing was appended.
             StorageError: The disk failed.
         """
+        self.reserve.take(len(batch), Priority.CLIENTS)
         self.log.append(batch, headers)
         (header,), now_ms = headers, self._clock.monotonic_ms()
         if header.is_control:
@@ -93,6 +99,7 @@ class PartitionLog:
             NoSpaceError: Nothing was appended.
             StorageError: The disk failed.
         """
+        self.reserve.take(len(records), Priority.UPKEEP)
         view, now_ms = memoryview(records), self._clock.monotonic_ms()
         if self.log.end_offset == self.log.log_start_offset:
             self._begin_with(view)

@@ -276,16 +276,25 @@ class StorageError(IndefiniteError):
     """
 
 
+DISK_FULL = "disk full"
+TOO_MANY_OPEN_FILES = "too many open files"
+"""The two values of `NoSpaceError.reason`."""
+
+
 class NoSpaceError(StorageError):
     """The disk is full, or too many files are open. Nothing was written, and writing can continue
     as soon as there is space."""
 
-    def __init__(self, path: str, needed_bytes: int, error: OSError | None = None) -> None:
-        self.reason = "too many open files" if lacks_descriptor(error) else "disk full"
+    def __init__(
+        self, path: str, needed_bytes: int, error: OSError | None = None, detail: str = ""
+    ) -> None:
+        """`detail` replaces the number of bytes in the message."""
+        self.reason = TOO_MANY_OPEN_FILES if lacks_descriptor(error) else DISK_FULL
         if lacks_descriptor(error):
             super().__init__(f"too many open files, so {path} cannot be opened. {RAISE_LIMIT}")
         else:
-            super().__init__(f"no space left for {path}: {needed_bytes} bytes needed")
+            detail = detail or f"{needed_bytes} bytes needed"
+            super().__init__(f"no space left for {path}: {detail}")
         self.path = path
         self.needed_bytes = needed_bytes
 

@@ -16,9 +16,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
+from tests.process.full_disk_scenario import CLIENT_SOURCE, DISK_MIB, fill_and_free
 from tests.process.test_doc_pages import check_page
 
 CHART = str(doc_pages.ROOT / "deploy" / "helm" / "klamm")
@@ -172,6 +174,30 @@ def test_writes_go_on_while_one_pod_at_a_time_is_replaced(layout: str) -> None:
         with pytest.raises(RuntimeError, match=f"{name} cannot be changed"):
             upgrade(f"{name}=1")
     assert {what: wait_s for what, wait_s in waits_s.items() if wait_s > WAIT_S_MAX} == {}
+
+
+def test_full_volumes_of_combined_nodes_can_be_freed(tmp_path: Path) -> None:
+    """The claims are replaced by volumes in memory, because many storage classes do not enforce a
+    size. These outlast a container, but not its pod."""
+    values = ("--set", "combined=true,console=true", "--set-string", image())
+    rendered = helm("template", "klamm", CHART, "--no-hooks", *values)
+    manifests = [manifest for manifest in yaml.safe_load_all(rendered) if manifest]
+    small = {"name": "data", "emptyDir": {"medium": "Memory", "sizeLimit": f"{DISK_MIB}Mi"}}
+    for manifest in manifests:
+        if manifest["kind"] == "StatefulSet":
+            del manifest["spec"]["volumeClaimTemplates"]
+            manifest["spec"]["template"]["spec"]["volumes"].append(small)
+    (tmp_path / "all.yaml").write_text(yaml.safe_dump_all(manifests))
+    kubectl("apply", "-f", str(tmp_path / "all.yaml"))
+    until(lambda: len(pods()) == 3 and all(pods().values()), "ready nodes", every_s=1)
+    kubectl("rollout", "status", CLIENT)
+
+    def restart_each() -> None:
+        for name in pods():
+            restart([name], partial(kill, name))
+        assert all(pods().values()), "a full disk must leave the Service its endpoints"
+
+    fill_and_free(partial(in_client, "python", "-c", CLIENT_SOURCE, "klamm:9092"), restart_each)
 
 
 def test_the_page_works_as_written(tmp_path: Path) -> None:

@@ -131,6 +131,7 @@ class BrokerConfig:
     transaction_remove_expired_transaction_cleanup_interval_ms: int
 
     log_retention_check_interval_ms: int
+    log_reserved_bytes: int
     replica_selector_class: str | None
     replica_lag_time_max_ms: int
     replica_fetch_wait_max_ms: int

@@ -166,6 +166,14 @@ BROKER_KEYS: KeyTable = table(
         "retention.bytes.",
         low=1,
     ),
+    _broker.long(
+        "klamm.log.reserved.bytes",
+        64 * MIB,
+        "The disk space that records of clients may not use, so that nodes can start and topics "
+        "can be deleted on a full disk. 16 KiB are added for each partition. The reserve is at "
+        "most an eighth of the disk.",
+        low=4 * MIB,
+    ),
     _broker.text(
         "klamm.faults.socket",
         None,

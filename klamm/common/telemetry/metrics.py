@@ -379,6 +379,9 @@ BROKER_STRAY_PARTITIONS = _gauge(
     "them.",
 )
 BROKER_FENCED = _gauge(_B, "broker_fenced", "BrokerState", "1 while this broker is fenced.")
+BROKER_DISK_FULL = _gauge(
+    _B, "broker_disk_full", "", "1 while this broker refuses records because its disk is full."
+)
 KAFKA_REQUESTS = _counter(
     _B, "kafka_requests_total", "RequestMetrics", "Completed requests.", "api", "error"
 )

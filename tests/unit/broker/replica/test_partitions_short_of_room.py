@@ -17,7 +17,7 @@ from broker.replica.context import NO_ROOM_MS, FetchRow
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from broker.replica.storage import HIGH_WATERMARKS, PARTITION_METADATA
-from klamm.common.errors import ApiError, ErrorCode, StartError
+from klamm.common.errors import DISK_FULL, TOO_MANY_OPEN_FILES, ApiError, ErrorCode, StartError
 from klamm.common.ids import Epoch, Offset, TopicPartition
 from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
 from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
@@ -27,7 +27,8 @@ from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image
 from tests.unit.broker.replica.test_manager import append, restarted, started
 
-SHORT = pytest.mark.parametrize("code", [errno.ENOSPC, errno.EMFILE])
+REASONS = {errno.ENOSPC: DISK_FULL, errno.EMFILE: TOO_MANY_OPEN_FILES}
+SHORT = pytest.mark.parametrize("code", REASONS)
 
 
 @pytest.fixture
@@ -61,10 +62,10 @@ def test_a_leader_refuses_records_until_there_is_space(
     leads.append_as_leader(batch(b"first"), needs_in_sync=False)
     files.fail("append", code, once=False)
     refused(leads)
-    assert replicas.manager.no_room()
+    assert replicas.manager.no_room(REASONS[code])
     files.heal()
     replicas.clock.now_ms += NO_ROOM_MS
-    assert not replicas.manager.no_room()
+    assert not replicas.manager.no_room(REASONS[code])
     done = leads.append_as_leader(batch(b"second"), needs_in_sync=False)
     assert (done.base_offset, leads.high_watermark) == (1, 2)
 
@@ -106,7 +107,7 @@ def test_a_follower_continues_when_there_is_space(
     files.fail("append", code, once=False)
     assert follows.on_fetch_answered(answer, records) is ErrorCode.KAFKA_STORAGE_ERROR
     assert follows.fetch_position() == position, "the follower must fetch again"
-    assert replicas.manager.no_room()
+    assert replicas.manager.no_room(REASONS[code])
     files.heal()
     assert follows.on_fetch_answered(answer, records) is ErrorCode.NONE
     assert (follows.log.end_offset, follows.high_watermark) == (1, 1)
@@ -121,7 +122,7 @@ def test_a_new_partition_is_created_when_there_is_space(
     """Failed attempts leave no files."""
     files.fail(operation, code, after=after, once=False)
     replicas.publish(partition_image(0, replicas=(ME,)), partition_image(1, replicas=(ME,)))
-    assert replicas.manager.no_room()
+    assert replicas.manager.no_room(REASONS[code])
     last = TopicPartition(TOPIC, 1)
     assert replicas.manager.partition(TOPIC, 1) is None
     assert replicas.manager.absence(last).code is ErrorCode.KAFKA_STORAGE_ERROR
@@ -253,7 +254,7 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     assert again.manager.absence(name).code is ErrorCode.KAFKA_STORAGE_ERROR
     await again.manager._open_waiting(name)
     assert again.manager.partition(TOPIC, 0) is None
-    assert again.manager.no_room()
+    assert again.manager.no_room(DISK_FULL)
     await again.manager.checkpoints._write(offsets_of(again.manager))
     assert again.manager._storage.read_high_watermarks() == {name: 2, TopicPartition(TOPIC, 1): 0}
     files.heal()

@@ -1,0 +1,61 @@
+"""A topic fills the disk that brokers share with controllers, and there is a way out.
+
+Once, brokers took the space that controllers needed to delete the topic, and to start.
+"""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.deadline import PROCESSES_S
+from tests.process.full_disk_client import Client
+from tests.process.full_disk_scenario import DISK_MIB, REFUSED, WAYS_OUT, fill_and_free
+from tests.process.running import Running, running
+from tests.process.small_disks import mount, unmount
+
+pytestmark = pytest.mark.process
+
+FULL = "broker_disk_full 1.0"
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Running]:
+    """The layout of `klamm up`: three controllers and three brokers in one directory."""
+    if why := mount(tmp_path, f"{DISK_MIB}m"):
+        pytest.skip(why)
+    try:
+        with running(tmp_path / "dir", secure=False) as started:
+            yield started
+    finally:
+        unmount(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "way_out", [WAYS_OUT[0], *(pytest.param(way, marks=pytest.mark.long) for way in WAYS_OUT[1:])]
+)
+def test_nodes_start_on_a_full_disk_and_it_can_be_freed(cluster: Running, way_out: str) -> None:
+    nodes = [*cluster.controllers, *cluster.brokers]
+
+    def check_full_but_ready() -> None:
+        for broker in cluster.brokers:
+            cluster.until(lambda name=broker: FULL in cluster.metrics(name), "full", PROCESSES_S)
+            cluster.until(
+                lambda name=broker: cluster.page(name, "readyz")[0] == 200, "ready", PROCESSES_S
+            )
+
+    def restart() -> None:
+        check_full_but_ready()
+        for node in nodes:
+            cluster.kill(node)
+        cluster.do(cluster.cluster.start(PROCESSES_S))
+        check_full_but_ready()
+
+    fill_and_free(
+        lambda step: getattr(Client(cluster.bootstrap_servers), step)(), restart, [way_out]
+    )
+    for broker in cluster.brokers:
+        log = cluster.log(broker)
+        assert log.count(REFUSED) == 2, "once for each process"
+        assert log.count("no space left") == 2
+        assert "No space left" not in log
