@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
 from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
@@ -180,15 +179,16 @@ def test_full_volumes_of_combined_nodes_can_be_freed(tmp_path: Path) -> None:
     """The claims are replaced by volumes in memory, because many storage classes do not enforce a
     size. These outlast a container, but not its pod."""
     values = ("--set", "combined=true,console=true", "--set-string", image())
-    rendered = helm("template", "klamm", CHART, "--no-hooks", *values)
-    manifests = [manifest for manifest in yaml.safe_load_all(rendered) if manifest]
+    file = tmp_path / "manifests"
+    file.write_text(helm("template", "klamm", CHART, "--no-hooks", *values))
+    manifests = json.loads(kubectl("apply", "--dry-run=client", "-o", "json", "-f", str(file)))
     small = {"name": "data", "emptyDir": {"medium": "Memory", "sizeLimit": f"{DISK_MIB}Mi"}}
-    for manifest in manifests:
+    for manifest in manifests["items"]:
         if manifest["kind"] == "StatefulSet":
             del manifest["spec"]["volumeClaimTemplates"]
             manifest["spec"]["template"]["spec"]["volumes"].append(small)
-    (tmp_path / "all.yaml").write_text(yaml.safe_dump_all(manifests))
-    kubectl("apply", "-f", str(tmp_path / "all.yaml"))
+    file.write_text(json.dumps(manifests))
+    kubectl("apply", "-f", str(file))
     until(lambda: len(pods()) == 3 and all(pods().values()), "ready nodes", every_s=1)
     kubectl("rollout", "status", CLIENT)
 

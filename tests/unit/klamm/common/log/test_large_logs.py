@@ -7,6 +7,7 @@ after a power cut or with a damaged file.
 import errno
 import os
 import tracemalloc
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from random import Random
@@ -172,7 +173,7 @@ def test_a_read_without_a_free_descriptor_can_be_repeated(path: str) -> None:
     check(log, batches)
 
 
-DAMAGE = {
+DAMAGE: dict[str, Callable[[bytes], bytes]] = {
     "empty": lambda data: b"",
     "half": lambda data: data[: len(data) // 2],
     "zeros": lambda data: bytes(len(data)),
