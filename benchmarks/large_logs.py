@@ -7,7 +7,7 @@ Each size has a cluster of one controller and one broker, and they are measured 
 processor time is shown as well, because it depends less on other load of the machine. Needs Linux,
 and free disk space for all sizes.
 
-1. The broker is stopped, and the records are written into its logs directly, which is faster.
+1. The broker is stopped, and the records are written into one log and copied to the others.
 2. A consumer reads everything. Then the broker's memory and open files are counted.
 3. For a minute, which includes one checkpoint, a record is produced each second.
 4. The broker is killed and started, with records after the last checkpoint in each partition.
@@ -30,7 +30,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 
 from benchmarks.many_partitions import DEADLINE_S, VICTIM, processor_s, produce_to
 from broker.replica.producer_state_manager import ProducerStateManager
-from broker.replica.storage import PRODUCERS_SNAPSHOT
+from broker.replica.storage import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from klamm.common.log.files import SystemFiles
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import assign_offsets, build_batch
@@ -106,9 +106,15 @@ async def fill(subject: Subject) -> None:
         producer.produce(name, b"first", partition=partition, timestamp=yesterday_ms)
     await asyncio.to_thread(producer.flush, DEADLINE_S)
     await cluster.stop_node(VICTIM)
-    for name, partition in PARTITIONS:
-        directory = cluster.layout.directory / VICTIM / "data" / f"{name}-{partition}"
-        await asyncio.to_thread(fill_log, directory, subject.gigabytes * GB / len(PARTITIONS))
+    data = cluster.layout.directory / VICTIM / "data"
+    first, *others = (data / f"{name}-{partition}" for name, partition in PARTITIONS)
+    await asyncio.to_thread(fill_log, first, subject.gigabytes * GB / len(PARTITIONS))
+    for directory in others:
+        ignore = shutil.ignore_patterns(PARTITION_METADATA)
+        await asyncio.to_thread(
+            shutil.copytree, first, directory, ignore=ignore, dirs_exist_ok=True
+        )
+    await asyncio.to_thread(os.sync)
     await cluster.start_node(VICTIM, DEADLINE_S)
 
 
@@ -175,7 +181,9 @@ def of_installation(python: str) -> NodeCommand:
 
 
 async def measure(options: argparse.Namespace, directory: Path) -> list[Subject]:
-    wanted = [(f"{size:g} GB", size, python_module) for size in options.gigabytes]
+    wanted: list[tuple[str, float, NodeCommand]] = [
+        (f"{size:g} GB", size, python_module) for size in options.gigabytes
+    ]
     if options.before:
         wanted.append(("before", options.gigabytes[0], of_installation(options.before)))
     if shutil.disk_usage(directory).free < sum(size + 1 for _, size, _ in wanted) * GB:

@@ -4,6 +4,7 @@ Once, brokers took the space that controllers needed to delete the topic, and to
 """
 
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -37,12 +38,12 @@ def cluster(tmp_path: Path) -> Iterator[Running]:
 def test_nodes_start_on_a_full_disk_and_it_can_be_freed(cluster: Running, way_out: str) -> None:
     nodes = [*cluster.controllers, *cluster.brokers]
 
+    def is_full_but_ready(broker: str) -> bool:
+        return FULL in cluster.metrics(broker) and cluster.page(broker, "readyz")[0] == 200
+
     def check_full_but_ready() -> None:
         for broker in cluster.brokers:
-            cluster.until(lambda name=broker: FULL in cluster.metrics(name), "full", PROCESSES_S)
-            cluster.until(
-                lambda name=broker: cluster.page(name, "readyz")[0] == 200, "ready", PROCESSES_S
-            )
+            cluster.until(partial(is_full_but_ready, broker), "a full, ready broker", PROCESSES_S)
 
     def restart() -> None:
         check_full_but_ready()
