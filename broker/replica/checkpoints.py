@@ -21,7 +21,7 @@ from klamm.common.ids import LOG_START, NO_NODE, NodeId, Offset, TopicPartition
 from klamm.common.log.log import Log
 from klamm.common.metadata.image import PartitionImage, TopicImage
 from klamm.common.metadata.strays import summarize_by_topic
-from klamm.common.telemetry.logs import logger
+from klamm.common.telemetry.logs import RepeatedFailures, logger
 
 _log = logger(__name__)
 
@@ -96,6 +96,7 @@ class Checkpoints:
         """Log start offsets that are larger than the first offset on the disk, because of
         DeleteRecords."""
         self._written: tuple[Offsets, Offsets] | None = None
+        self._failures = RepeatedFailures(_log, "checkpoint failed, to be tried again")
         self._registered = asyncio.Event()
         self._losses_reported = asyncio.Event()
         self._writing = asyncio.Lock()
@@ -253,8 +254,9 @@ class Checkpoints:
             try:
                 await asyncio.to_thread(self._storage.write_broker_epoch, epoch)
             except OSError as error:
-                _log.warning("checkpoint failed, to be tried again", error=error)
+                self._failures.failed("broker epoch", error=error)
             else:
+                self._failures.succeeded("broker epoch")
                 self._broker_epoch_written = epoch
 
     def close(self, high_watermarks: Offsets, starts: Offsets) -> bool:
@@ -306,4 +308,6 @@ class Checkpoints:
                 await asyncio.to_thread(write)
             except OSError as error:
                 self._storage.undo_checkpoint(begun)
-                _log.warning("checkpoint failed, to be tried again", error=error)
+                self._failures.failed("offsets", error=error)
+            else:
+                self._failures.succeeded("offsets")

@@ -17,7 +17,6 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple, ParamSpec, TypeVar
-from weakref import WeakSet
 
 from broker import records_thread
 from broker.replica.disk_reserve import Priority
@@ -35,7 +34,7 @@ from klamm.common.log.index import NO_TIMESTAMP, RELATIVE_OFFSET_MAX
 from klamm.common.log.record_batch import headers_in_order
 from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.segment import Segment
-from klamm.common.telemetry.logs import logger
+from klamm.common.telemetry.logs import RepeatedFailures, logger
 
 _log = logger(__name__)
 
@@ -103,8 +102,7 @@ class Compaction:
         self._clock = clock
         self._storage = storage
         self._compacting = asyncio.Lock()
-        self._without_room: WeakSet[Partition] = WeakSet()
-        """Those whose last compaction found no room, which was logged."""
+        self._without_room = RepeatedFailures(_log, "not compacted")
 
     async def run(self) -> None:
         """Compact periodically, until cancelled."""
@@ -150,11 +148,9 @@ class Compaction:
             dirty = dirty_part(closed, start, self._clock.wall_ms(), partition.config)
             if dirty is not None and partition.usable:
                 await self._compact(partition, closed, dirty)
-            self._without_room.discard(partition)
+            self._without_room.succeeded(str(partition.name))
         except NoSpaceError as error:
-            if partition not in self._without_room:
-                self._without_room.add(partition)
-                _log.warning("not compacted", partition=partition.name, error=error)
+            self._without_room.failed(str(partition.name), partition=partition.name, error=error)
         except CorruptLogError as error:
             _log.warning("not compacted", partition=partition.name, error=error)
             partition.on_damage(error)

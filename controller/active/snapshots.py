@@ -29,7 +29,7 @@ from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.snapshot import CorruptSnapshotError, PartFile, format_name
 from klamm.common.metadata.snapshot_batches import last_timestamp_ms
 from klamm.common.telemetry import metrics
-from klamm.common.telemetry.logs import logger
+from klamm.common.telemetry.logs import RepeatedFailures, logger
 
 _log = logger(__name__)
 
@@ -88,6 +88,7 @@ class Snapshots:
         self._last_loaded = 0
         self._retry_ms = 0
         self._clean_ms = 0
+        self._failures = RepeatedFailures(_log, "a snapshot was not written")
         self._no_room = False
         """Whether the disk was full for the last snapshot, and `clean` has not run since."""
         self._timestamps: dict[OffsetAndEpoch, int] = {}
@@ -130,7 +131,9 @@ class Snapshots:
                 self._retry_ms = self._clock.monotonic_ms() + wait_ms
                 self._no_room = full
                 metrics.SNAPSHOT_ERRORS.inc()
-                _log.warning("a snapshot was not written", reason=str(error))
+                self._failures.failed("write", reason=str(error))
+            else:
+                self._failures.succeeded("write")
 
     async def write(self) -> OffsetAndEpoch | None:
         """Write a snapshot of the committed state.

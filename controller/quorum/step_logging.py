@@ -11,7 +11,7 @@ from klamm.common.telemetry import logs, metrics
 _log = logs.logger("controller.quorum")
 
 
-DISK_FULL_LOG_INTERVAL_MS = 10_000
+DISK_FULL_QUIET_MS = 10_000
 
 LEADERLESS_MS = 10_000
 """How long a quorum may be without a leader before it probably needs an administrator."""
@@ -24,7 +24,7 @@ class StepLogger:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._disk_full_logged_ms = -DISK_FULL_LOG_INTERVAL_MS
+        self._disk_full_ms = -DISK_FULL_QUIET_MS
         self._leaderless_since_ms: int | None = None
         self._next_leaderless_log_ms = clock.monotonic_ms() + LEADERLESS_MS
         self._is_new = False
@@ -137,13 +137,14 @@ class StepLogger:
             )
 
     def log_full_disk(self, error: NoSpaceError) -> None:
-        """Log at most once in ten seconds, since many events fail while the disk is full."""
+        """Log only the first failure after ten seconds without one, since many events fail while
+        the disk is full."""
         now_ms = self._clock.monotonic_ms()
-        if now_ms >= self._disk_full_logged_ms + DISK_FULL_LOG_INTERVAL_MS:
-            self._disk_full_logged_ms = now_ms
+        if now_ms >= self._disk_full_ms + DISK_FULL_QUIET_MS:
             _log.error(
                 "the disk is full, or no open file is left; nothing was written", reason=str(error)
             )
+        self._disk_full_ms = now_ms
 
     def log_failure(self, error: BaseException) -> None:
         if isinstance(error, CorruptLogError):

@@ -3,20 +3,24 @@
 Once, brokers took the space that controllers needed to delete the topic, and to start.
 """
 
+import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
 import pytest
 
+from controller.active.periodic_tasks import RETRY_MS
+from klamm.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.full_disk_client import Client
 from tests.process.full_disk_scenario import DISK_MIB, REFUSED, WAYS_OUT, fill_and_free
 from tests.process.running import Running, running
-from tests.process.small_disks import mount, unmount
+from tests.process.small_disks import fill, mount, small_disk, unmount
 
 pytestmark = pytest.mark.process
 
+FAILED = "a periodic decision of the controller failed request=NoOp"
 FULL = "broker_disk_full 1.0"
 
 
@@ -60,3 +64,21 @@ def test_nodes_start_on_a_full_disk_and_it_can_be_freed(cluster: Running, way_ou
         assert log.count(REFUSED) == 2, "once for each process"
         assert log.count("no space left") == 2
         assert "No space left" not in log
+
+
+@pytest.mark.long
+def test_a_disk_that_another_program_fills_is_not_logged_again_and_again(tmp_path: Path) -> None:
+    """Once, the active controller logged two warnings a second."""
+    disk = tmp_path / "dir" / "controller-1" / "data"
+    with Cluster(directory=tmp_path / "dir", controllers=1, brokers=1) as kafka:
+        kafka.stop("controller-1")
+        with small_disk(disk):
+            kafka.start_node("controller-1")
+            kafka.create_topic("before")
+            fill(disk / "ballast")
+            kafka.until(lambda: FAILED in kafka.log("controller-1"), "a failure", PROCESSES_S)
+            time.sleep(4 * RETRY_MS / 1_000)  # Nothing is to happen, so there is no condition.
+            (disk / "ballast").unlink()
+            kafka.create_topic("after")
+            assert kafka.log("controller-1").count(FAILED) == 1
+            kafka.stop("controller-1")

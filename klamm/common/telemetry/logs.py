@@ -103,6 +103,24 @@ class RateLimitedLogger:
         self._log.warning(event, **fields, **more)
 
 
+class RepeatedFailures:
+    """Logs the failure of work that is retried only once, until that work has succeeded."""
+
+    def __init__(self, log: EventLogger, event: str) -> None:
+        self._log = log
+        self._event = event
+        self._failing: set[str] = set()
+
+    def failed(self, work: str, /, **fields: object) -> None:
+        """Log a warning with these fields, unless the last attempt of `work` has failed, too."""
+        if work not in self._failing:
+            self._failing.add(work)
+            self._log.warning(self._event, **fields)
+
+    def succeeded(self, work: str) -> None:
+        self._failing.discard(work)
+
+
 def logger(name: str) -> EventLogger:
     """The logger of a module or package, by its import path."""
     return EventLogger(name)

@@ -90,6 +90,19 @@ def test_messages_of_other_libraries_have_the_same_format() -> None:
     assert stream.getvalue().endswith("WARNING slow callback (asyncio)\n")
 
 
+def test_a_failure_is_logged_once_until_the_work_succeeds() -> None:
+    stream = io.StringIO()
+    logs.configure(log_format="text", level="INFO", node="broker-1", stream=stream)
+    failures = logs.RepeatedFailures(logs.logger("broker.test"), "failed")
+    failures.failed("one", attempt=1)
+    failures.failed("one", attempt=2)
+    failures.failed("other", attempt=3)
+    failures.succeeded("one")
+    failures.failed("one", attempt=4)
+    failures.failed("other", attempt=5)
+    assert [line.split("attempt=")[1][0] for line in stream.getvalue().splitlines()] == [*"134"]
+
+
 def test_repeated_events_are_counted_instead_of_logged() -> None:
     stream, now_s = io.StringIO(), 0.0
     logs.configure(log_format="text", level="INFO", node="broker-1", stream=stream)
