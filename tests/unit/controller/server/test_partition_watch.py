@@ -15,6 +15,7 @@ from klamm.common.clock import SystemClock
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
 from klamm.common.metadata.codec import encode
 from klamm.common.metadata.image import EMPTY, MetadataImage
 from klamm.common.metadata.records import Cause
@@ -41,14 +42,15 @@ class Controller:
 
     def commit(self, batches: int) -> None:
         for _ in range(batches):
-            base, records = self.images[-1].provenance.offset, []
+            base = self.images[-1].provenance.offset
+            records: list[NewRecord] = []
             for _ in range(self._rng.randint(1, 4)):
                 added, image = history(self._rng, 1, self.images[-1])
-                records += added
+                # Several decisions in a batch, at each of which an image for EXACT may end.
+                records += encode(tuple(added), Cause(principal="", request=""))
                 self.images.append(image)
-            encoded = encode(tuple(records), Cause(principal="", request=""))
             self.quorum.commit(
-                build_batch(encoded, base_offset=base, leader_epoch=Epoch(1), timestamp_ms=1)
+                build_batch(records, base_offset=base, leader_epoch=Epoch(1), timestamp_ms=1)
             )
             self.batch_ends.append(self.quorum.high_watermark)
         self.quorum.index = self.quorum.high_watermark
