@@ -247,7 +247,7 @@ class Klamm(Quorum):
                 async with grpc.aio.insecure_channel(f"{HOST}:{found.port}", options) as channel:
                     async for _ in stub(channel).Hold(request):
                         pass
-            await asyncio.sleep(liveness.RETRY_MS / 1_000)
+            await asyncio.sleep(liveness.PINGS_RETRY_MS / 1_000)
 
     async def _exchange(self, broker: Broker, name: str, stub: Any, node: int, request: Any) -> Any:
         """Send a request on one of the broker's streams, which is opened if necessary."""
@@ -270,7 +270,6 @@ class Klamm(Quorum):
             applied_offset=CAUGHT_UP,
             want_fence=broker.wants_fence,
             want_shut_down=broker.wants_shut_down,
-            is_pinged=True,
         )
         stub = controller_pb2_grpc.ControllerServiceStub
         response = await self._exchange(broker, "Session", stub, node, request)

@@ -12,15 +12,7 @@ runs out while the process is paused.
 """
 
 from klamm.common.ids import Offset
-from klamm.common.rpc.liveness import LEASE_MS
-
-WANTED_MS = 10_000
-"""A broker asks for a lease for this long after a write with `acks=1`. Each lease costs the
-controllers a round of messages among themselves."""
-
-REOPEN_MS = 500
-"""A broker is still in session for this long after it has lost the active controller, so that
-clients get no errors while another one is elected."""
+from klamm.common.rpc.liveness import LEASE_MS, LEASE_WANTED_MS, SESSION_GRACE_MS
 
 _NEVER_MS = 1 << 62
 
@@ -60,11 +52,11 @@ class LeaderLease:
 
     def on_controller_lost(self, now_ms: int) -> None:
         """The heartbeats or the pings have failed. The lease holds until its end all the same."""
-        self._session_end_ms = min(self._session_end_ms, now_ms + REOPEN_MS)
+        self._session_end_ms = min(self._session_end_ms, now_ms + SESSION_GRACE_MS)
 
     def on_needed(self, now_ms: int) -> None:
         """A producer has written with `acks=1`."""
-        self._wanted_until_ms = now_ms + WANTED_MS
+        self._wanted_until_ms = now_ms + LEASE_WANTED_MS
 
     def is_wanted(self, now_ms: int) -> bool:
         """Whether the next heartbeat should ask for a lease."""

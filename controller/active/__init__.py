@@ -2,6 +2,7 @@
 
 controller       handles the requests that change metadata
 failure_detector decides which brokers are lost, and which may hold a lease
+heartbeats       decides what a heartbeat does to its broker's state
 periodic_tasks   fences brokers, elects preferred leaders, writes no-op records
 port_probes      finds out whether a broker's port still accepts connections
 mutation_quotas  limits how many partitions clients create and delete (KIP-599)

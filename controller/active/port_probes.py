@@ -11,19 +11,20 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from controller.active.failure_detector import FailureDetector
+from klamm.common.clock import Clock
 from klamm.common.ids import Offset
 from klamm.common.metadata.image import BrokerImage
 from klamm.common.net import names
-
-CONNECT_TIMEOUT_S = 1.0
-PAUSES_S = (0, 0.005, 0.02, 0.05, 0.1, 0.2)
-"""The pauses before the attempts to find a port closed: a process may close its port last."""
+from klamm.common.rpc.liveness import PROBE_PAUSES_MS, PROBE_TIMEOUT_MS
 
 
 class PortProbes:
-    def __init__(self, detector: FailureDetector, on_refused: Callable[[], None]) -> None:
+    def __init__(
+        self, detector: FailureDetector, clock: Clock, on_refused: Callable[[], None]
+    ) -> None:
         """`on_refused` is called after the detector was told of a port that refuses connections."""
         self._detector = detector
+        self._clock = clock
         self._on_refused = on_refused
         self._connections = Counter[Offset]()
         """The number of open connections, by broker epoch."""
@@ -59,8 +60,8 @@ class PortProbes:
             finally:
                 moved.cancel()
                 closed.cancel()
-        for pause_s in PAUSES_S:
-            await asyncio.sleep(pause_s)
+        for pause_ms in PROBE_PAUSES_MS:
+            await asyncio.sleep(pause_ms / 1_000)
             if ip is None or broker.broker_epoch in self._connections:
                 return
             ip = await self._try(broker, ip)
@@ -74,14 +75,14 @@ class PortProbes:
         except (OSError, UnicodeError) as error:
             is_refused = isinstance(error, ConnectionRefusedError)
             if is_refused and broker.broker_epoch not in self._connections:
-                self._detector.on_port_refused(broker)
+                self._detector.on_port_refused(broker, self._clock.monotonic_ms())
                 self._on_refused()
             return None
 
 
 async def _connect(host: str, port: int) -> str:
     """Open a connection and close it. Returns the port's IP address. Raises: OSError."""
-    async with asyncio.timeout(CONNECT_TIMEOUT_S):
+    async with asyncio.timeout(PROBE_TIMEOUT_MS / 1_000):
         made, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
     made.close()
     return str((made.get_extra_info("peername") or (host,))[0])

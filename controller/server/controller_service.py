@@ -99,7 +99,6 @@ class ControllerService(ControllerServiceServicer):
             want_fence=request.want_fence,
             want_shut_down=request.want_shut_down,
             timeout_ms=COMMIT_TIMEOUT_MS,
-            is_pinged=request.is_pinged,
             wants_lease=request.wants_lease,
         )
         return pb.SessionResponse(

@@ -7,6 +7,7 @@ gRPC's options apply to all callers of a server, so this port has a server of it
 import asyncio
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
+from uuid import uuid4
 
 from controller.active.controller import ActiveController
 from klamm.common.ids import NodeId, Offset
@@ -28,9 +29,10 @@ class LivenessService(LivenessServiceServicer):
     def __init__(self, controller: ActiveController, port: int) -> None:
         self._controller = controller
         self._port = port
+        self._incarnation_id = uuid4()
 
     async def Locate(self, request: pb.LocateRequest, context: "Context") -> pb.LocateResponse:
-        return pb.LocateResponse(port=self._port)
+        return pb.LocateResponse(port=self._port, incarnation_id=self._incarnation_id.bytes)
 
     async def Hold(
         self, request: pb.HoldRequest, context: "Context"

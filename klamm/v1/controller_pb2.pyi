@@ -43,16 +43,20 @@ class LocateResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PORT_FIELD_NUMBER: _builtins.int
+    INCARNATION_ID_FIELD_NUMBER: _builtins.int
     port: _builtins.int
     """The liveness port, on the same host."""
+    incarnation_id: _builtins.bytes
+    """A random id of the controller's process; 16 bytes."""
     def __init__(
         self,
         *,
         port: _builtins.int = ...,
+        incarnation_id: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["port", b"port"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["incarnation_id", b"incarnation_id", "port", b"port"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -248,7 +252,6 @@ class SessionRequest(_message.Message):
     APPLIED_OFFSET_FIELD_NUMBER: _builtins.int
     WANT_FENCE_FIELD_NUMBER: _builtins.int
     WANT_SHUT_DOWN_FIELD_NUMBER: _builtins.int
-    IS_PINGED_FIELD_NUMBER: _builtins.int
     WANTS_LEASE_FIELD_NUMBER: _builtins.int
     broker_id: _builtins.int
     """node.id of the broker."""
@@ -260,10 +263,6 @@ class SessionRequest(_message.Message):
     """The broker wants to be fenced, or to stay so, because it is not ready to serve."""
     want_shut_down: _builtins.bool
     """The broker wants to begin or complete a controlled shutdown."""
-    is_pinged: _builtins.bool
-    """The broker holds a stream of LivenessService to this controller, and sends several heartbeats
-    per second. If both stop, the controller fences it within a second.
-    """
     wants_lease: _builtins.bool
     """The broker asks for a lease, to acknowledge records with acks=1 without its followers."""
     def __init__(
@@ -274,12 +273,11 @@ class SessionRequest(_message.Message):
         applied_offset: _builtins.int = ...,
         want_fence: _builtins.bool = ...,
         want_shut_down: _builtins.bool = ...,
-        is_pinged: _builtins.bool = ...,
         wants_lease: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_offset", b"applied_offset", "broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "is_pinged", b"is_pinged", "want_fence", b"want_fence", "want_shut_down", b"want_shut_down", "wants_lease", b"wants_lease"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_offset", b"applied_offset", "broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "want_fence", b"want_fence", "want_shut_down", b"want_shut_down", "wants_lease", b"wants_lease"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -239,7 +239,8 @@ class LivenessServiceServicer(object):
     """
 
     def Locate(self, request, context):
-        """Returns the number of the liveness port. Call it on the controller's usual port.
+        """Returns the number of the liveness port. Call it on the controller's usual port, and then on the
+        liveness port to check that both lead to the same process.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -127,7 +127,9 @@ class LivenessServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> LivenessServiceAsyncStub: ...
     Locate: _grpc.UnaryUnaryMultiCallable[_controller_pb2.LocateRequest, _controller_pb2.LocateResponse]
-    """Returns the number of the liveness port. Call it on the controller's usual port."""
+    """Returns the number of the liveness port. Call it on the controller's usual port, and then on the
+    liveness port to check that both lead to the same process.
+    """
     Hold: _grpc.UnaryStreamMultiCallable[_controller_pb2.HoldRequest, _controller_pb2.HoldResponse]
     """A broker calls this on the liveness port of each controller. It responds once, and stays open.
     Meanwhile the broker is fenced only after the session timeout.
@@ -141,7 +143,9 @@ class LivenessServiceAsyncStub(LivenessServiceStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Locate: _aio.UnaryUnaryMultiCallable[_controller_pb2.LocateRequest, _controller_pb2.LocateResponse]  # type: ignore[assignment]
-    """Returns the number of the liveness port. Call it on the controller's usual port."""
+    """Returns the number of the liveness port. Call it on the controller's usual port, and then on the
+    liveness port to check that both lead to the same process.
+    """
     Hold: _aio.UnaryStreamMultiCallable[_controller_pb2.HoldRequest, _controller_pb2.HoldResponse]  # type: ignore[assignment]
     """A broker calls this on the liveness port of each controller. It responds once, and stays open.
     Meanwhile the broker is fenced only after the session timeout.
@@ -158,7 +162,9 @@ class LivenessServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _controller_pb2.LocateRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_controller_pb2.LocateResponse, _abc.Awaitable[_controller_pb2.LocateResponse]]:
-        """Returns the number of the liveness port. Call it on the controller's usual port."""
+        """Returns the number of the liveness port. Call it on the controller's usual port, and then on the
+        liveness port to check that both lead to the same process.
+        """
 
     @_abc_1.abstractmethod
     def Hold(

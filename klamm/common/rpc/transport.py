@@ -24,13 +24,19 @@ from klamm.common.config.security import TlsConfig
 from klamm.common.rpc import channel, liveness
 from klamm.common.security import handshake, tls
 from klamm.common.telemetry import logs
-from klamm.v1.controller_pb2 import LocateRequest
+from klamm.v1.controller_pb2 import LocateRequest, LocateResponse
 from klamm.v1.controller_pb2_grpc import LivenessServiceStub
 
 _log = logs.logger(__name__)
 
 FAILURES_BEFORE_WARNING = 5
 """Attempts in a row to reach a liveness port. One may fail because a machine is busy."""
+
+_PORT_UNREACHABLE = "a firewall blocks klamm.liveness.port, or the link is slow"
+_PORT_MISDIRECTED = (
+    "its klamm.liveness.port leads to another controller; behind a NAT, give each controller a "
+    "port of its own, and forward it under the same number"
+)
 
 
 class Transport:
@@ -72,39 +78,56 @@ class Transport:
             usual: A channel to that address. This waits until it is connected.
 
         Yields:
-            None, after a pause for the next attempt, if connecting fails or takes too long.
+            None, after a pause for the next attempt, if connecting fails, takes too long, or
+            reaches another controller.
         """
-        host, main_port = parse_address(address)
         async with AsyncExitStack() as stack:
+            pause_ms = liveness.PINGS_RETRY_MS
             try:
-                located = await LivenessServiceStub(usual).Locate(
-                    LocateRequest(), wait_for_ready=True
-                )
-                opened = channel.open_channel(
-                    format_address(host, located.port),
-                    _channel_credentials(self._material),
-                    liveness.CHANNEL_OPTIONS,
-                    main_port=main_port,
-                )
-                stack.push_async_callback(opened.close)
-                async with asyncio.timeout(liveness.PING_TIMEOUT_MS / 1_000):
-                    await opened.channel_ready()
-            except (grpc.aio.AioRpcError, TimeoutError) as error:
-                if isinstance(error, TimeoutError):
-                    self._on_no_pings(address, located.port)
-                await asyncio.sleep(liveness.RETRY_MS / 1_000)
-                yield None
-            else:
-                del self._failed_pings[address]
-                yield opened
+                opened = await self._connect_pings(address, usual, stack)
+            except grpc.aio.AioRpcError as error:
+                opened = None
+                if error.code() is grpc.StatusCode.UNAVAILABLE:
+                    # A connection broke. The next attempt waits for a new one, so the pings return
+                    # together with the other traffic.
+                    pause_ms = channel.RECONNECT_MS
+            if opened is None:
+                await stack.aclose()
+                await asyncio.sleep(pause_ms / 1_000)
+            yield opened
 
-    def _on_no_pings(self, address: str, port: int) -> None:
+    async def _connect_pings(
+        self, address: str, usual: grpc.aio.Channel, stack: AsyncExitStack
+    ) -> grpc.aio.Channel | None:
+        """One attempt of `pinged`; `stack` closes the channel. Raises: AioRpcError."""
+        host, main_port = parse_address(address)
+        expected = await _locate(usual, wait_for_ready=True)
+        opened = channel.open_channel(
+            format_address(host, expected.port),
+            _channel_credentials(self._material),
+            liveness.CHANNEL_OPTIONS,
+            main_port=main_port,
+        )
+        stack.push_async_callback(opened.close)
+        try:
+            async with asyncio.timeout(liveness.PING_TIMEOUT_MS / 1_000):
+                await opened.channel_ready()
+        except TimeoutError:
+            self._on_no_pings(address, expected.port, _PORT_UNREACHABLE)
+            return None
+        reached = await _locate(opened, wait_for_ready=False)  # Its deadline is that of the pings.
+        if reached.incarnation_id != expected.incarnation_id:
+            self._on_no_pings(address, expected.port, _PORT_MISDIRECTED)
+            return None
+        del self._failed_pings[address]
+        return opened
+
+    def _on_no_pings(self, address: str, port: int, reason: str) -> None:
         self._failed_pings[address] += 1
         if self._failed_pings[address] == FAILURES_BEFORE_WARNING:
             _log.warning(
                 "no pings with a controller, so a lost machine is noticed only after the usual "
-                "timeouts, by default 9 s for a broker: a firewall blocks klamm.liveness.port, or "
-                "the link is slow",
+                f"timeouts, by default 9 s for a broker: {reason}",
                 controller=address,
                 port=port,
             )
@@ -163,6 +186,10 @@ class Transport:
 
     def _renew(self, material: tls.Material) -> None:
         self._material, self._newest = material, WeakSet()
+
+
+async def _locate(opened: grpc.aio.Channel, *, wait_for_ready: bool) -> LocateResponse:
+    return await LivenessServiceStub(opened).Locate(LocateRequest(), wait_for_ready=wait_for_ready)
 
 
 def _server_certificates(material: tls.Material) -> grpc.ServerCertificateConfiguration:

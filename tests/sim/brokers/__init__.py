@@ -12,7 +12,7 @@ records        a scenario: producers without transactions, and checks of what wa
 copies         a scenario: applications that consume, transform and produce in transactions
 groups         a scenario: consumer groups of both protocols
 shares         a scenario: a share group
-outages        scenarios: lost machines, false alarms, cuts that last, and leases
+outages        scenarios: lost and faltering machines, false alarms, cuts that last, and leases
 applications,
 members,
 share_members  the clients of these scenarios

@@ -6,7 +6,8 @@ from typing import Any
 from broker.control.lease import LeaderLease
 from broker.replica import leader
 from broker.replica.partition import Partition
-from controller.active.failure_detector import NEVER_MS, FailureDetector
+from controller.active import failure_detector
+from controller.active.failure_detector import FailureDetector, Pings
 from klamm.common.clock import RunningClock
 from klamm.common.ids import Offset
 from klamm.common.metadata.image import BrokerImage
@@ -15,8 +16,11 @@ from tests.sim.brokers.session import SimSession
 from tests.sim.planting import Mutant, Patch
 
 ALARMS, MACHINES, LEASES = "false alarms", "lost machines", "leases"
+FALTERS = "falters"
 
 _on_elected = FailureDetector.on_elected
+_on_heartbeat = FailureDetector.on_heartbeat
+_on_pings_began = FailureDetector.on_pings_began
 _on_pings_ended = FailureDetector.on_pings_ended
 _lost_at_ms = FailureDetector.lost_at_ms
 _append_as_leader = Partition.append_as_leader
@@ -27,32 +31,45 @@ def _patch(owner: object, name: str, value: object) -> Callable[[], list[Patch]]
     return lambda: [(owner, name, value)]
 
 
-def _closed_means_dead(self: FailureDetector, broker: BrokerImage, *more: Any) -> None:
-    _on_pings_ended(self, broker, *more)
-    self._seen(broker).is_dead = True
+def _closed_means_dead(
+    self: FailureDetector, broker: BrokerImage, brokers: Any, now_ms: int
+) -> None:
+    _on_pings_ended(self, broker, brokers, now_ms)
+    self._track(broker).died_ms = now_ms
 
 
-def _refused_means_dead(self: FailureDetector, broker: BrokerImage) -> None:
-    self._seen(broker).is_dead = True
+def _refused_means_dead(self: FailureDetector, broker: BrokerImage, now_ms: int) -> None:
+    self._track(broker).died_ms = now_ms
 
 
 def _after_a_short_grace(self: FailureDetector, broker: BrokerImage) -> int:
-    return min(_lost_at_ms(self, broker), self._find(broker).pings_ended_ms + 50)
+    process = self._find(broker)
+    if process.pings is Pings.ENDED:
+        return min(_lost_at_ms(self, broker), process.pings_ended_ms + 50)
+    return _lost_at_ms(self, broker)
 
 
 def _forgetting_pings(self: FailureDetector, now_ms: int) -> None:
     _on_elected(self, now_ms)
-    for seen in self._brokers.values():
-        seen.pings_ended_ms = NEVER_MS
+    for process in self._processes.values():
+        if process.pings is Pings.ENDED:
+            process.pings = Pings.ABSENT
+
+
+def _heartbeat_forgets_pings(self: FailureDetector, broker: BrokerImage, now_ms: int) -> None:
+    _on_heartbeat(self, broker, now_ms)
+    process = self._find(broker)
+    if process.pings is Pings.ENDED:
+        process.pings = Pings.ABSENT
 
 
 def _without_pings(self: FailureDetector, broker: BrokerImage) -> int:
-    last_ms = max(self._find(broker).heartbeat_ms, self._elected_ms)
+    last_ms = max(self._find(broker).heartbeat_ms or 0, self._elected_ms or 0)
     return min(_lost_at_ms(self, broker), last_ms + 850)
 
 
-def _only_own_leases(self: FailureDetector, seen: Any) -> int:
-    return -NEVER_MS if seen.is_dead else int(seen.lease_end_ms)
+def _only_own_leases(self: FailureDetector, process: Any) -> int:
+    return process.lease_end_ms or 0
 
 
 def _as_acks_all(self: Partition, batch: memoryview, _needs_in_sync: bool, *more: Any) -> Any:
@@ -105,6 +122,28 @@ MUTANTS = (
             lambda self, broker, _brokers, now_ms: _on_pings_ended(self, broker, {}, now_ms),
         ),
         ALARMS,
+    ),
+    Mutant(
+        "heartbeat forgets the end of the pings",
+        "a machine that falters, and is lost before its pings are back, gets the session timeout",
+        _patch(FailureDetector, "on_heartbeat", _heartbeat_forgets_pings),
+        FALTERS,
+    ),
+    Mutant(
+        "earlier end of pings excuses a lost broker",
+        "pings that end seconds apart count as a fault of the controller's own network",
+        _patch(failure_detector, "PINGS_TOGETHER_MS", 60_000),
+        FALTERS,
+    ),
+    Mutant(
+        "excuse outlasts the cut",
+        "a broker that was cut off with most others stays excused when those have returned",
+        _patch(
+            FailureDetector,
+            "on_pings_began",
+            lambda self, broker, _brokers, now_ms: _on_pings_began(self, broker, {}, now_ms),
+        ),
+        FALTERS,
     ),
     Mutant(
         "own pause counts against others",

@@ -3,6 +3,7 @@ after the other in random order, on three machines with a controller and a broke
 
 FalseAlarms   no healthy broker is fenced, and no node blames others for its own pause
 LostMachines  a lost machine is replaced within 1.5 s, and a killed process at once
+Falters       the same if that machine, or another one, has only just returned
 Leases        no record is lost that a leader has acknowledged with acks=1 while brokers are healthy
 LastingCuts   all partitions take records with acks=all while links of a controller stay cut
 
@@ -18,6 +19,7 @@ from itertools import count
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId
 from klamm.common.log.records import NewRecord
+from klamm.common.rpc import liveness
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.client import PASSING, Client
 from tests.sim.brokers.network import CLIENTS, CONTROLLERS
@@ -26,7 +28,7 @@ from tests.sim.brokers.world import BROKERS, END_S, BrokersWorld, Scenario
 
 TOPIC = "outages"
 
-REPLACED_S = 1.5
+REPLACED_S = liveness.REPLACED_MS / 1_000
 KILLED_S = 0.1
 WRITABLE_S = 20.0
 
@@ -143,6 +145,16 @@ class Outages(Scenario):
         pairs = [(one, other) for other in others for one in ones]
         self.world.network.cuts.update(pairs, (pair[::-1] for pair in pairs))
 
+    def _cut_off(self, broker: SimBroker, controller: SimController) -> None:
+        machine = broker.id, controller.id
+        self._cut(machine, {*BROKERS, *CONTROLLERS, CLIENTS}.difference(machine))
+
+    async def _until_replaced(self, broker: SimBroker, limit_s: float) -> None:
+        await self._until(
+            lambda: all(leader in isr and broker.id not in isr for leader, isr in self._rows()),
+            limit_s,
+        )
+
     def _reset(self, broker: SimBroker, *, at_broker: bool, at_controller: bool) -> None:
         """Reset the broker's connections with pings, as the named sides see it."""
         for pings in self.world.quorum.pings:
@@ -216,10 +228,7 @@ class LostMachines(Outages):
             third.end()
             await asyncio.sleep(1)
         getattr(self, f"_{kind}")(broker, controller)
-        await self._until(
-            lambda: all(leader in isr and broker.id not in isr for leader, isr in self._rows()),
-            KILLED_S if kind == "kill_broker" else REPLACED_S,
-        )
+        await self._until_replaced(broker, KILLED_S if kind == "kill_broker" else REPLACED_S)
         await asyncio.sleep(world.rng.uniform(0, 2))
 
     def _kill_broker(self, broker: SimBroker, _controller: SimController) -> None:
@@ -232,10 +241,6 @@ class LostMachines(Outages):
     def _freeze(self, broker: SimBroker, controller: SimController) -> None:
         for node in broker, controller:
             self.world.loop.pause(node.process)
-
-    def _cut_off(self, broker: SimBroker, controller: SimController) -> None:
-        machine = broker.id, controller.id
-        self._cut(machine, {*BROKERS, *CONTROLLERS, CLIENTS}.difference(machine))
 
     def _mute(self, broker: SimBroker, controller: SimController) -> None:
         """The machine's packets are lost in one direction."""
@@ -287,6 +292,52 @@ class LastingCuts(Outages):
         """The active controller's packets to one other node are lost."""
         other = self.world.rng.choice([self._standby(), self._any_broker().id])
         self.world.network.cuts.add((self.world.quorum.active.id, other))
+
+
+class Falters(Outages):
+    KINDS = ("falter_briefly", "falter", "lose_active_after_return")
+
+    async def _falter_briefly(self) -> None:
+        """The machine's pings end, but its next heartbeat may arrive before it is fenced."""
+        await self._falter(0.8)
+
+    async def _falter(self, longest_s: float = 3) -> None:
+        """A machine is cut off, returns, and is cut off for good, mostly before its pings are
+        back."""
+        controller = await self._cut_off_a_standby_for(self.world.rng.uniform(0.4, longest_s))
+        await asyncio.sleep(self.world.rng.uniform(0, 0.5))
+        self._cut_off(self._beside(controller), controller)
+        await self._until_replaced(self._beside(controller), REPLACED_S)
+
+    async def _lose_active_after_return(self) -> None:
+        """The new active controller may still lack the pings of two brokers: of the one that has
+        returned, and of the one that is lost."""
+        quorum = self.world.quorum
+        returned = await self._cut_off_a_standby_for(self.world.rng.uniform(2, 3))
+        lost = quorum.active
+        self._cut_off(self._beside(lost), lost)
+        cut_s = self.world.loop.time()
+        await self._until(lambda: quorum.active is not lost, REPLACED_S)
+        limit_s = REPLACED_S
+        if quorum.active is returned:
+            # It may wait for the pings of the third broker, and then for those of the lost one.
+            limit_s += 2 * liveness.PINGS_RETURN_MS / 1_000
+        broker_id = self._beside(lost).id
+        await self._until(
+            lambda: self.world.controllers.image.brokers[broker_id].fenced,
+            cut_s + limit_s - self.world.loop.time(),
+        )
+
+    async def _cut_off_a_standby_for(self, duration_s: float) -> SimController:
+        """Cut off a standby's machine, and wait until its broker is back in an ISR."""
+        quorum = self.world.quorum
+        standby = self.world.rng.choice([one for one in quorum.all if one is not quorum.active])
+        broker = self._beside(standby)
+        self._cut_off(broker, standby)
+        await asyncio.sleep(duration_s)
+        self._heal()
+        await self._until(lambda: any(broker.id in isr for _, isr in self._rows()))
+        return standby
 
 
 class Leases(Outages):

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from controller.active.failure_detector import FailureDetector
+from controller.active.heartbeats import Transition, transition
 from klamm.common.clock import RunningClock
 from klamm.common.ids import NodeId, Offset
 from klamm.common.metadata.image import BrokerImage
@@ -70,7 +71,7 @@ class SimController:
                     controllers.continue_failover()
 
     async def heartbeat(
-        self, asking: BrokerImage, applied: Offset, *, ready: bool, pinged: bool, lease: bool
+        self, asking: BrokerImage, applied: Offset, *, ready: bool, lease: bool
     ) -> tuple[bool, Offset | None] | None:
         """As `ActiveController.heartbeat`. Returns whether the broker is fenced, and the offset of
         its lease; None if this controller refuses."""
@@ -78,8 +79,10 @@ class SimController:
         broker = controllers.image.brokers[asking.broker_id]
         if not self.leads or broker.broker_epoch != asking.broker_epoch:
             return None
-        self.detector.on_heartbeat(broker, self.clock.monotonic_ms(), is_pinged=pinged)
-        if quorum.commits(self) and broker.fenced and ready and applied > broker.broker_epoch:
+        self.detector.on_heartbeat(broker, self.clock.monotonic_ms())
+        may_unfence = applied > broker.broker_epoch and self.detector.may_unfence(broker)
+        wanted = transition(broker, want_fence=False, want_shut_down=False, may_unfence=may_unfence)
+        if quorum.commits(self) and ready and wanted is Transition.UNFENCE:
             self._world.brokers[broker.broker_id].has_lost = False
             controllers.unfence(broker.broker_id)
         is_confirmed = lease and self.confirms_leadership()
@@ -147,7 +150,9 @@ class Pings:
         self._world.loop.spawn(self._processes[1], run())
 
     def _on_began(self) -> None:
-        self.controller.detector.on_pings_began(self._registration)
+        brokers = self._world.controllers.image.brokers
+        now_ms = self.controller.clock.monotonic_ms()
+        self.controller.detector.on_pings_began(self._registration, brokers, now_ms)
         if not self._world.firewall:
             self.controller.detector.on_port_accepted(self._registration)
 
@@ -158,7 +163,7 @@ class Pings:
         is_closed = not broker.is_up and broker.has_power and not world.firewall
         is_reached = world.network.links(broker.id, self.controller.id)
         if is_reached and (is_closed or world.firewall == "rejects"):
-            detector.on_port_refused(self._registration)
+            detector.on_port_refused(self._registration, now_ms)
 
 
 class Quorum:
@@ -203,7 +208,9 @@ class Quorum:
                 if other is not self.active and self._world.connects(other, self.active):
                     other.leads = False
             if not self.commits(self.active):
-                await asyncio.sleep(PING_TIMEOUT_S + rng.uniform(0, liveness.SILENCE_MS / 1_000))
+                await asyncio.sleep(
+                    PING_TIMEOUT_S + rng.uniform(0, liveness.CALLER_PING_AFTER_MS / 1_000)
+                )
                 if not self.commits(self.active):
                     await asyncio.sleep(rng.uniform(*ELECTION_S))
                     self.elect()

@@ -49,6 +49,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "false alarms": (outages.FalseAlarms, FaultProfile),
     "lost machines": (outages.LostMachines, FaultProfile),
     "lasting cuts": (outages.LastingCuts, FaultProfile),
+    "falters": (outages.Falters, FaultProfile),
     "leases": (outages.Leases, FaultProfile),
 }
 """For each profile, the scenario and the faults."""

@@ -7,18 +7,17 @@ from typing import TYPE_CHECKING
 from broker.control.lease import LeaderLease
 from klamm.common.ids import Offset
 from klamm.common.rpc import liveness
-from tests.sim.brokers.quorum import PING_TIMEOUT_S, Pings, SimController
+from tests.sim.brokers.quorum import Pings, SimController
 
 if TYPE_CHECKING:
     from tests.sim.brokers.broker import SimBroker
     from tests.sim.brokers.world import BrokersWorld
 
-INTERVAL_S = 2.0
-"""The interval of heartbeats without pings or a lease, as with Kafka's timing. Real brokers with
-fast failover send more, so this is the harder case for the detector."""
 SILENCE_S = 4.0
 """A broker gives up its stream of heartbeats after this time without a response."""
 RECONNECT_S = 0.03, 0.08
+RETRY_S = 0.1, 2.4
+"""After a failed attempt to connect. It varies, since TCP backs off for each connection."""
 
 
 class SimSession:
@@ -29,7 +28,6 @@ class SimSession:
         self.is_ready = False
         self._world, self._broker = world, broker
         self._controller = world.quorum.active
-        self._pinged_by: list[SimController] = []
         self._changed = asyncio.Event()
 
     def now_ms(self) -> int:
@@ -84,8 +82,8 @@ class SimSession:
         world, sent_ms = self._world, self.now_ms()
         if self._is_replaced():
             self._controller = world.quorum.active
-        is_pinged, wants_lease = self._controller in self._pinged_by, self.lease.is_wanted(sent_ms)
-        exchange = asyncio.ensure_future(self._exchange(self._controller, is_pinged, wants_lease))
+        wants_lease = self.lease.is_wanted(sent_ms)
+        exchange = asyncio.ensure_future(self._exchange(self._controller, wants_lease))
         for _ in range(round(SILENCE_S / 0.1)):
             await asyncio.wait([exchange], timeout=0.1)
             if exchange.done() or self._is_replaced():
@@ -97,14 +95,14 @@ class SimSession:
             return 0.05
         self.lease.on_response(sent_ms, is_fenced=response[0], lease_offset=response[1])
         self._on_lease_changed()
-        return liveness.HEARTBEAT_INTERVAL_MS / 1_000 if is_pinged or wants_lease else INTERVAL_S
+        return liveness.HEARTBEAT_INTERVAL_MS / 1_000
 
     def _is_replaced(self) -> bool:
         quorum = self._world.quorum
         return self._controller is not quorum.active and quorum.is_heard_by(self._broker)
 
     async def _exchange(
-        self, controller: SimController, is_pinged: bool, wants_lease: bool
+        self, controller: SimController, wants_lease: bool
     ) -> tuple[bool, Offset | None] | None:
         world, me, applied = self._world, self._broker.id, self.lease.applied
         known = self._broker.image.brokers.get(me)
@@ -113,9 +111,7 @@ class SimSession:
         await world.network.carry(me, controller.id)
         if not controller.is_up:
             return None
-        handle = controller.heartbeat(
-            known, applied, ready=self.is_ready, pinged=is_pinged, lease=wants_lease
-        )
+        handle = controller.heartbeat(known, applied, ready=self.is_ready, lease=wants_lease)
         task: asyncio.Task[tuple[bool, Offset | None] | None]
         task = world.loop.spawn(controller.process, handle)
         response = await asyncio.shield(task)
@@ -132,13 +128,11 @@ class SimSession:
         while True:
             await asyncio.sleep(world.rng.uniform(*RECONNECT_S))
             if not world.connects(self._broker, controller):
-                await asyncio.sleep(PING_TIMEOUT_S + liveness.RETRY_MS / 1_000)
+                await asyncio.sleep(world.rng.uniform(*RETRY_S))
                 continue
             pings = Pings(world, self._broker, controller)
-            self._pinged_by.append(controller)
             self._changed.set()
             await asyncio.shield(pings.closed_at_broker)
-            self._pinged_by.remove(controller)
             self._changed.set()
             if controller is self._controller:
                 self.lease.on_controller_lost(self.now_ms())

@@ -40,6 +40,8 @@ class Network:
         """Probability that a message is lost once, and sent again after RETRANSMIT_S."""
         self.loss = 0.0
         """Probability that a message breaks its conversation."""
+        self.flooded: set[int] = set()
+        """The nodes that respond to everything except pings."""
         self.messages = 0
         self.trace = blake2b()
         """A hash of everything that was sent."""
@@ -113,17 +115,17 @@ class Network:
 
     async def wait_lost(self, sender: int, receiver: int, on_connected: Callable[[], None]) -> bool:
         """As `Transport.wait_lost`: a ping has no response if the link is cut in either direction,
-        or the process that accepted the connection is dead or paused."""
+        or the process that accepted the connection is dead, paused or `flooded`."""
         server = self.servers.get(receiver)
 
         def responds() -> bool:
             is_cut = self.is_cut(sender, receiver) or self.is_cut(receiver, sender)
             if is_cut or server is None or self.servers.get(receiver) is not server:
                 return False
-            return not self.loop.is_paused(server.incarnation)
+            return receiver not in self.flooded and not self.loop.is_paused(server.incarnation)
 
         if not responds():
-            await asyncio.sleep((liveness.PING_TIMEOUT_MS + liveness.RETRY_MS) / 1_000)
+            await asyncio.sleep((liveness.PING_TIMEOUT_MS + liveness.PINGS_RETRY_MS) / 1_000)
             return False
         on_connected()
         while True:

@@ -1,12 +1,15 @@
 """The addresses of a controller: the one that it records, its port for pings, and those of the
 others."""
 
+import asyncio
 import socket
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
 from uuid import UUID
 
+import grpc
 import pytest
 
 from controller.app import liveness_server
@@ -20,7 +23,10 @@ from klamm.common.errors import StartError
 from klamm.common.ids import DirectoryId, NodeId
 from klamm.common.rpc import liveness
 from klamm.common.rpc.transport import FAILURES_BEFORE_WARNING, Transport
-from klamm.v1.controller_pb2_grpc import add_LivenessServiceServicer_to_server
+from klamm.v1.controller_pb2_grpc import (
+    add_LivenessServiceServicer_to_server,
+)
+from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.controller.quorum.nodes import members
 
 
@@ -74,7 +80,7 @@ async def test_a_blocked_port_for_pings_is_logged_once(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(liveness, "PING_TIMEOUT_MS", 1)
-    monkeypatch.setattr(liveness, "RETRY_MS", 0)
+    monkeypatch.setattr(liveness, "PINGS_RETRY_MS", 0)
     transport, server = Transport(), GrpcServer("127.0.0.1", 0)
     address = f"127.0.0.1:{server.port}"
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -88,6 +94,50 @@ async def test_a_blocked_port_for_pings_is_logged_once(
     (said,) = caplog.records
     assert "a firewall blocks klamm.liveness.port" in said.message
     assert str(port) in str(said.__dict__)
+
+
+async def test_pings_are_tried_again_soon_after_a_connection_broke(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Otherwise they would return long after the heartbeats and fetches on the next connection."""
+
+    class Breaking(LivenessService):
+        async def Locate(self, request: Any, context: Any) -> Any:
+            await context.abort(grpc.StatusCode.UNAVAILABLE, "the connection broke")
+
+    monkeypatch.setattr(liveness, "PINGS_RETRY_MS", 10 * DEADLINE_MS)
+    transport = Transport()
+    server = GrpcServer("127.0.0.1", 0)
+    address = f"127.0.0.1:{server.port}"
+    server.add(NAME, partial(add_LivenessServiceServicer_to_server, Breaking(cast("Any", None), 0)))
+    await server.start()
+    async with transport.open_channel(address) as usual, asyncio.timeout(DEADLINE_S):
+        assert not await transport.wait_lost(address, usual, lambda: None)
+    await server.stop(grace_ms=0)
+
+
+async def test_a_port_for_pings_that_leads_to_another_controller_is_not_used_and_is_logged_once(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As behind a NAT that forwards the same port of all controllers to one of them."""
+    monkeypatch.setattr(liveness, "PING_TIMEOUT_MS", DEADLINE_MS)
+    monkeypatch.setattr(liveness, "PINGS_RETRY_MS", 0)
+    transport = Transport()
+    asked = GrpcServer("127.0.0.1", 0)
+    other = GrpcServer("127.0.0.1", 0)
+    address = f"127.0.0.1:{asked.port}"
+    async with AsyncExitStack() as stack:
+        for server in (asked, other):
+            service = LivenessService(cast("Any", None), other.port)
+            server.add(NAME, partial(add_LivenessServiceServicer_to_server, service))
+            await server.start()
+            stack.push_async_callback(server.stop, grace_ms=0)
+        usual = await stack.enter_async_context(transport.open_channel(address))
+        for _ in range(2 * FAILURES_BEFORE_WARNING):
+            async with transport.pinged(address, usual) as opened:
+                assert opened is None
+    (record,) = caplog.records
+    assert "klamm.liveness.port leads to another controller" in record.message
 
 
 @pytest.mark.parametrize("unreachable", [1, 2])

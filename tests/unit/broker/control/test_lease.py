@@ -1,8 +1,8 @@
 """What a broker may acknowledge, after which responses to its heartbeats."""
 
-from broker.control.lease import REOPEN_MS, WANTED_MS, LeaderLease
+from broker.control.lease import LeaderLease
 from klamm.common.ids import Offset
-from klamm.common.rpc.liveness import LEASE_MS
+from klamm.common.rpc.liveness import LEASE_MS, LEASE_WANTED_MS, SESSION_GRACE_MS
 
 
 def granted(sent_ms: int) -> LeaderLease:
@@ -38,11 +38,16 @@ def test_the_session_outlasts_a_pause_and_a_short_election() -> None:
     assert lease.is_in_session(60_000)
     lease.on_controller_lost(60_000)
     lease.on_controller_lost(60_400)
-    assert [lease.is_in_session(60_000 + ms) for ms in (REOPEN_MS - 1, REOPEN_MS)] == [True, False]
+    assert [
+        lease.is_in_session(60_000 + ms) for ms in (SESSION_GRACE_MS - 1, SESSION_GRACE_MS)
+    ] == [True, False]
 
 
 def test_a_lease_is_wanted_only_for_a_while_after_it_was_needed() -> None:
     lease = LeaderLease()
     assert not lease.is_wanted(1_000)
     lease.on_needed(1_000)
-    assert [lease.is_wanted(1_000 + ms) for ms in (WANTED_MS - 1, WANTED_MS)] == [True, False]
+    assert [lease.is_wanted(1_000 + ms) for ms in (LEASE_WANTED_MS - 1, LEASE_WANTED_MS)] == [
+        True,
+        False,
+    ]

@@ -224,7 +224,6 @@ async def test_heartbeats_are_frequent_without_pings_too() -> None:
         heartbeats = world.controllers[1].heartbeats
         count = len(heartbeats) + 3
         await wait_until(lambda: len(heartbeats) >= count)
-        assert not any(heartbeat.is_pinged for heartbeat in heartbeats)
 
 
 async def test_stopping_waits_for_the_controllers_permission() -> None:

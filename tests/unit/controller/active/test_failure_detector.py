@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from controller.active.failure_detector import NEVER_MS, FailureDetector
+from controller.active.failure_detector import FailureDetector
 from klamm.common.ids import NodeId, Offset
 from klamm.common.metadata.image import BrokerImage
 
@@ -29,8 +29,8 @@ def after(*events: str) -> FailureDetector:
     detector = FailureDetector(TIMEOUT_MS)
     detector.on_elected(-60_000)
     for broker in BROKERS.values():
-        detector.on_pings_began(broker)
-        detector.on_heartbeat(broker, 0, is_pinged=True)
+        detector.on_pings_began(broker, BROKERS, 0)
+        detector.on_heartbeat(broker, 0)
     for event in events:
         at, number, what = event.split(maxsplit=2)
         now_ms, broker = int(at.rstrip(":")), BROKERS[NodeId(int(number))]
@@ -38,19 +38,24 @@ def after(*events: str) -> FailureDetector:
             case "pings end":
                 detector.on_pings_ended(broker, BROKERS, now_ms)
             case "pings begin":
-                detector.on_pings_began(broker)
-            case "beats" | "beats without pings":
-                detector.on_heartbeat(broker, now_ms, is_pinged=what == "beats")
+                detector.on_pings_began(broker, BROKERS, now_ms)
+            case "beats":
+                detector.on_heartbeat(broker, now_ms)
             case "accepts":
                 detector.on_port_accepted(broker)
             case "refuses":
-                detector.on_port_refused(broker)
+                detector.on_port_refused(broker, now_ms)
             case _:
                 assert what == "sees an election"
                 detector.on_elected(now_ms)
     return detector
 
 
+def beats(first_ms: int, last_ms: int, interval_ms: int = 200) -> list[str]:
+    return [f"{at_ms}: 1 beats" for at_ms in range(first_ms, last_ms + 1, interval_ms)]
+
+
+CUT = "400: 1 pings end", "500: 2 pings end"
 DEAD = "0: 1 accepts", "1: 1 pings end", "2: 1 refuses"
 CASES = {
     "busy": ((), TIMEOUT_MS),
@@ -59,17 +64,35 @@ CASES = {
     "reconnected": (("100: 1 pings end", "150: 1 pings begin"), TIMEOUT_MS),
     "reconnected before the end is seen": (("1: 1 pings begin", "2: 1 pings end"), TIMEOUT_MS),
     "reset that only the controller sees": (("1: 1 pings end", "200: 1 beats"), 1_050),
-    "link too slow for pings": (("1: 1 pings end", "9: 1 beats without pings"), 9 + TIMEOUT_MS),
-    "killed": (DEAD, -NEVER_MS),
+    "falters": (("500: 1 pings end", *beats(800, 2_800)), 2_800 + 850),
+    "falters for long": (("500: 1 pings end", *beats(60_000, 61_000)), 61_000 + 850),
+    "falters twice": (
+        (
+            *("1: 1 pings end", *beats(200, 2_800)),
+            *("2900: 1 pings begin", "2950: 1 pings end", *beats(3_000, 4_000)),
+        ),
+        4_000 + 850,
+    ),
+    "port for pings blocked": (("1: 1 pings end", *beats(200, 3_000)), 3_000 + TIMEOUT_MS),
+    "link too slow for pings": (
+        ("1: 1 pings end", *beats(1_000, 4_000, 1_000)),
+        4_000 + TIMEOUT_MS,
+    ),
+    "killed": (DEAD, 2),
     "behind a firewall": (DEAD[1:], 850),
     "heard after its port has refused": ((*DEAD, "100: 1 beats"), 950),
-    "silent with most others": (("400: 1 pings end", "500: 2 pings end"), TIMEOUT_MS),
-    "last to return": (("400: 1 pings end", "500: 2 pings end", "900: 2 pings begin"), TIMEOUT_MS),
+    "silent with most others": (CUT, TIMEOUT_MS),
+    "last to return": ((*CUT, "900: 2 pings begin"), 900 + 3_000),
+    "cut off again before it has returned": (
+        (*CUT, "3000: 2 pings begin", "4000: 2 pings end", "4100: 3 pings end"),
+        TIMEOUT_MS,
+    ),
+    "silent long after another": (("500: 2 pings end", "4000: 1 pings end"), 4_250),
     "silent beside a dead one": (
         ("0: 2 accepts", "1: 2 pings end", "2: 2 refuses", "500: 1 pings end"),
         850,
     ),
-    "killed with most others": (("0: 2 pings end", "0: 3 pings end", *DEAD), -NEVER_MS),
+    "killed with most others": (("0: 2 pings end", "0: 3 pings end", *DEAD), 2),
     "lost with the former controller": (("500: 1 pings end", "700: 1 sees an election"), 1_200),
     "busy during an election": (("700: 1 sees an election",), 700 + TIMEOUT_MS),
 }
@@ -86,9 +109,25 @@ def test_when_a_broker_is_lost(case: str) -> None:
 
 def test_what_was_seen_of_one_process_says_nothing_about_the_next() -> None:
     detector, again = after(*DEAD), replace(ONE, broker_epoch=Offset(99))
-    detector.on_heartbeat(again, 100, is_pinged=False)
-    detector.on_port_refused(ONE)
+    detector.on_heartbeat(again, 100)
+    detector.on_port_refused(ONE, 101)
+    detector.on_pings_began(ONE, BROKERS, 102)
+    detector.on_pings_ended(ONE, BROKERS, 103)
     assert detector.lost_at_ms(again) == 100 + TIMEOUT_MS
+
+
+@pytest.mark.parametrize(
+    ("events", "may_unfence"),
+    [
+        (beats(2_000, 3_000), False),
+        ([*beats(2_000, 3_000), "3100: 1 pings begin"], True),
+        (beats(2_000, 5_000), True),
+    ],
+)
+def test_a_broker_stays_fenced_until_its_pings_are_back_or_given_up(
+    events: list[str], may_unfence: bool
+) -> None:
+    assert after("500: 1 pings end", *events).may_unfence(ONE) == may_unfence
 
 
 def test_a_broker_is_not_lost_within_its_lease() -> None:

@@ -1,0 +1,43 @@
+"""What a heartbeat does to its broker's state. Pure. Source: KIP-631.
+
+FENCED ──UNFENCE──▶ ACTIVE ──BEGIN_SHUTDOWN──▶ CONTROLLED SHUTDOWN ──CONTINUE_SHUTDOWN──▶ stops
+  │ ▲                 │                               │
+  │ └──────FENCE──────┴───────────────────────────────┘
+  └──SHUT_DOWN_FENCED──▶ stops
+"""
+
+from enum import Enum, auto
+
+from klamm.common.metadata.image import BrokerImage
+
+
+class Transition(Enum):
+    STAY = auto()
+    UNFENCE = auto()
+    FENCE = auto()
+    SHUT_DOWN_FENCED = auto()
+    """The broker is fenced unless it is already, and may stop once it is in no ISR."""
+    BEGIN_SHUTDOWN = auto()
+    """Other brokers take over its partitions while it still serves."""
+    CONTINUE_SHUTDOWN = auto()
+    """It may stop once it is in no ISR, and all active brokers know that."""
+
+
+def transition(
+    broker: BrokerImage, *, want_fence: bool, want_shut_down: bool, may_unfence: bool
+) -> Transition:
+    """The transition that a heartbeat of `broker` asks for.
+
+    Args:
+        want_fence, want_shut_down: The fields of the heartbeat.
+        may_unfence: Whether the broker has caught up, and the failure detector does not object.
+    """
+    if want_shut_down:
+        if broker.fenced or want_fence:
+            return Transition.SHUT_DOWN_FENCED
+        if broker.in_controlled_shutdown:
+            return Transition.CONTINUE_SHUTDOWN
+        return Transition.BEGIN_SHUTDOWN
+    if want_fence:
+        return Transition.STAY if broker.fenced else Transition.FENCE
+    return Transition.UNFENCE if broker.fenced and may_unfence else Transition.STAY
