@@ -1,6 +1,6 @@
 """The part of a controller's configuration that concerns the quorum."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from controller.quorum.disk.known_voters import HasPeers, IsVoter, peers_of, voter_if_named
@@ -10,6 +10,7 @@ from controller.raft.voters import Voter, VoterSet
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.ids import DirectoryId, NodeId
 from klamm.common.metadata.records import Endpoint
+from klamm.common.rpc.liveness import FOLLOWER_FETCH_WAIT_MS
 
 FETCH_BYTES_MAX = 1024 * 1024
 """The most bytes in a response to a voter's fetch; it always has at least one batch."""
@@ -76,6 +77,8 @@ class QuorumConfig:
             fetch_bytes_max=FETCH_BYTES_MAX,
             fast_failover=config.fast_failover_enable,
         )
+        if config.fast_failover_enable:
+            raft = replace(raft, fetch_wait_max_ms=FOLLOWER_FETCH_WAIT_MS)
         return QuorumConfig(
             raft=raft,
             cluster_id=config.cluster_id,

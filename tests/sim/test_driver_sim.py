@@ -12,6 +12,7 @@ from tests.sim.driver.clients import Clients
 from tests.sim.driver.failovers import FAILOVERS
 from tests.sim.driver.fault_schedule import PROFILES, WIPED
 from tests.sim.driver.lasting import LASTING
+from tests.sim.driver.lost_leaders import LOST_LEADERS
 from tests.sim.driver.mutants import MUTANTS, SLOW
 from tests.sim.driver.replay import _parser
 from tests.sim.driver.scenario import Run, fail, run_seed, shrink
@@ -80,6 +81,11 @@ def test_failovers_in_parts_outlast_elections() -> None:
 )
 def test_changes_commit_and_reach_brokers_while_faults_last(seed: int) -> None:
     run_seed(seed, LASTING)
+
+
+@pytest.mark.parametrize("seed", FEW)
+def test_a_leader_is_replaced_early_only_if_it_has_no_pings_and_is_silent(seed: int) -> None:
+    run_seed(seed, LOST_LEADERS)
 
 
 def test_a_failing_run_is_reduced_to_a_smaller_one() -> None:

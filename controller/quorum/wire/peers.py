@@ -5,7 +5,8 @@
                 └▶ FetchSnapshot                            another stream, during a download
 
 When a stream ends, StreamLost is posted at once: if a process is killed, the kernel reports it
-within a millisecond. If a machine is lost, pings notice it (`klamm/common/rpc/liveness.py`).
+within a millisecond. If a machine is lost, the stream is ended here, once the pings have ended
+and a fetch has had no response for LEADER_SILENCE_MS (`klamm/common/rpc/liveness.py`).
 Connections are opened in advance: elections do not wait for handshakes. A connection is replaced
 when the peer's host name has a new IP address, and when another node responds on it.
 
@@ -15,7 +16,6 @@ Long because all three kinds of call share the connection to a peer, and its add
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import grpc
@@ -46,6 +46,7 @@ from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.ids import NO_NODE, Epoch, NodeId
 from klamm.common.metadata.records import Endpoint
 from klamm.common.net import names
+from klamm.common.rpc.liveness import LEADER_SILENCE_MS, PINGS_RETURN_MS
 from klamm.common.rpc.transport import Transport
 from klamm.common.telemetry import logs, metrics
 from klamm.v1 import quorum_pb2 as pb
@@ -312,6 +313,12 @@ def _count_and_decode(answer: WireResponse) -> Response:
     return response_from_wire(answer)
 
 
+def _ends_fetch(event: Event) -> bool:
+    if isinstance(event, ResponseReceived | RequestFailed):
+        return isinstance(event.request, FetchRequest | FetchSnapshotRequest)
+    return isinstance(event, StreamLost)
+
+
 def _addresses(voters: VoterSet) -> dict[NodeId, str]:
     return {
         voter.node_id: format_address(voter.endpoint.host, voter.endpoint.port)
@@ -340,6 +347,10 @@ class _Peer:
         self._stream: _FetchStream | None = None
         self._snapshot: SnapshotCall | None = None
         """The stream of a download, kept open between chunks."""
+        self._asked_s: float | None = None
+        """When the pending fetch, of records or of a snapshot, was sent; None if there is none."""
+        self._silence_watch: asyncio.Task[None] | None = None
+        """Runs `_end_silent_streams` from the end of the pings until they return."""
         self._is_denied = False
         self.wrong_peer: asyncio.Future[Refusal] = asyncio.get_running_loop().create_future()
         """Done when a response shows that another node is at this address."""
@@ -382,6 +393,7 @@ class _Peer:
             stream = self._stream = _FetchStream(
                 self.node_id, self.stub.Fetch(), self._post, self._on_endpoint
             )
+        self._asked_s = asyncio.get_running_loop().time()
         stream.send(request, wire, timeout_s)
 
     async def fetch_snapshot(
@@ -390,6 +402,7 @@ class _Peer:
         """Fetch a chunk, and post the response or failure. A failure closes the stream."""
         call = self._snapshot or self.stub.FetchSnapshot()
         self._snapshot = None
+        self._asked_s = asyncio.get_running_loop().time()
         try:
             async with asyncio.timeout(timeout_s):
                 await call.write(wire)
@@ -410,6 +423,8 @@ class _Peer:
         self._post(ResponseReceived(self.node_id, request, response))
 
     def _post(self, event: Event) -> None:
+        if _ends_fetch(event):
+            self._asked_s = None
         refusal = event.response.refusal if isinstance(event, ResponseReceived) else None
         if refusal in _WRONG_PEER and not self.wrong_peer.done():
             self.wrong_peer.set_result(refusal)
@@ -443,12 +458,48 @@ class _Peer:
                 await self._channel.wait_for_state_change(state)
 
     async def keep_pinging(self, transport: Transport) -> None:
-        """End the stream whenever the peer stops responding to pings, until cancelled."""
-        on_connected = partial(_log.info, "pings began", peer=self.node_id)
+        """End the stream whenever the peer's pings have ended and it is silent, until cancelled."""
+        try:
+            while True:
+                if await transport.wait_lost(self.address, self._channel, self._on_pings_began):
+                    _log.info("pings ended", peer=self.node_id)
+                    self._silence_watch = asyncio.create_task(self._end_silent_streams())
+        finally:
+            self._stop_silence_watch()
+
+    def _on_pings_began(self) -> None:
+        _log.info("pings began", peer=self.node_id)
+        self._stop_silence_watch()
+
+    def _stop_silence_watch(self) -> None:
+        if self._silence_watch is not None:
+            self._silence_watch.cancel()
+            self._silence_watch = None
+
+    async def _end_silent_streams(self) -> None:
+        """End the stream whenever a fetch is overdue, for PINGS_RETURN_MS from the first time.
+
+        Once is not enough, because a leader that can send but not receive announces itself again.
+        For ever is too long: a link that has become too slow for pings could never deliver a large
+        response.
+        """
+        await self._wait_silent()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PINGS_RETURN_MS / 1_000):
+                while True:
+                    self._asked_s = None
+                    self.lose_stream()
+                    await self._wait_silent()
+
+    async def _wait_silent(self) -> None:
+        """Return when a fetch has had no response for LEADER_SILENCE_MS."""
+        now_s = asyncio.get_running_loop().time
         while True:
-            if await transport.wait_lost(self.address, self._channel, on_connected):
-                _log.info("pings ended", peer=self.node_id)
-                self.lose_stream()
+            asked_s = self._asked_s
+            due_s = (now_s() if asked_s is None else asked_s) + LEADER_SILENCE_MS / 1_000
+            await asyncio.sleep(due_s - now_s())
+            if asked_s is not None and asked_s == self._asked_s:
+                return
 
     def lose_stream(self) -> None:
         """End the stream, and post StreamLost."""

@@ -32,6 +32,7 @@ from tests.sim.driver import (
     failovers,
     identity_mutants,
     lasting,
+    lost_leaders,
     lost_sector_mutants,
     snapshot_mutants,
 )
@@ -363,6 +364,7 @@ MUTANTS = (
     *failovers.MUTANTS,
     *identity_mutants.MUTANTS,
     *lasting.MUTANTS,
+    *lost_leaders.MUTANTS,
     *lost_sector_mutants.MUTANTS,
     *snapshot_mutants.MUTANTS,
 )

@@ -10,6 +10,7 @@ from tests.sim.driver.clients import Clients
 from tests.sim.driver.failovers import FAILOVERS, small_parts
 from tests.sim.driver.fault_schedule import KINDS, WIPED, FaultSchedule
 from tests.sim.driver.lasting import LASTING, progress_while_faults_last, seeded_module_random
+from tests.sim.driver.lost_leaders import LOST_LEADERS, late_pings_and_lost_leaders
 from tests.sim.driver.snapshots import Snapshots, small
 from tests.sim.driver.states import STATES, trouble_and_states
 from tests.sim.driver.world import DriverWorld, run
@@ -124,7 +125,7 @@ class Run:
     trouble_s: float = TROUBLE_S
     profile: str = ""
     """One of `fault_schedule.PROFILES`, or STATES or FAILOVERS to check metadata images as well;
-    or LASTING. If empty, the seed draws a mixture of faults."""
+    or LASTING or LOST_LEADERS. If empty, the seed draws a mixture of faults."""
 
     @property
     def voters(self) -> int:
@@ -144,6 +145,8 @@ class Run:
             elif self.profile == LASTING:
                 with seeded_module_random(self.seed):
                     await progress_while_faults_last(world)
+            elif self.profile == LOST_LEADERS:
+                await late_pings_and_lost_leaders(world)
             else:
                 await trouble_and_peace(world, self.trouble_s, self.without, self.profile)
 

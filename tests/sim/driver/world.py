@@ -183,7 +183,8 @@ class Node:
                 voters=self._world.configured,
                 endpoint=endpoint(self.id),
                 election_timeout_ms=ELECTION_TIMEOUT_MS,
-                fetch_timeout_ms=FETCH_TIMEOUT_MS,
+                fetch_timeout_ms=self._world.fetch_timeout_ms,
+                fetch_wait_max_ms=self._world.fetch_wait_max_ms,
                 election_backoff_max_ms=200,
             ),
             cluster_id=CLUSTER,
@@ -298,6 +299,8 @@ class DriverWorld:
         self.configured = VoterSet(
             tuple(Voter(node_id=NodeId(node.id), endpoint=endpoint(node.id)) for node in self.nodes)
         )
+        self.fetch_timeout_ms = FETCH_TIMEOUT_MS
+        self.fetch_wait_max_ms = RaftConfig.fetch_wait_max_ms
         self.model_check = ModelCheck()
         self.finding: BaseException | None = None
         self.disk_failures = 0

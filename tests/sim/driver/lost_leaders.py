@@ -1,0 +1,85 @@
+"""A follower starts an early election if the leader's pings have ended and it is silent, and only
+then. The timeouts are the defaults, and the quorum is idle, so that the leader is as quiet as a
+healthy one gets."""
+
+import asyncio
+from contextlib import suppress
+
+from controller.quorum.wire.peers import _Peer
+from klamm.common.rpc import liveness
+from tests.sim.driver.world import DriverWorld, Node
+from tests.sim.planting import Mutant
+
+LOST_LEADERS = "lost-leaders"
+"""Name of the profile of `scenario.Run` that uses this module."""
+
+FETCH_TIMEOUT_MS = 2_000
+REPLACED_S = 1.5
+"""Less than any election that has waited for the fetch timeout takes."""
+
+
+async def late_pings_and_lost_leaders(world: DriverWorld) -> None:
+    world.fetch_timeout_ms = FETCH_TIMEOUT_MS
+    world.fetch_wait_max_ms = liveness.FOLLOWER_FETCH_WAIT_MS
+    for node in world.nodes:
+        node.start()
+    for _ in range(3):
+        leader = await _settled_leader(world)
+        claims = len(world.history.claims)
+        world.network.flooded.add(leader.id)
+        await world.watch([], world.rng.uniform(1, 4))
+        assert len(world.history.claims) == claims, "a leader that responds to fetches is replaced"
+        if world.rng.random() < 0.5:  # Otherwise it is lost while it has no pings.
+            world.network.flooded.clear()
+            await world.watch([], 2)
+        if world.size >= 3:
+            await _lose(world, leader)
+        world.network.flooded.clear()
+
+
+async def _settled_leader(world: DriverWorld) -> Node:
+    """Wait for a leader, and then for as long as its followers may need to get pings."""
+    await world.until(lambda: any(node.claims for node in world.nodes), 10, "leader")
+    await world.watch([], 5)
+    (leader,) = (node for node in world.nodes if node.claims)
+    return leader
+
+
+async def _lose(world: DriverWorld, leader: Node) -> None:
+    others = [node for node in world.nodes if node is not leader]
+    await asyncio.sleep(world.rng.random())
+    can_send = world.rng.random() < 0.5
+    for other in others:
+        if not can_send:
+            world.network.cut(leader.id, other.id)
+        world.network.cut(other.id, leader.id)
+    await world.until(lambda: any(node.claims for node in others), REPLACED_S, "new leader")
+    world.network.heal_all()
+    await world.watch([], 10)
+
+
+async def _at_once(self: _Peer) -> None:
+    self.lose_stream()
+
+
+async def _only_if_silent_at_once(self: _Peer) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(liveness.LEADER_SILENCE_MS / 1_000):
+            await self._wait_silent()
+            self.lose_stream()
+
+
+MUTANTS = (
+    Mutant(
+        "late pings depose the leader",
+        "a follower starts an election when its pings end, although its fetches get responses",
+        lambda: [(_Peer, "_end_silent_streams", _at_once)],
+        LOST_LEADERS,
+    ),
+    Mutant(
+        "follower forgets the end of the pings",
+        "a leader that responds once after its pings have ended gets the whole fetch timeout",
+        lambda: [(_Peer, "_end_silent_streams", _only_if_silent_at_once)],
+        LOST_LEADERS,
+    ),
+)
