@@ -18,14 +18,10 @@ from klamm.common.directory import DataDirectory
 from klamm.common.errors import StartError, UnknownRecordError
 from klamm.common.ids import NodeId, Offset
 from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.v1 import controller_pb2, metadata_pb2
+from klamm.v1 import controller_pb2
 from klamm.v1.controller_pb2_grpc import (
     ControllerServiceServicer,
     add_ControllerServiceServicer_to_server,
-)
-from klamm.v1.metadata_pb2_grpc import (
-    MetadataServiceServicer,
-    add_MetadataServiceServicer_to_server,
 )
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.control.test_metadata_subscription import CLUSTER, FakeController, FakeLog
@@ -37,12 +33,11 @@ FORMER = with_topic(cluster([ME]), ((ME,), (ME,), ME)).image
 UNKNOWN = r"do not know its directory .* or any of its topics: orders \(1 partition\)\."
 
 
-class Controller(FakeController, MetadataServiceServicer, ControllerServiceServicer):  # type: ignore[misc]
+class Controller(FakeController, ControllerServiceServicer):  # type: ignore[misc]
     """Serves `FORMER` at first, and accepts the registration. It never responds to heartbeats."""
 
     def __init__(self) -> None:
-        super().__init__(FakeLog())
-        self.server.add("M", partial(add_MetadataServiceServicer_to_server, self))
+        super().__init__(1, FakeLog())
         self.server.add("C", partial(add_ControllerServiceServicer_to_server, self))
         self.has_begun_anew = False
         self.offer(FORMER)
@@ -51,12 +46,6 @@ class Controller(FakeController, MetadataServiceServicer, ControllerServiceServi
         """Give this snapshot to the broker's next fetch."""
         self.snapshot, self.snapshot_end = snapshot_of(image), image.provenance.offset
         self.log.end = self.snapshot_end
-
-    async def FindController(self, request: Any, context: Any) -> Any:
-        header = metadata_pb2.ResponseHeader(
-            cluster_id=CLUSTER, epoch=4, leader_id=101, responder_id=101
-        )
-        return metadata_pb2.FindControllerResponse(header=header)
 
     async def RegisterBroker(self, request: Any, context: Any) -> Any:
         if self.has_begun_anew:

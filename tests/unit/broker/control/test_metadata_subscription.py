@@ -61,7 +61,7 @@ class FakeLog:
         self.changed = asyncio.Event()
 
 
-class FakeController(QuorumServiceServicer, MetadataServiceServicer):
+class FakeController(QuorumServiceServicer, MetadataServiceServicer):  # type: ignore[misc]  # both have DescribeQuorum
     def __init__(self, node_id: int, log: FakeLog) -> None:
         self.node_id = node_id
         self.log = log

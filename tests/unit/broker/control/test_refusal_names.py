@@ -1,10 +1,15 @@
 """The names of errors in responses of controllers."""
 
-from broker.control.snapshots import refusal_name
+import pytest
+
+from broker.control.snapshots import raise_if_refused
+from klamm.common.rpc.status import ConnectionLostError
 from klamm.v1 import quorum_pb2 as pb
 
 
 def test_an_unknown_error_of_a_newer_controller_is_shown_as_a_number() -> None:
     wire = pb.FetchResponse.FromString(b"\x08\x63")  # error: 99
-    assert refusal_name(wire.error) == "99"
-    assert refusal_name(pb.QUORUM_ERROR_OVERLOADED) == "QUORUM_ERROR_OVERLOADED"
+    with pytest.raises(ConnectionLostError, match="host:1 refused: 99"):
+        raise_if_refused(wire.error, "host:1")
+    with pytest.raises(ConnectionLostError, match="QUORUM_ERROR_SNAPSHOT_NOT_FOUND"):
+        raise_if_refused(pb.QUORUM_ERROR_SNAPSHOT_NOT_FOUND, "host:1")

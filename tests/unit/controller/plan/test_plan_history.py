@@ -170,8 +170,8 @@ def test_a_failover_in_parts_has_the_same_result(
             parts.append(records)
     assert (view.image.topics, view.image.brokers) == (at_once.image.topics, at_once.image.brokers)
     for part in parts:
-        records = [record for record in part if isinstance(record, PartitionChangeRecord)]
-        assert sum(len(record.changes) for record in records) <= 2
+        by_topic = [record for record in part if isinstance(record, PartitionChangeRecord)]
+        assert sum(len(record.changes) for record in by_topic) <= 2
 
 
 @settings(max_examples=120, deadline=None)
