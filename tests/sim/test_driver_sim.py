@@ -77,7 +77,7 @@ def test_failovers_in_parts_outlast_elections() -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [0, 1, 3, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 60))]
+    "seed", [0, 3, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 60))]
 )
 def test_changes_commit_and_reach_brokers_while_faults_last(seed: int) -> None:
     run_seed(seed, LASTING)

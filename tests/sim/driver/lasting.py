@@ -15,6 +15,9 @@ from functools import partial
 from broker.control.metadata_subscription import MetadataFollower
 from controller.quorum.wire.service import QuorumService
 from controller.raft import disk
+from controller.raft.events import Moment
+from controller.raft.state import Leader as RaftLeader
+from controller.raft.state import RaftState
 from klamm.common.controller_client.controllers import Leader
 from klamm.common.ids import NO_EPOCH, NO_NODE
 from tests.sim.driver.fault_schedule import FaultSchedule
@@ -27,7 +30,8 @@ LASTING = "lasting"
 """Name of the profile of `scenario.Run` that uses this module."""
 
 BROKER_IDS = (101, 102, 103)
-KINDS = ("cut_link", "one_way_cut", "cut_off", "full_disk", "hanging_fsync", "pause", "power")
+LINK_FAULTS = ("cut_link", "one_way_cut", "cut_off")
+NODE_FAULTS = ("full_disk", "full_disk", "hanging_fsync", "hanging_fsync", "pause", "power")
 LOSING_DATA = ("rot", "forget", "new_disk")
 """Kinds of faults that are left out, because a node needs its peers to recover from them."""
 
@@ -41,7 +45,7 @@ FOR_EVER_S = 1e9
 
 
 class LastingFaults:
-    """Each method with the name of one of KINDS begins that fault at a controller."""
+    """Each method with the name of a kind of fault begins that fault at a controller."""
 
     def __init__(self, world: DriverWorld, rng: random.Random) -> None:
         self._world = world
@@ -56,7 +60,8 @@ class LastingFaults:
         if rng.random() < 0.5:
             nodes.sort(key=lambda node: not node.claims)
         for node in nodes[: (world.size - 1) // 2]:
-            for kind in rng.sample(KINDS, rng.choice((1, 1, 2))):
+            kinds = (rng.choice(LINK_FAULTS), rng.choice(NODE_FAULTS))
+            for kind in rng.sample(kinds, rng.randint(1, 2)):
                 world.tell("lasting", kind, node.id)
                 getattr(self, f"_{kind}")(node)
         # The first broker reaches all controllers, so that a check always applies to one.
@@ -185,7 +190,20 @@ def _full_disk_is_ignored() -> list[Patch]:
     return [(disk, "on_disk_full", lambda state, _: (state, ()))]
 
 
+def _stays_while_it_hears_a_majority() -> list[Patch]:
+    def stands_in_the_way(state: RaftState, role: RaftLeader, moment: Moment) -> bool:
+        return moment.now_ms >= role.progress_due_ms and state.high_watermark > state.flushed
+
+    return [(disk, "stands_in_the_way", stands_in_the_way)]
+
+
 MUTANTS = (
+    Mutant(
+        "a leader that cannot commit stays",
+        "a leader with a hanging fsync and a cut link stays, since it still hears a majority",
+        _stays_while_it_hears_a_majority,
+        LASTING,
+    ),
     Mutant(
         "brokers follow any controller",
         "a broker stays with a standby that responds, although its log does not advance",

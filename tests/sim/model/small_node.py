@@ -142,7 +142,7 @@ def timeless(state: RaftState) -> RaftState:
                 role,
                 progress=progress,
                 parked=parked,
-                flush_due_ms=NEVER_MS,
+                progress_due_ms=NEVER_MS,
             )
         case Unattached() | Prospective() | Candidate():
             role = replace(role, deadline_ms=FAR_MS)

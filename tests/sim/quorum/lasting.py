@@ -9,7 +9,8 @@ if TYPE_CHECKING:
     from tests.sim.quorum.node import Node
     from tests.sim.quorum.world import QuorumWorld
 
-KINDS = ("cut_link", "one_way_cut", "cut_off", "full_disk", "hanging_fsync", "pause")
+LINK_FAULTS = ("cut_link", "one_way_cut", "cut_off")
+NODE_FAULTS = ("full_disk", "hanging_fsync", "hanging_fsync", "pause")
 
 ROUNDS = 4
 FETCH_TIMEOUTS_A_ROUND = 6
@@ -28,7 +29,8 @@ def check_progress_while_faults_last(world: "QuorumWorld") -> None:
         voters.sort(key=lambda node: not node.leads)
     sick = voters[: (len(voters) - 1) // 2]
     for node in sick:
-        for kind in world.rng.sample(KINDS, world.rng.choice((1, 1, 2))):
+        kinds = (world.rng.choice(LINK_FAULTS), world.rng.choice(NODE_FAULTS))
+        for kind in world.rng.sample(kinds, world.rng.randint(1, 2)):
             _begin(world, node, kind)
     for _ in range(ROUNDS):
         committed = len(world.invariants.committed)

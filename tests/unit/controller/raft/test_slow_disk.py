@@ -30,16 +30,19 @@ def fetched(state: RaftState, sender: int, end: int) -> RaftState:
 
 def due_ms(state: RaftState) -> int:
     assert isinstance(state.role, Leader)
-    return state.role.flush_due_ms
+    return state.role.progress_due_ms
 
 
-def later(state: RaftState, ms: int) -> tuple[RaftState, tuple[object, ...]]:
-    """Time passes, while the followers continue to fetch."""
+def later(state: RaftState, ms: int, silent: int = -1) -> tuple[RaftState, tuple[object, ...]]:
+    """Time passes, while the followers other than `silent` continue to fetch."""
     now_ms = NOW.now_ms + ms
     role = state.role
     assert isinstance(role, Leader)
     heard = tuple(
-        replace(progress, fetched_ms=now_ms, begin_ms=now_ms + 900) for progress in role.progress
+        replace(progress, fetched_ms=now_ms, begin_ms=now_ms + 900)
+        if progress.node_id != silent
+        else progress
+        for progress in role.progress
     )
     state = replace(state, role=replace(role, progress=heard))
     return step(state, TimePassed(), Moment(now_ms=now_ms, draw=0.5))
@@ -69,7 +72,7 @@ def test_a_leader_with_a_blocked_disk_resigns_if_the_others_can_commit() -> None
 
 
 def test_a_leader_with_a_blocked_disk_stays_if_it_is_needed_for_commits() -> None:
-    """One follower is down or slow as well."""
+    """One follower is slow as well."""
     state = fetched(proposed(leader()), 2, 7)
     assert state.high_watermark == 6
     state, _ = later(state, TIMEOUT_MS)
@@ -77,8 +80,21 @@ def test_a_leader_with_a_blocked_disk_stays_if_it_is_needed_for_commits() -> Non
     assert due_ms(state) == NOW.now_ms + 2 * TIMEOUT_MS
 
 
+def test_a_leader_with_a_blocked_disk_resigns_if_a_follower_may_only_be_cut_off() -> None:
+    """The two followers could commit, but the one that hears the leader refuses to vote."""
+    state = fetched(proposed(leader()), 2, 7)
+    state, _ = later(state, TIMEOUT_MS, silent=3)
+    assert isinstance(state.role, Resigned)
+
+
+def test_a_leader_stays_if_one_follower_is_down_and_the_other_is_slow() -> None:
+    state, _ = step(proposed(leader()), LogFlushed(Offset(7), 0), NOW)
+    state, _ = later(state, TIMEOUT_MS, silent=3)
+    assert isinstance(state.role, Leader)
+
+
 def test_a_leader_with_a_slow_disk_stays_as_long_as_fsyncs_end() -> None:
-    state = proposed(proposed(leader()))
+    state = fetched(fetched(proposed(proposed(leader())), 2, 8), 3, 8)
     moment = Moment(now_ms=NOW.now_ms + 500, draw=0.5)
     state, _ = step(state, LogFlushed(Offset(7), 0), moment)
     assert due_ms(state) == moment.now_ms + TIMEOUT_MS
