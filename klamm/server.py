@@ -6,6 +6,8 @@
         LOG_DIR/broker, LOG_DIR/controller     their directories
         klamm.http.port, and the next one      health and metrics of the broker, of the controller
 
+A signal to any of these processes stops the whole node: first the broker, then the controller.
+
 Both get the same configuration, and ignore each other's listeners. A controller that is the only
 voter creates a new cluster only if neither role has data. If only the broker has data, the
 controller has lost its disk. A node that gives up one role keeps the directory of the other.
@@ -27,7 +29,7 @@ from klamm.common.config.node import data_directories, log_dirs
 from klamm.common.config.settings import Problems, resolve
 from klamm.common.config.sources import Given
 from klamm.common.errors import StartError
-from klamm.common.node import while_running
+from klamm.common.node import handle_signals, while_running
 
 BOTH = ("controller", "broker")
 """In the order in which they start. They stop in reverse order, so that the broker can do a
@@ -54,7 +56,10 @@ def main() -> int:
     async def serve() -> int:
         return await run(by_role, stop_on_signals(), os.environ)
 
-    return asyncio.run(serve())
+    try:
+        return asyncio.run(serve())
+    except KeyboardInterrupt:
+        return 1
 
 
 def commands(given: Sequence[Given], argv: Sequence[str] = ()) -> dict[str, Sequence[str]]:
@@ -78,7 +83,7 @@ def commands(given: Sequence[Given], argv: Sequence[str] = ()) -> dict[str, Sequ
         if "controller" in roles:
             overrides |= _overrides(config)
     return {
-        role: run_node.command(role, *argv, "--end-with-stdin", *own)
+        role: run_node.command(role, *argv, "--end-with-stdin", "--signals-to-parent", *own)
         for role, own in overrides.items()
     }
 
@@ -107,10 +112,14 @@ def _overrides(config: BrokerConfig) -> dict[str, list[str]]:
 
 
 def stop_on_signals() -> asyncio.Event:
-    """An event that SIGTERM and SIGINT set. Needs a running event loop."""
+    """An event that SIGTERM and SIGINT set. A second SIGINT raises KeyboardInterrupt in the event
+    loop, which must be running."""
     stop = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+
+    def abort() -> None:
+        raise KeyboardInterrupt
+
+    handle_signals(lambda _: stop.set(), abort)
     return stop
 
 
@@ -150,15 +159,29 @@ async def run(
             processes.append(process)
         await until_one_ends()
     finally:
-        codes = {await _stop(process) for process in reversed(processes)}
+        codes = await _stop_all(processes)
     # SIGTERM ends a process that has no handler yet. It has not opened its directory either.
     return 0 if stop.is_set() and codes <= {0, -signal.SIGTERM} else 1
 
 
+async def _stop_all(processes: Sequence[Process]) -> set[int]:
+    """Stop processes in reverse order, and return their exit codes. Kills them if cancelled."""
+    try:
+        return {await _stop(process) for process in reversed(processes)}
+    except asyncio.CancelledError:
+        for process in processes:
+            if process.returncode is None:
+                process.kill()
+                await process.wait()
+        raise
+
+
 async def _stop(process: Process) -> int:
-    """Stop a process with SIGTERM, or SIGKILL after a timeout. Returns its exit code."""
+    """Stop a process by closing its standard input, or with SIGKILL after a timeout. Returns its
+    exit code."""
     if process.returncode is None:
-        process.terminate()
+        assert process.stdin is not None, "it was started with a pipe"
+        process.stdin.close()
         try:
             async with asyncio.timeout(STOP_TIMEOUT_S):
                 await process.wait()

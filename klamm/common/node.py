@@ -7,7 +7,8 @@
          └ python -O: 1                     └── anything else: logged with its traceback, 1
 
 SIGTERM and SIGINT set `stop`; with --end-with-stdin, the end of standard input does, too. A second
-signal ends the process at once, like a crash.
+SIGINT (Ctrl-C) ends the process at once, like a crash. Further SIGTERMs are ignored, as by a JVM:
+systemd and scripts repeat them.
 """
 
 import asyncio
@@ -18,6 +19,8 @@ import os
 import signal
 import sys
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
 from klamm.common.config.load import Arguments, parse_arguments
@@ -76,7 +79,7 @@ def main(role: str, argv: Sequence[str], load: Load[Config], serve: Serve[Config
         )
         if ignored := config.settings.ineffective():
             _log.warning("some configuration keys have no effect", keys=", ".join(ignored))
-        asyncio.run(_serve_until_stopped(config, serve, end_with_stdin=arguments.end_with_stdin))
+        asyncio.run(_serve_until_stopped(config, serve, arguments))
     except StartError as error:
         return _refuse(role, str(error))
     except UnknownRecordError as error:
@@ -131,15 +134,33 @@ def enable_collector() -> None:
     gc.enable()
 
 
-async def _serve_until_stopped(
-    config: Config, serve: Serve[Config], *, end_with_stdin: bool
-) -> None:
+def handle_signals(stop: Callable[[signal.Signals], None], abort: Callable[[], None]) -> None:
+    """Call `stop` for SIGTERM and the first SIGINT, and `abort` for any further SIGINT. Needs a
+    running event loop."""
+    loop = asyncio.get_running_loop()
+    was_interrupted = False
+
+    def on_interrupt() -> None:
+        nonlocal was_interrupted
+        if was_interrupted:
+            abort()
+        else:
+            was_interrupted = True
+            stop(signal.SIGINT)
+
+    loop.add_signal_handler(signal.SIGTERM, stop, signal.SIGTERM)
+    loop.add_signal_handler(signal.SIGINT, on_interrupt)
+
+
+async def _serve_until_stopped(config: Config, serve: Serve[Config], arguments: Arguments) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(_on_loop_error)
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, _on_signal, stop, number)
-    if end_with_stdin:
+    if arguments.signals_to_parent:
+        handle_signals(partial(_signal_parent, os.getppid()), _exit_at_once)
+    else:
+        handle_signals(partial(_on_signal, stop), _exit_at_once)
+    if arguments.end_with_stdin:
         loop.add_reader(STDIN, _on_stdin, loop, stop)
     await serve(config, stop)
 
@@ -164,11 +185,22 @@ def _exit_out_of_memory() -> NoReturn:
 
 
 def _on_signal(stop: asyncio.Event, number: signal.Signals) -> None:
-    if stop.is_set():
-        _log.warning("second signal: exiting at once", signal=number.name)
-        os._exit(1)
-    _log.info("stopping", signal=number.name)
-    stop.set()
+    if not stop.is_set():
+        _log.info("stopping", signal=number.name)
+        stop.set()
+
+
+def _signal_parent(parent: int, _: signal.Signals) -> None:
+    """Ask the parent process to stop the whole node. It stops the broker before the controller,
+    even if all processes are signalled at once, as systemd does by default."""
+    if os.getppid() == parent:  # Otherwise it has ended, and standard input is closed.
+        with suppress(ProcessLookupError, PermissionError):
+            os.kill(parent, signal.SIGTERM)
+
+
+def _exit_at_once() -> NoReturn:
+    _log.warning("second SIGINT: exiting at once")
+    os._exit(1)
 
 
 def _resume_when_stdin_ends() -> None:
@@ -185,7 +217,7 @@ def _on_stdin(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> None:
     if os.read(STDIN, 1):
         return
     loop.remove_reader(STDIN)
-    _log.info("stopping: the parent process has ended")
+    _log.info("stopping: the parent process has closed standard input")
     stop.set()
 
 

@@ -1,6 +1,7 @@
 """`kafka-server-start` runs a controller and a broker with a common configuration file."""
 
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -177,6 +178,32 @@ def test_both_processes_end_together(server: Server, victim: str) -> None:
                 os.kill(node, 9)
         assert process.wait(PROCESSES_S) == 1
     until(lambda: not server.nodes(), "its nodes to end")
+
+
+def test_sigterm_to_all_processes_stops_the_broker_first(server: Server) -> None:
+    """This is how systemd stops a unit by default."""
+    process = server.start()
+    until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+    for pid in (*server.nodes(), process.pid):
+        os.kill(pid, signal.SIGTERM)
+    assert process.wait(PROCESSES_S) == 0, server.log.read_text()
+    assert (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
+    _, broker_stops, _ = server.log.read_text().split("stopping: the parent")
+    assert "leaders moved away" in broker_stops
+
+
+def test_a_second_ctrl_c_kills_both_processes(server: Server) -> None:
+    process = server.start()
+    until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+    for pid in server.nodes():
+        if b"controller" in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0"):
+            os.kill(pid, signal.SIGSTOP)  # So the controlled shutdown has to wait.
+    process.send_signal(signal.SIGINT)
+    until(lambda: "stopping: the parent" in server.log.read_text(), "the broker to begin its stop")
+    process.send_signal(signal.SIGINT)
+    assert process.wait(PROCESSES_S) == 1
+    assert not server.nodes()
+    assert not (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
 
 
 def test_nodes_end_with_the_process_that_started_them(tmp_path: Path) -> None:

@@ -31,6 +31,8 @@ class Arguments:
     overrides: tuple[str, ...] = ()
     end_with_stdin: bool = False
     """Whether to stop when standard input is closed."""
+    signals_to_parent: bool = False
+    """Whether to pass SIGTERM and SIGINT on to the parent process, instead of stopping."""
 
 
 def parse_arguments(argv: Sequence[str]) -> Arguments:
@@ -55,8 +57,12 @@ def parse_arguments(argv: Sequence[str]) -> Arguments:
         action="store_true",
         help="stop when standard input is closed, which happens when the parent process ends",
     )
+    # Only for the child processes of `klamm.server`.
+    parser.add_argument("--signals-to-parent", action="store_true", help=argparse.SUPPRESS)
     parsed = parser.parse_args(argv)
-    return Arguments(parsed.file, tuple(parsed.override), parsed.end_with_stdin)
+    return Arguments(
+        parsed.file, tuple(parsed.override), parsed.end_with_stdin, parsed.signals_to_parent
+    )
 
 
 def load_broker(arguments: Arguments, environment: Mapping[str, str]) -> BrokerConfig:

@@ -32,6 +32,27 @@ def test_a_normal_stop_exits_with_0(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().err == ""
 
 
+@pytest.mark.parametrize(
+    ("signals", "expected"),
+    [
+        ("SIGTERM SIGTERM SIGTERM", "stop stop stop"),
+        ("SIGTERM SIGINT SIGTERM", "stop stop stop"),
+        ("SIGINT SIGTERM SIGINT", "stop stop abort"),
+    ],
+)
+def test_only_a_second_ctrl_c_aborts(signals: str, expected: str) -> None:
+    async def reactions() -> list[str]:
+        calls: asyncio.Queue[str] = asyncio.Queue()
+        node.handle_signals(lambda _: calls.put_nowait("stop"), lambda: calls.put_nowait("abort"))
+        seen = []
+        for name in signals.split():
+            signal.raise_signal(signal.Signals[name])
+            seen.append(await calls.get())
+        return seen
+
+    assert asyncio.run(reactions()) == expected.split()
+
+
 def test_a_failed_start_prints_one_sentence(capsys: pytest.CaptureFixture[str]) -> None:
     async def serve(config: ControllerConfig, stop: asyncio.Event) -> None:
         raise StartError("port 9093 is in use.")
