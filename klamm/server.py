@@ -4,6 +4,7 @@
     controller, broker    runs in this process
     broker,controller     a process for each, which start and end together:
         LOG_DIR/broker, LOG_DIR/controller     their directories
+        LOG_DIR/meta.properties                for scripts that look for it: see `both_roles`
         klamm.http.port, and the next one      health and metrics of the broker, of the controller
 
 A signal to any of these processes stops the whole node: first the broker, then the controller.
@@ -19,9 +20,11 @@ import signal
 import sys
 from asyncio.subprocess import Process
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from klamm import run_node
+from klamm.common.config import both_roles
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.config.load import META_PROPERTIES, gather, parse_arguments
@@ -49,6 +52,9 @@ def main() -> int:
         if len(roles) == 1:
             os.execv(sys.executable, run_node.command(*roles, *argv))  # noqa: S606
         by_role = commands(given, argv)
+        config = BrokerConfig.from_sources(given)
+        with suppress(OSError):  # Only scripts need the file, and a full disk must not stop us.
+            both_roles.mark(config.settings, config.cluster_id, config.node_id)
     except StartError as error:
         print(f"kafka-server-start: {error}", file=sys.stderr)  # noqa: T201 - for who started it
         return 1
@@ -91,7 +97,8 @@ def commands(given: Sequence[Given], argv: Sequence[str] = ()) -> dict[str, Sequ
 def _overrides(config: BrokerConfig) -> dict[str, list[str]]:
     """The additional configuration of each role. Raises: StartError: It had one role before."""
     directories, base = data_directories(config.settings), log_dirs(config.settings)[0]
-    if Path(base, META_PROPERTIES).exists() and Path(base) not in map(Path, directories.values()):
+    has_one_role = Path(base, META_PROPERTIES).exists() and not both_roles.is_marked(Path(base))
+    if has_one_role and Path(base) not in map(Path, directories.values()):
         raise StartError(
             f"{base} has the data of a node with one role. For both roles, move all its files into "
             f"{base}/broker or {base}/controller, by the role that it had."

@@ -17,6 +17,7 @@ from controller.quorum.disk.installs import voters_of
 from controller.quorum.disk.quorum_state import QUORUM_STATE, parse_state
 from controller.quorum.disk.startup_recovery import METADATA_LOG
 from controller.raft.voters import VoterSet
+from klamm.common.config import both_roles
 from klamm.common.directory import META_PROPERTIES, MetaProperties, parse_meta
 from klamm.common.errors import StartError
 from klamm.common.ids import Epoch, Offset, format_uuid
@@ -74,14 +75,17 @@ class Survivor:
 
 
 def locate(path: Path) -> Path:
-    """Find a data directory: `path` itself, or `path/data`.
+    """Find a data directory: `path` itself, `path/data`, or `path/controller` of a node with
+    both roles.
 
     Raises:
-        StartError: Neither is one.
+        StartError: None of them is one.
     """
-    for directory in (path, path / "data"):
-        if (directory / META_PROPERTIES).is_file():
+    for directory in (path, path / "data", path / "controller"):
+        if (directory / META_PROPERTIES).is_file() and not both_roles.is_marked(directory):
             return directory
+    if both_roles.is_marked(path):
+        path /= "controller"
     raise StartError(f"{path} is not a controller's data directory: it has no {META_PROPERTIES}.")
 
 

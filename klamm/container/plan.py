@@ -15,6 +15,7 @@ import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
+from klamm.common.config.both_roles import has_mark
 from klamm.common.config.listeners import parse_address
 from klamm.common.config.load import META_PROPERTIES, Arguments
 from klamm.common.config.sources import (
@@ -308,7 +309,8 @@ def _storage(config: Configuration, machine: Machine) -> tuple[str, Configuratio
 
     def meta_files(directory: str) -> list[str]:
         paths = (f"{directory}/{role}{META_PROPERTIES}" for role in ("", "broker/", "controller/"))
-        return list(filter(machine.exists, paths))
+        found = filter(machine.exists, paths)
+        return [path for path in found if not has_mark(machine.read(path) or "")]
 
     if config.get("log.dirs") is None and config.get("log.dir") is None:
         config.set("log.dirs", choose_directory(VOLUMES, lambda at: bool(meta_files(at)), machine))

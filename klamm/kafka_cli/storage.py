@@ -9,7 +9,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from klamm.common.config import node
+from klamm.common.config import both_roles, node
 from klamm.common.config.controller import controller_listeners
 from klamm.common.config.listeners import QuorumVoter, parse_voters
 from klamm.common.config.load import META_PROPERTIES, read_file, with_former_directory
@@ -255,6 +255,7 @@ def _format_directories(
         ).close()
         if path not in formatted:
             print(f"Formatting metadata directory {path} with {METADATA_VERSION} {RELEASE}.")
+    both_roles.mark(settings, cluster_id, node_id)
     if len(formatted) == len(directories):
         print("All of the log directories are already formatted.")
     return 0

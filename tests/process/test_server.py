@@ -103,6 +103,7 @@ def test_one_node_is_a_cluster_and_keeps_its_data(server: Server) -> None:
         process.terminate()
         assert process.wait(PROCESSES_S) == 0, server.log.read_text()
         assert not server.nodes()
+        assert "cluster.id=one" in (server.file.parent / "data/meta.properties").read_text()
 
 
 def test_a_node_with_the_data_of_one_role_does_not_take_both(server: Server) -> None:

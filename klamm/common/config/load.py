@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from klamm.common.config import node
+from klamm.common.config import both_roles, node
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.config.settings import Problems, Settings, resolve
@@ -20,7 +20,7 @@ from klamm.common.errors import StartError
 
 CONFIG_FILE_BYTES_MAX = 1_048_576
 CLUSTER_ID = "cluster.id"
-META_PROPERTIES = "meta.properties"
+META_PROPERTIES = both_roles.META_PROPERTIES
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,10 +94,15 @@ def with_former_directory(given: tuple[Given, ...]) -> tuple[Given, ...]:
     """A node with one role that has had both keeps the directory of that role, LOG_DIR/ROLE."""
     settings = resolve(given, Problems())
     roles, base = settings.members("process.roles"), node.log_dirs(settings)[0]
-    if len(roles) == 1 and not os.path.exists(f"{base}/{META_PROPERTIES}"):
-        own = f"{base}/{roles[0]}"
-        if os.path.exists(f"{own}/{META_PROPERTIES}"):
-            return (*given, Given("log.dirs", own, "the node's former roles"))
+    if len(roles) != 1:
+        return given
+    own = f"{base}/{roles[0]}"
+    if os.path.exists(f"{base}/{META_PROPERTIES}"):
+        had_both = both_roles.is_marked(Path(base))
+    else:
+        had_both = os.path.exists(f"{own}/{META_PROPERTIES}")
+    if had_both:
+        return (*given, Given("log.dirs", own, "the node's former roles"))
     return given
 
 

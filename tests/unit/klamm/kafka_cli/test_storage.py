@@ -58,6 +58,20 @@ def test_info_shows_how_a_node_is_formatted(
     assert said.endswith(", node.id=1, version=1}\n\n")
 
 
+def test_a_node_with_both_roles_looks_formatted_to_scripts(tmp_path: Path) -> None:
+    config = configured(tmp_path, BOTH)
+    assert run("format", "-t", "orders", "-c", config) == 0
+    assert run("format", "-g", "-t", "bills", "-c", config) == 1
+    lines = (tmp_path / "data/meta.properties").read_text().splitlines()
+    assert {"cluster.id=orders", "node.id=1"} <= set(lines)
+
+
+def test_a_formatted_node_can_give_up_a_role(tmp_path: Path) -> None:
+    assert run("format", "-t", "orders", "-c", configured(tmp_path, BOTH)) == 0
+    config = load_broker(Arguments(configured(tmp_path, BROKER)), {})
+    assert config.settings.members("log.dirs") == (f"{tmp_path}/data/broker",)
+
+
 def test_a_formatted_directory_is_kept(config: Path, capsys: pytest.CaptureFixture[str]) -> None:
     run("format", "-t", "orders", "-c", config)
     assert run("format", "-t", "orders", "-c", config) == 1

@@ -1,0 +1,60 @@
+"""LOG_DIR/meta.properties of a node with both roles.
+
+Each role has its own directory, LOG_DIR/broker and LOG_DIR/controller, with its own
+meta.properties. But scripts that were written for Kafka look for LOG_DIR/meta.properties, to find
+out whether the node is formatted, and with which ids. So there is such a file, too. It has the line
+`process.roles=broker,controller`, by which Klamm tells it from that of a data directory.
+"""
+
+from pathlib import Path
+
+from klamm.common.config import node
+from klamm.common.config.properties import read_properties
+from klamm.common.config.settings import Settings
+
+META_PROPERTIES = "meta.properties"
+MARK = "process.roles=broker,controller"
+
+
+def has_mark(text: str) -> bool:
+    """Whether this content of a meta.properties is that of a node with both roles."""
+    return MARK in text.splitlines()
+
+
+def is_marked(directory: Path) -> bool:
+    """Whether the directory is known to be LOG_DIR of a node with both roles. An unreadable file
+    counts as that of a data directory: the error is reported when that is opened."""
+    try:
+        return has_mark((directory / META_PROPERTIES).read_text(errors="replace"))
+    except OSError:
+        return False
+
+
+def mark(settings: Settings, cluster_id: str, node_id: int) -> None:
+    """Write LOG_DIR/meta.properties if the node has both roles, and LOG_DIR is no data directory.
+
+    The ids are those of the broker's directory if it is formatted, and otherwise the given ones.
+
+    Raises:
+        OSError: The file cannot be written.
+    """
+    from klamm.common.log.checkpoint import write_atomically  # Slow to import, and rarely needed.
+    from klamm.common.log.files import SystemFiles
+
+    base = Path(node.log_dirs(settings)[0])
+    directories = {role: Path(path) for role, path in node.data_directories(settings).items()}
+    path = base / META_PROPERTIES
+    if len(directories) < 2 or base in directories.values():
+        return
+    if path.exists() and not is_marked(base):
+        return
+    ids = {"cluster.id": cluster_id, "node.id": str(node_id)}
+    of_broker = directories["broker"] / META_PROPERTIES
+    if of_broker.exists():
+        entries = read_properties(of_broker.read_text(errors="replace"))
+        ids |= {entry.key: entry.value for entry in entries if entry.key in ids}
+    lines = ("version=1", *(f"{key}={value}" for key, value in ids.items()), MARK)
+    content = "".join(f"{line}\n" for line in lines).encode()
+    if not path.exists() or path.read_bytes() != content:
+        base.mkdir(parents=True, exist_ok=True)
+        write_atomically(SystemFiles(), path, content)
