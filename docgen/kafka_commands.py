@@ -40,8 +40,10 @@ clients, with the defaults of these clients, and warn of those that librdkafka l
 - Python limits the performance tests: compare their results only with each other.
 
 [`klamm`](command-line.md) has the commands that Kafka lacks.
-`kafka-server-start FILE [--override KEY=VALUE]…` [runs a node](../how-to/three-hosts.md) in the
-foreground; it has no `-daemon`.
+`kafka-server-start [-daemon] FILE [--override KEY=VALUE]…` [runs a node](../how-to/three-hosts.md).
+With `-daemon` it runs in the background, and appends its output to `kafkaServer.out`, in the
+directory of the environment variable `LOG_DIR`, or else in `logs` of the Python environment. Klamm
+does not rotate that file.
 
 This page is generated from `klamm/kafka_cli` by `make docs`.
 """

@@ -1,4 +1,4 @@
-"""`kafka-server-start [server.properties] [--override key=value]…`: runs the roles that
+"""`kafka-server-start [-daemon] [server.properties] [--override key=value]…`: runs the roles that
 `process.roles` sets. `python -m klamm.server` is the same.
 
     controller, broker    runs in this process
@@ -17,6 +17,7 @@ controller has lost its disk. A node that gives up one role keeps the directory 
 import asyncio
 import os
 import signal
+import subprocess
 import sys
 from asyncio.subprocess import Process
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -41,13 +42,23 @@ controlled shutdown."""
 STOP_TIMEOUT_S = 30.0
 """A process that has not stopped after this time is killed."""
 
+DAEMON = "-daemon"
+"""As in Kafka, it must be the first argument."""
+
 
 def main() -> int:
     """Run until SIGTERM, or until one of the processes ends. Returns the exit code."""
     argv = sys.argv[1:]
+    is_daemon = argv[:1] == [DAEMON]
+    if is_daemon:
+        del argv[0]
     arguments = parse_arguments(argv)
     try:
         given = gather(arguments, os.environ)
+        if is_daemon:
+            commands(given, argv)  # Refuses an invalid configuration while somebody listens.
+            start_in_background("klamm.server", *argv)
+            return 0
         roles = resolve(given, Problems()).members("process.roles")
         if len(roles) == 1:
             os.execv(sys.executable, run_node.command(*roles, *argv))  # noqa: S606
@@ -66,6 +77,34 @@ def main() -> int:
         return asyncio.run(serve())
     except KeyboardInterrupt:
         return 1
+
+
+def start_in_background(module: str, *argv: str) -> None:
+    """Run a Python module in a new session, and return at once.
+
+    As in Kafka, its output is in kafkaServer.out, in the directory of the environment variable
+    LOG_DIR, or else in `logs` of the installation.
+
+    Raises:
+        StartError: That file cannot be written.
+    """
+    path = Path(os.environ.get("LOG_DIR") or Path(sys.prefix, "logs"), "kafkaServer.out")
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        output = path.open("ab")
+    except OSError as error:
+        raise StartError(
+            f"{DAEMON} cannot write {path}: {error.strerror}. Set the environment variable LOG_DIR "
+            "to a directory for the node's output."
+        ) from error
+    with output:
+        subprocess.Popen(  # noqa: S603 - this interpreter, this package
+            (sys.executable, "-P", "-m", module, *argv),
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
 
 
 def commands(given: Sequence[Given], argv: Sequence[str] = ()) -> dict[str, Sequence[str]]:

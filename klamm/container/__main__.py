@@ -38,6 +38,7 @@ def main(program: str, argv: Sequence[str]) -> int:
 def _run(name: str, argv: Sequence[str]) -> int:
     import asyncio
 
+    from klamm import server
     from klamm.common.config.load import parse_arguments
     from klamm.common.config.settings import Problems, resolve
     from klamm.common.config.sources import from_environment
@@ -63,6 +64,9 @@ def _run(name: str, argv: Sequence[str]) -> int:
                 f"{name} needs znodes, which Klamm does not have: check the health with "
                 "`zkServer.sh status`, and see the brokers with `klamm status`."
             )
+        case _, server.DAEMON, *others:
+            server.start_in_background("klamm.container", name, *others)
+            return 0
         case _:
             chosen = plan.plan(parse_arguments(argv), environment, machine)
     if isinstance(chosen, plan.RunKlammUp):

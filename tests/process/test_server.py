@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from klamm.kafka_cli import storage
+from klamm.kafka_cli import server_stop, storage
 from klamm.local_cluster.processes import cluster_file
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
@@ -205,6 +205,23 @@ def test_a_second_ctrl_c_kills_both_processes(server: Server) -> None:
     assert process.wait(PROCESSES_S) == 1
     assert not server.nodes()
     assert not (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
+
+
+def test_a_daemon_runs_until_kafka_server_stop(server: Server) -> None:
+    node_id = 1_000_000 + os.getpid()  # Other tests' nodes on this machine must not be stopped.
+    text = server.file.read_text().replace("id=1\n", f"id={node_id}\n")
+    server.file.write_text(text.replace("=1@", f"={node_id}@"))
+    server.log = server.file.with_name("kafkaServer.out")
+    command = [sys.executable, "-m", "klamm.server", "-daemon", str(server.file)]
+    environment = {**os.environ, "LOG_DIR": str(server.file.parent)}
+    subprocess.run(command, env=environment, capture_output=True, timeout=PROCESSES_S, check=True)
+    try:
+        until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+        assert server_stop.run([f"--node-id={node_id}", "--process-role=broker"]) == 1
+    finally:
+        assert server_stop.run([f"--node-id={node_id}"]) == 0
+    until(lambda: not server.nodes(), "its nodes to end")
+    assert (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
 
 
 def test_nodes_end_with_the_process_that_started_them(tmp_path: Path) -> None:

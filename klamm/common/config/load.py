@@ -41,7 +41,8 @@ def parse_arguments(argv: Sequence[str]) -> Arguments:
     parser = argparse.ArgumentParser(
         prog="kafka-server-start",
         description="Runs a controller, a broker, or both, until SIGTERM.",
-        epilog="The keys are Kafka's. Environment variables KAFKA_* set them, too. See "
+        epilog="With -daemon as the first argument, the node runs in the background. "
+        "The keys are Kafka's. Environment variables KAFKA_* set them, too. See "
         "docs/reference/configuration.md.",
     )
     parser.add_argument("file", nargs="?", type=Path, help="a Kafka .properties file")
