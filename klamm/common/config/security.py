@@ -190,11 +190,13 @@ def controller_tls(
     protocol = protocols.get(name, "PLAINTEXT")
     if protocol.startswith("SASL"):
         key = settings["listener.security.protocol.map"]
-        problems.add(
-            setting_error(
-                key, f"{name} is a listener of controllers, which support PLAINTEXT and SSL"
-            )
+        sentence = (
+            f"{name} is a listener of controllers, which support PLAINTEXT and SSL, but not SASL. "
+            f"On all nodes, map it as {name}:SSL with ssl.client.auth=required, so that nodes "
+            f"authenticate with certificates, or as {name}:PLAINTEXT on a trusted network. The "
+            "brokers' listeners can keep SASL"
         )
+        problems.add(setting_error(key, sentence))
     if not protocol.endswith("SSL"):
         return None
     config = tls_config(settings, name)

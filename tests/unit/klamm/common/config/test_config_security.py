@@ -95,7 +95,7 @@ LOGIN = 'x.Y required username="a" password="b";'
         ),
         (
             {"listener_security_protocol_map": "PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_SSL"},
-            "CONTROLLER is a listener of controllers, which support PLAINTEXT and SSL",
+            "but not SASL. On all nodes, map it as CONTROLLER:SSL with ssl.client.auth=required",
         ),
         ({"security_inter_broker_protocol": "SSL"}, "no listener has this protocol"),
     ],
