@@ -19,6 +19,7 @@ written for users: they become docs/reference/testing.md.
     reset        returns the cluster to its initial state
 
     supervisor   the process of `klamm up`, which executes commands such as `klamm kill`
+    log_rotation limits the size of the nodes' logs, for the supervisor
     lifecycle    starts and stops a supervisor, and sends commands to it
     processes    the layer below all these: ports, directories, and the nodes' processes
 

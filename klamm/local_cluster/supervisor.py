@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from klamm.common.errors import CommandError, KlammError
-from klamm.local_cluster import nodes
+from klamm.local_cluster import log_rotation, nodes
 from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes.cluster import LocalCluster, OnReady
 from klamm.local_cluster.processes.cluster_file import replace_file
@@ -66,10 +66,20 @@ class Supervisor:
                     self._write_file(up=False)
                     if await self._unless_stopped(on_up()):
                         self._write_file(up=True)
-                    await self._unless_stopped(self._until_deleted())
+                    rotating = asyncio.create_task(self._rotate_logs())
+                    try:
+                        await self._unless_stopped(self._until_deleted())
+                    finally:
+                        rotating.cancel()
         finally:
             self._remove_files()
             await self.harness.close()
+
+    async def _rotate_logs(self) -> None:
+        """Rotate the logs until cancelled."""
+        while True:
+            await asyncio.sleep(log_rotation.CHECK_INTERVAL_S)
+            await asyncio.to_thread(log_rotation.rotate, self.cluster.layout.directory / "logs")
 
     async def _until_deleted(self) -> None:
         """Wait until the directory is deleted: `klamm down` then cannot find the cluster."""
