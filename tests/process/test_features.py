@@ -149,9 +149,19 @@ async def upgraded(cluster: Cluster) -> None:
 
 
 async def unregister_a_running_broker(cluster: Cluster) -> None:
-    """It registers again."""
+    """It stays out until it is restarted."""
     former = await cluster.broker_epoch()
-    await cluster.unregister(1)
+    request = admin.UnregisterBrokerRequest(broker_id=1)
+    async with ControllerClient(cluster.cluster.controller_addresses) as controllers:
+        await controllers.unregister_broker(request)
+    log_file = cluster.cluster.node("broker-1").log_file
+
+    async def stays_out() -> bool:
+        return "stays out of the cluster" in log_file.read_text()
+
+    await cluster.cluster.until(stays_out, "the broker to see its removal", PROCESSES_S)
+    await cluster.cluster.stop_node("broker-1")
+    await cluster.cluster.start_node("broker-1")
 
     async def back() -> bool:
         return await cluster.broker_epoch() > former

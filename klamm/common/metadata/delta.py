@@ -59,6 +59,9 @@ class MetadataDelta:
         """Removed topics, with their last state."""
         self.brokers_changed: dict[NodeId, BrokerImage | None] = {}
         """None if the broker was unregistered."""
+        self.unregistered: list[UnregisterBrokerRecord] = []
+        """The removals of brokers that were replayed. A snapshot has none: it may also lack a
+        broker because it is from a backup."""
         self.configs_changed: dict[ConfigResource, Map[str, str]] = {}
         """All configs of the resource after the changes."""
         self.quotas_changed: dict[QuotaEntity, Map[str, float]] = {}
@@ -86,6 +89,7 @@ class MetadataDelta:
             case UnregisterBrokerRecord():
                 self._broker(record.broker_id, record.broker_epoch)
                 self.brokers_changed[record.broker_id] = None
+                self.unregistered.append(record)
             case BrokerRegistrationChangeRecord():
                 self._change_registration(record)
             case TopicRecord():

@@ -176,12 +176,33 @@ async def test_a_broker_with_an_unknown_epoch_registers_again() -> None:
     async with started() as world:
         await world.serve()
         before = world.session.broker_epoch
+        world.session.on_unregistered(ME, Offset(before - 1))
+        world.session.on_unregistered(NodeId(8), before)
         world.quorum.broker_epochs.clear()
+        await wait_until(lambda: world.session.fenced)
+        world.session.on_missing_from_image()
         await wait_until(lambda: world.session.broker_epoch != before)
         assert world.registrations() == 2
         world.session.on_applied(Offset(world.session.broker_epoch + 1))
         await world.session.wait_unfenced()
         assert world.standings == [False, True, False]
+
+
+@pytest.mark.parametrize("is_record_first", [True, False])
+async def test_an_unregistered_broker_stays_out(
+    is_record_first: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with started() as world:
+        await world.serve()
+        world.quorum.broker_epochs.clear()
+        if not is_record_first:
+            await wait_until(lambda: world.session.fenced)
+        world.session.on_unregistered(ME, world.session.broker_epoch)
+        world.session.on_missing_from_image()
+        await wait_until(lambda: "stays out of the cluster" in caplog.text)
+        assert world.registrations() == 1
+        assert world.session.fenced
+        assert not await world.session.shut_down(DEADLINE_MS, DEADLINE_MS)
 
 
 async def test_a_broker_knows_when_its_session_has_ended() -> None:

@@ -130,6 +130,8 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
             self.heartbeats.append(request)
             if self.quorum.broker_epochs.get(request.broker_id) != request.broker_epoch:
                 stale = ApiError(ErrorCode.STALE_BROKER_EPOCH, "another uptime")
+                if request.broker_id not in self.quorum.broker_epochs:
+                    stale = ApiError(ErrorCode.BROKER_ID_NOT_REGISTERED, "no such broker")
                 await status.abort(context, stale)
             caught_up = request.applied_offset > request.broker_epoch
             yield controller_pb2.SessionResponse(
