@@ -90,3 +90,19 @@ def explain_no_vote(state: RaftState) -> str:
         f"{NOT_A_VOTER}: it is an observer. Add it with `klamm quorum add --id {me}` or "
         "`kafka-metadata-quorum add-controller`, or set controller.quorum.auto.join.enable=true"
     )
+
+
+def explain_other_voters(state: RaftState) -> str:
+    """How controller.quorum.voters differs from the voters of the quorum, and what to do; empty if
+    it does not."""
+    listed = sorted(state.config.voters.ids)
+    actual = sorted(state.voters.ids)
+    if not actual or listed == actual:
+        return ""
+    commands = [f"`klamm quorum add --id {voter}`" for voter in listed if voter not in actual]
+    commands += [f"`klamm quorum remove --id {voter}`" for voter in actual if voter not in listed]
+    return (
+        f"controller.quorum.voters lists {listed}, but the voters of the quorum are {actual}: the "
+        "setting decides them only when a cluster is created. To change the quorum, start all "
+        f"listed controllers and run {', then '.join(commands)}; otherwise correct the setting"
+    )

@@ -138,7 +138,14 @@ class Quorum:
             transport=transport,
             pings=config.raft.fast_failover,
         )
-        driver = QuorumDriver(state, store=store, peers=peers, clock=clock, rng=rng)
+        driver = QuorumDriver(
+            state,
+            store=store,
+            peers=peers,
+            clock=clock,
+            rng=rng,
+            has_static_voters=config.has_static_voters,
+        )
         return cls(
             config,
             store=store,

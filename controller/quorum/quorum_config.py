@@ -33,6 +33,8 @@ class QuorumConfig:
     request_timeout_ms: int
     bootstrap: tuple[str, ...] = ()
     """`host:port` of the bootstrap servers, for controllers that are not voters yet."""
+    has_static_voters: bool = False
+    """Whether `raft.voters` is from controller.quorum.voters, not from `kafka-storage format`."""
 
     @property
     def has_peers(self) -> HasPeers:
@@ -81,6 +83,7 @@ class QuorumConfig:
             raft = replace(raft, fetch_wait_max_ms=FOLLOWER_FETCH_WAIT_MS)
         return QuorumConfig(
             raft=raft,
+            has_static_voters=bool(config.settings.members("controller.quorum.voters")),
             cluster_id=config.cluster_id,
             metadata_log_dir=Path(config.metadata_log_dir),
             segment_bytes=_segment_bytes(config),

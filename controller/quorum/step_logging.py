@@ -1,6 +1,6 @@
 """Log messages and metrics about changes of the Raft state."""
 
-from controller.quorum.explanations import NOT_BEGUN
+from controller.quorum.explanations import NOT_BEGUN, explain_other_voters
 from controller.raft.state import Download, Follower, Leader, RaftState, SavedState
 from klamm.common.clock import Clock
 from klamm.common.errors import CorruptLogError, NoSpaceError
@@ -22,7 +22,9 @@ LEADERLESS_LOG_INTERVAL_MS = 60_000
 class StepLogger:
     """Logs what each step has changed in the Raft state."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, *, has_static_voters: bool = False) -> None:
+        self._has_static_voters = has_static_voters
+        """Whether controller.quorum.voters is set."""
         self._clock = clock
         self._disk_full_ms = -DISK_FULL_QUIET_MS
         self._leaderless_since_ms: int | None = None
@@ -40,6 +42,7 @@ class StepLogger:
             log_end=state.log.end_offset,
             voters=", ".join(map(str, state.voters.ids)),
         )
+        self._warn_of_other_voters(state)
         self._is_new = state.epoch == SavedState().epoch and state.log.end_offset == LOG_START
         if state.recovering is not None and self._is_new:
             _log.info("the disk is new: no vote until the other voters have responded")
@@ -212,6 +215,11 @@ class StepLogger:
     def _on_voters(self, after: RaftState) -> None:
         voters = ", ".join(map(str, after.voters.ids))
         _log.info("voters", voters=voters, offset=after.voter_history[-1][0])
+        self._warn_of_other_voters(after)
+
+    def _warn_of_other_voters(self, state: RaftState) -> None:
+        if self._has_static_voters and (difference := explain_other_voters(state)):
+            _log.warning(difference)
 
     def _set_metrics(self, state: RaftState) -> None:
         metrics.set_raft_state(state.role_name)

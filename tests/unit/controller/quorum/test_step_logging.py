@@ -9,8 +9,9 @@ from controller.quorum.disk.startup_recovery import NEW_DISK
 from controller.quorum.step_logging import StepLogger
 from controller.raft.events import Moment
 from controller.raft.state import SavedState, restore
+from controller.raft.voters import VoterSet
 from klamm.common.clock import SystemClock
-from klamm.common.ids import Epoch
+from klamm.common.ids import Epoch, Offset
 from klamm.common.log.epochs import EpochChain
 from tests.unit.controller.raft.world import config
 
@@ -32,3 +33,29 @@ def test_a_first_start_logs_no_warning_but_lost_records_do(
     told.log_start(state)
     told.log_step(state, replace(state, recovering=None))
     assert {record.levelname for record in caplog.records} == levels
+
+
+@pytest.mark.parametrize(
+    ("listed", "is_static", "advice"),
+    [
+        ((1, 2, 3), True, "run `klamm quorum add --id 2`, then `klamm quorum add --id 3`;"),
+        ((2,), True, "run `klamm quorum add --id 2`, then `klamm quorum remove --id 1`;"),
+        ((1,), True, None),
+        ((1, 2, 3), False, None),
+    ],
+)
+def test_a_list_of_voters_that_differs_from_the_quorum_is_warned_of(
+    listed: tuple[int, ...], is_static: bool, advice: str | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    def voters(*node_ids: int) -> VoterSet:
+        return VoterSet(tuple(it for it in config(1).voters.voters if it.node_id in node_ids))
+
+    own = replace(config(1), voters=voters(*listed))
+    new = restore(own, SavedState(), EpochChain(), (), NOW)
+    known = restore(own, SavedState(), EpochChain(), ((Offset(0), voters(1)),), NOW)
+    logger = StepLogger(SystemClock(), has_static_voters=is_static)
+    logger.log_start(known)
+    logger.log_step(new, known)
+    warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+    assert len(warnings) == (0 if advice is None else 2)
+    assert all(str(advice) in warning for warning in warnings)
