@@ -12,6 +12,6 @@ this package.
     librdkafka    converts the configuration of Java clients to librdkafka's
     reachable     explains why a cluster cannot be reached
     history       describes the cluster's events in words: their `changes` and their `reasons`
-    quorum_by_grpc    sends the requests of `quorum` to controllers instead of brokers
+    quorum_by_grpc    sends the requests of --bootstrap-controller to controllers instead of brokers
     controllers   the interface of the controllers' gRPC services, and the loop over their pages
 """

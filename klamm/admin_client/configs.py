@@ -6,7 +6,7 @@ broker's message.
 
 from collections.abc import Iterable
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from klamm.admin_client.kafka_client import KafkaClient, check
 from klamm.common.errors import ApiError, ErrorCode
@@ -24,6 +24,9 @@ from klamm.common.protocol.messages.incremental_alter_configs import (
 from klamm.common.protocol.messages.list_config_resources import ListConfigResourcesRequest
 
 Config = DescribeConfigsResourceResult
+
+if TYPE_CHECKING:
+    from klamm.admin_client.quorum import Client
 
 
 class ResourceType(IntEnum):
@@ -125,6 +128,20 @@ async def describe_topics(client: KafkaClient, topics: Iterable[str]) -> dict[st
 
 async def alter(client: KafkaClient, resource: Resource, changes: Iterable[Change]) -> None:
     """Change configs of a resource. All of the changes are made, or none."""
+    request = _alter_request(resource, changes)
+    answer = await _ask(client, resource, ApiKey.INCREMENTAL_ALTER_CONFIGS, request)
+    check(answer.responses[0])
+
+
+async def alter_at_controller(
+    client: "Client", resource: Resource, changes: Iterable[Change]
+) -> None:
+    """As `alter`, with a client of the controllers. No broker needs to be reachable."""
+    response = await client.any(ApiKey.INCREMENTAL_ALTER_CONFIGS, _alter_request(resource, changes))
+    check(response.responses[0])
+
+
+def _alter_request(resource: Resource, changes: Iterable[Change]) -> IncrementalAlterConfigsRequest:
     configs = [
         AlterableConfig(name=change.key, config_operation=change.operation, value=change.value)
         for change in changes
@@ -132,9 +149,7 @@ async def alter(client: KafkaClient, resource: Resource, changes: Iterable[Chang
     altered = AlterConfigsResource(
         resource_type=resource.type, resource_name=resource.name, configs=configs
     )
-    request = IncrementalAlterConfigsRequest(resources=[altered])
-    answer = await _ask(client, resource, ApiKey.INCREMENTAL_ALTER_CONFIGS, request)
-    check(answer.responses[0])
+    return IncrementalAlterConfigsRequest(resources=[altered])
 
 
 # Any: the class of the response depends on the key, see the codec.

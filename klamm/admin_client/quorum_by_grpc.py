@@ -1,4 +1,5 @@
-"""Sends the requests of `quorum` to controllers, which speak gRPC instead of Kafka's protocol."""
+"""Sends the requests of --bootstrap-controller to controllers, which speak gRPC instead of Kafka's
+protocol."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -18,11 +19,17 @@ from klamm.common.protocol.messages.describe_cluster import (
     DescribeClusterResponse,
 )
 from klamm.common.protocol.messages.describe_quorum import DescribeQuorumRequest
+from klamm.common.protocol.messages.incremental_alter_configs import (
+    AlterConfigsResourceResponse,
+    IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse,
+)
 from klamm.common.protocol.messages.remove_raft_voter import (
     RemoveRaftVoterRequest,
     RemoveRaftVoterResponse,
 )
 from klamm.common.rpc.transport import Transport
+from klamm.v1 import admin_pb2
 from klamm.v1.admin_pb2 import ChangeVotersRequest
 
 Answer = TypeVar("Answer")
@@ -71,7 +78,7 @@ class GrpcQuorumClient:
         self._timeout_ms = timeout_ms
 
     async def any(self, key: ApiKey, request: object) -> Any:
-        """Kafka's response to a request of `quorum`. Errors are raised; see `run`."""
+        """Kafka's response to a request that controllers serve. Errors are raised; see `run`."""
         match request:
             case DescribeClusterRequest():
                 described = await self._controllers.describe_quorum(self._timeout_ms)
@@ -85,7 +92,32 @@ class GrpcQuorumClient:
             case RemoveRaftVoterRequest():
                 await self._change(kafka_quorum.remove_request(request))
                 return RemoveRaftVoterResponse()
-        raise AssertionError(f"{key.title} is not about the quorum")
+            case IncrementalAlterConfigsRequest():
+                return await self._alter_configs(request)
+        raise AssertionError(f"controllers do not serve {key.title}")
+
+    async def _alter_configs(
+        self, request: IncrementalAlterConfigsRequest
+    ) -> IncrementalAlterConfigsResponse:
+        wire = admin_pb2.IncrementalAlterConfigsRequest(validate_only=request.validate_only)
+        for resource in request.resources:
+            altered = wire.resources.add(
+                resource_type=resource.resource_type, resource_name=resource.resource_name
+            )
+            for config in resource.configs:
+                operation = config.config_operation + 1  # In protobuf, 0 means "unspecified".
+                altered.alterations.add(key=config.name, operation=operation, value=config.value)
+        response = await self._controllers.incremental_alter_configs(wire, self._timeout_ms)
+        results = [
+            AlterConfigsResourceResponse(
+                error_code=result.error_code,
+                error_message=result.error_message or None,
+                resource_type=result.resource_type,
+                resource_name=result.resource_name,
+            )
+            for result in response.results
+        ]
+        return IncrementalAlterConfigsResponse(responses=results)
 
     async def _change(self, request: ChangeVotersRequest) -> None:
         # The leader must give up first, because its error says why.

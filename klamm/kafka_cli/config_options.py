@@ -65,7 +65,7 @@ def _parser() -> ToolParser:
     )
     parser.add_connection()
     add = parser.add_argument
-    add("--bootstrap-controller", metavar="HOST:PORT,…", help="Not supported.")
+    add("--bootstrap-controller", metavar="HOST:PORT,…", help="Klamm's controllers, for --alter.")
     add("--describe", action="store_true", help="Show configs.")
     add("--alter", action="store_true", help="Change configs.")
     add("--all", action="store_true", help="Show defaults and static configs, too.")
@@ -166,10 +166,11 @@ def _check(options: Namespace, entities: Entities) -> None:
             raise ToolError(
                 "Only one of --bootstrap-server or --bootstrap-controller can be specified"
             )
-        raise ToolError(
-            "--bootstrap-controller is not supported by Klamm's kafka-configs: use "
-            "--bootstrap-server"
-        )
+        if options.describe or first == LOGGERS or first in QUOTA_TYPES:
+            raise ToolError(
+                "Klamm's kafka-configs supports --bootstrap-controller only with --alter of "
+                "topics, brokers, groups and client-metrics: use --bootstrap-server"
+            )
     for name in named:
         if first in (BROKERS, LOGGERS) and not re.fullmatch(r"[+-]?\d+", name):
             raise ToolError(

@@ -26,8 +26,9 @@ from klamm.kafka_cli.config_options import (
 )
 
 if TYPE_CHECKING:
-    from klamm.admin_client.configs import Config, ConfigSource, Resource
+    from klamm.admin_client.configs import Change, Config, ConfigSource, Resource
     from klamm.admin_client.kafka_client import KafkaClient
+    from klamm.admin_client.quorum import Client
     from klamm.admin_client.users import NewPassword
     from klamm.common.metadata.access import ScramMechanism
 
@@ -46,7 +47,12 @@ def run(arguments: Sequence[str]) -> int:
     options, entities = parse(arguments)
     work = _alter if options.alter else _describe
     try:
-        command.request(options, lambda client: work(client, entities, options))
+        if options.bootstrap_controller:
+            command.request_quorum(
+                options, lambda client: _alter_at_controller(client, entities, options)
+            )
+        else:
+            command.request(options, lambda client: work(client, entities, options))
     except ToolError:
         raise
     except KlammError as error:
@@ -87,14 +93,39 @@ def _added(options: Namespace) -> dict[str, str]:
     return configs
 
 
+def _deleted(options: Namespace) -> list[str]:
+    return [key.strip() for key in (options.delete_config or "").split(",") if key.strip()]
+
+
+def _changes(added: Mapping[str, str], deleted: Sequence[str]) -> "list[Change]":
+    from klamm.admin_client.configs import Change, Operation
+
+    changes = [Change(key, Operation.DELETE) for key in deleted]
+    return changes + [Change(key, Operation.SET, value) for key, value in added.items()]
+
+
+async def _alter_at_controller(client: "Client", entities: Entities, options: Namespace) -> None:
+    from klamm.admin_client import configs
+
+    kind = entities.types[0]
+    name = entities.names[0]
+    changes = _changes(_added(options), _deleted(options))
+    await configs.alter_at_controller(client, _resource(kind, name), changes)
+    _print_completed(kind, name)
+
+
 async def _alter(client: "KafkaClient", entities: Entities, options: Namespace) -> None:
     added = _added(options)
-    deleted = [key.strip() for key in (options.delete_config or "").split(",") if key.strip()]
+    deleted = _deleted(options)
     kind, name = entities.types[0], entities.names[0]
     if kind in QUOTA_TYPES:
         await _alter_clients(client, entities, added, deleted)
     else:
         await _alter_configs(client, kind, name, added, deleted)
+    _print_completed(kind, name)
+
+
+def _print_completed(kind: str, name: str) -> None:
     if name == DEFAULT:
         print(f"Completed updating default config for {kind} in the cluster.")
     else:
@@ -105,16 +136,13 @@ async def _alter_configs(
     client: "KafkaClient", kind: str, name: str, added: Mapping[str, str], deleted: Sequence[str]
 ) -> None:
     from klamm.admin_client import configs
-    from klamm.admin_client.configs import Change, Operation
 
     resource = _resource(kind, name)
     if kind == LOGGERS:
         known = {config.name for config in await configs.describe(client, resource)}
         if unknown := [key for key in (*deleted, *added) if key not in known]:
             raise ToolError(f"Invalid broker logger(s): {','.join(unknown)}")
-    changes = [Change(key, Operation.DELETE) for key in deleted]
-    changes += [Change(key, Operation.SET, value) for key, value in added.items()]
-    await configs.alter(client, resource, changes)
+    await configs.alter(client, resource, _changes(added, deleted))
 
 
 async def _alter_clients(

@@ -5,7 +5,7 @@ from dataclasses import dataclass, fields
 from typing import Any
 
 from klamm.common.config import initial_topics, node
-from klamm.common.config.dynamic_keys import DynamicConfig, connections_by_address
+from klamm.common.config.dynamic_keys import DynamicConfig, connections_by_address, lockouts
 from klamm.common.config.initial_topics import InitialTopic
 from klamm.common.config.listeners import Listener, QuorumVoter
 from klamm.common.config.security import (
@@ -242,6 +242,9 @@ def _check_overrides(settings: Settings, problems: Problems) -> None:
         connections_by_address(setting.text or "")
     except ValueError as error:
         problems.add(node.setting_error(setting, str(error)))
+    names = ("max.connections.per.ip", "max.connections.per.ip.overrides")
+    for lockout in lockouts({name: settings[name].text or "" for name in names}):
+        problems.add(lockout)
 
 
 def _create_topics(settings: Settings, problems: Problems) -> tuple[InitialTopic, ...]:

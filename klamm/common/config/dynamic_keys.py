@@ -125,6 +125,31 @@ def violation(values: Mapping[str, str], *, for_all: bool) -> str | None:
     return None
 
 
+def lockouts(values: Mapping[str, str]) -> list[str]:
+    """Why no client could connect to a broker with these configs, not even to change them; empty if
+    one can."""
+
+    def is_zero(name: str) -> bool:
+        try:
+            return name in values and ALL_KEYS[name].parse(values[name]) == 0
+        except ValueError:
+            return False  # Brokers ignore it.
+
+    try:
+        overrides = connections_by_address(values.get("max.connections.per.ip.overrides", ""))
+    except ValueError:
+        overrides = {}
+    found = []
+    if is_zero("max.connections"):
+        found.append("max.connections must be positive, got 0: no client could connect.")
+    if is_zero("max.connections.per.ip") and not any(overrides.values()):
+        found.append(
+            "max.connections.per.ip can be set to zero only if max.connections.per.ip.overrides "
+            "property is set, and allows an address to connect."
+        )
+    return found
+
+
 def connections_by_address(text: str) -> Mapping[str, int]:
     """Parse max.connections.per.ip.overrides: the limits, by normalized IP address.
 

@@ -18,7 +18,7 @@ from confluent_kafka import Producer
 from klamm import kafka_cli
 from klamm.kafka_cli import command
 from klamm.testing import Cluster
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 
 pytestmark = [pytest.mark.process, pytest.mark.klamm(controllers=1, brokers=1)]
 
@@ -134,6 +134,18 @@ def test_the_cluster_and_its_nodes_are_shown(kafka: Cluster, run: Run) -> None:
     assert run(f"cluster list-endpoints {by_controller}").split()[-2:] == ["null", "controller"]
     assert "Produce(0): " in run("cluster api-versions")
     assert "BrokerIdNotRegisteredException" in run("cluster unregister --id 0", status=1)
+
+
+def test_a_config_is_changed_at_the_controller(kafka: Cluster, run: Run) -> None:
+    by_controller = f"--bootstrap-controller {kafka.harness.local.controller_addresses[0]}"
+    alter = f"configs {by_controller} --alter --broker-defaults"
+    describe = "configs --describe --broker-defaults"
+    assert "only if" in run(f"{alter} --add-config max.connections.per.ip=0", status=1)
+    assert "Completed updating default" in run(f"{alter} --add-config max.connections=5000")
+    until(lambda: "max.connections=5000" in run(describe), "the broker to have the key")
+    run(f"{alter} --delete-config max.connections")
+    until(lambda: "max.connections" not in run(describe), "the key to be deleted")
+    assert "use --bootstrap-server" in run(f"{describe} {by_controller}", status=1)
 
 
 def test_the_performance_tests_count_what_they_move(kafka: Cluster, run: Run) -> None:

@@ -294,3 +294,33 @@ def test_blocks_of_producer_ids_never_overlap() -> None:
     with pytest.raises(ApiError) as raised:
         producer_ids.allocate(view, NodeId(1), Offset(epoch + 1))
     assert raised.value.code is ErrorCode.STALE_BROKER_EPOCH
+
+
+PER_IP = "max.connections.per.ip"
+OVERRIDES = "max.connections.per.ip.overrides"
+
+
+@pytest.mark.parametrize(
+    ("before", "name", "changes", "is_refused"),
+    [
+        ([], "", {PER_IP: "0"}, True),
+        ([], "1", {"max.connections": "0"}, True),
+        ([], "", {PER_IP: "0", OVERRIDES: "10.0.0.1:0"}, True),
+        ([], "", {PER_IP: "0", OVERRIDES: "10.0.0.1:5"}, False),
+        ([("", OVERRIDES, "10.0.0.1:5")], "1", {PER_IP: "0"}, False),
+        ([("", OVERRIDES, "10.0.0.1:5"), ("1", PER_IP, "0")], "", {OVERRIDES: None}, True),
+        ([("", PER_IP, "0"), ("", "max.connections", "0")], "", {PER_IP: None}, False),
+    ],
+)
+def test_limits_that_lock_all_clients_out_are_refused(
+    before: list[tuple[str, str, str]], name: str, changes: dict[str, str | None], is_refused: bool
+) -> None:
+    view = replayed(VIEW, [ConfigRecord(ResourceType.BROKER, *config) for config in before])
+    alterations = tuple(
+        Alteration(key, Operation.DELETE if value is None else Operation.SET, value)
+        for key, value in changes.items()
+    )
+    decision = configs.alter(view, (AlterResource(ResourceType.BROKER, name, alterations),))
+    expected = ErrorCode.INVALID_REQUEST if is_refused else ErrorCode.NONE
+    assert decision.results[0].error is expected
+    assert bool(decision.records) != is_refused

@@ -100,6 +100,11 @@ def test_the_message_for_each_invalid_broker_setting(override: str, sentence: st
     assert sentence in said[0]
 
 
+def test_no_connections_per_address_need_an_override() -> None:
+    (found,) = problems("max.connections.per.ip=0")
+    assert "can be set to zero only if max.connections.per.ip.overrides" in found
+
+
 def test_connection_limits_by_address() -> None:
     key = "max.connections.per.ip.overrides"
     given = (*BROKER, f"{key}=10.0.0.1:5, [0:0::1]:7,::2:8")
