@@ -22,7 +22,7 @@ They work with Klamm and with Apache Kafka. Options, output and exit status are 
   with 1,
 - they warn of an option or a word that has no effect, where Kafka's ignore it silently,
 - they cannot load Java classes, such as formatters and serializers of your own,
-- only `kafka-metadata-quorum`, `kafka-cluster` and `kafka-configs --alter` (but
+- only `kafka-metadata-quorum`, `kafka-cluster`, `kafka-features` and `kafka-configs --alter` (but
   not for quotas, passwords and loggers) support `--bootstrap-controller`, and only with
   Klamm's controllers, because they use gRPC.
 

@@ -14,7 +14,7 @@ from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import Api, Rule
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE
-from klamm.common.metadata.features import supported
+from klamm.common.metadata.features import ALWAYS_ON, advertised
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.api_versions import (
@@ -78,14 +78,14 @@ def _response(image: MetadataImage) -> ApiVersionsResponse:
         api_keys=API_VERSIONS,
         supported_features=[
             SupportedFeatureKey(name=name, min_version=low, max_version=high)
-            for name, low, high in supported()
+            for name, low, high in advertised()
         ],
     )
     if image.features:
         response.finalized_features_epoch = image.provenance.offset
         response.finalized_features = [
             FinalizedFeatureKey(name=name, max_version_level=level, min_version_level=level)
-            for name, level in sorted(image.features.items())
+            for name, level in sorted({**image.features, **ALWAYS_ON}.items())
         ]
     return response
 

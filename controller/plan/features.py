@@ -15,6 +15,7 @@ from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
 from klamm.common.metadata.features import (
+    ALWAYS_ON,
     METADATA_VERSION,
     Supported,
     lacking,
@@ -63,6 +64,9 @@ def update(
     """
     changes = []
     for request in asked:
+        if request.feature in ALWAYS_ON:
+            changes.append(_keep_on(request))
+            continue
         before = view.image.features.get(request.feature, 0)
         changes.append(FeatureChange(request.feature, before, request.level))
         if request.level != before:
@@ -89,6 +93,16 @@ def refuse_unsupported(view: View, broker_id: NodeId, features: Supported) -> No
                 f"{name} {level} is in force, and broker {broker_id} {why}; start a version that "
                 "supports it",
             )
+
+
+def _keep_on(asked: FeatureUpdate) -> FeatureChange:
+    """An upgrade of a feature that is always on changes nothing. Unlike in Kafka, it succeeds also
+    for a lower level, because scripts use it to make sure that the feature is enabled."""
+    name, level, kind = asked
+    own = ALWAYS_ON[name]
+    if level != own and not (kind is UpgradeType.UPGRADE and 0 < level < own):
+        raise _invalid(f"{name} is always at {own} in Klamm, and cannot be set to {level}")
+    return FeatureChange(name, own, own)
 
 
 def _check_direction(asked: FeatureUpdate, before: int) -> None:

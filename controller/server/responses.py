@@ -14,7 +14,7 @@ from klamm.common.config.topic import KAFKA_DEFAULTS, TopicConfig
 from klamm.common.config.topic_keys import TOPIC_KEYS
 from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.metadata.codec import features_to_proto
-from klamm.common.metadata.features import supported
+from klamm.common.metadata.features import ALWAYS_ON, advertised
 from klamm.common.metadata.image import (
     BrokerImage,
     MetadataImage,
@@ -195,10 +195,11 @@ def offline_reason(topic_name: str, of: PartitionImage) -> str:
 
 def features(image: MetadataImage) -> list[pb.Feature]:
     """All features with a level in force, and those that this version supports."""
-    known = {feature.name: feature for feature in supported()}
+    known = {feature.name: feature for feature in advertised()}
+    finalized = {**image.features, **ALWAYS_ON}
     rows = []
     for name in sorted({*known, *image.features}):
-        row = pb.Feature(name=name, finalized_level=image.features.get(name, 0))
+        row = pb.Feature(name=name, finalized_level=finalized.get(name, 0))
         if (own := known.get(name)) is not None:
             row.min_level, row.max_level = own.min_level, own.max_level
         rows.append(row)

@@ -1,17 +1,21 @@
-"""Describes a cluster, and unregisters its brokers.
+"""Describes a cluster, changes its feature levels, and unregisters its brokers.
 
 All functions raise the errors of `KafkaClient.any`. ApiError also stands for a refusal, with the
 broker's message.
 """
 
+from collections.abc import Mapping
+
 from klamm.admin_client.kafka_client import KafkaClient, check
 from klamm.admin_client.quorum import Client
 from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from klamm.common.protocol.messages.describe_cluster import (
     DescribeClusterRequest,
     DescribeClusterResponse,
 )
 from klamm.common.protocol.messages.unregister_broker import UnregisterBrokerRequest
+from klamm.common.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 
 
 async def describe(client: Client, *, with_fenced: bool = False) -> DescribeClusterResponse:
@@ -25,3 +29,26 @@ async def describe(client: Client, *, with_fenced: bool = False) -> DescribeClus
 async def unregister_broker(client: KafkaClient, broker_id: int) -> None:
     """Remove a broker from the metadata."""
     check(await client.any(ApiKey.UNREGISTER_BROKER, UnregisterBrokerRequest(broker_id=broker_id)))
+
+
+async def describe_features(client: Client) -> ApiVersionsResponse:
+    """The feature levels that a node supports, and those that are finalized."""
+    request = ApiVersionsRequest(client_software_name="klamm", client_software_version="1")
+    response: ApiVersionsResponse = await client.any(ApiKey.API_VERSIONS, request)
+    check(response)
+    return response
+
+
+async def update_features(
+    client: Client, levels: Mapping[str, int], upgrade_type: int, *, validate_only: bool
+) -> None:
+    """Finalize these levels. `upgrade_type` is Kafka's number: 1 for an upgrade, 2 for a safe
+    downgrade, 3 for an unsafe one."""
+    updates = [
+        FeatureUpdateKey(feature=name, max_version_level=level, upgrade_type=upgrade_type)
+        for name, level in levels.items()
+    ]
+    request = UpdateFeaturesRequest(feature_updates=updates, validate_only=validate_only)
+    response = await client.any(ApiKey.UPDATE_FEATURES, request)
+    for result in (response, *response.results):
+        check(result)

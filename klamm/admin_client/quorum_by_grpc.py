@@ -14,6 +14,12 @@ from klamm.common.controller_client import kafka_quorum
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, AddRaftVoterResponse
+from klamm.common.protocol.messages.api_versions import (
+    ApiVersionsRequest,
+    ApiVersionsResponse,
+    FinalizedFeatureKey,
+    SupportedFeatureKey,
+)
 from klamm.common.protocol.messages.describe_cluster import (
     DescribeClusterRequest,
     DescribeClusterResponse,
@@ -28,8 +34,12 @@ from klamm.common.protocol.messages.remove_raft_voter import (
     RemoveRaftVoterRequest,
     RemoveRaftVoterResponse,
 )
+from klamm.common.protocol.messages.update_features import (
+    UpdateFeaturesRequest,
+    UpdateFeaturesResponse,
+)
 from klamm.common.rpc.transport import Transport
-from klamm.v1 import admin_pb2
+from klamm.v1 import admin_pb2, metadata_pb2
 from klamm.v1.admin_pb2 import ChangeVotersRequest
 
 Answer = TypeVar("Answer")
@@ -94,7 +104,39 @@ class GrpcQuorumClient:
                 return RemoveRaftVoterResponse()
             case IncrementalAlterConfigsRequest():
                 return await self._alter_configs(request)
+            case ApiVersionsRequest():
+                return await self._describe_features()
+            case UpdateFeaturesRequest():
+                return await self._update_features(request)
         raise AssertionError(f"controllers do not serve {key.title}")
+
+    async def _describe_features(self) -> ApiVersionsResponse:
+        request = metadata_pb2.DescribeFeaturesRequest()
+        response = await self._controllers.describe_features(request, self._timeout_ms)
+        return ApiVersionsResponse(
+            supported_features=[
+                SupportedFeatureKey(
+                    name=row.name, min_version=row.min_level, max_version=row.max_level
+                )
+                for row in response.features
+            ],
+            finalized_features=[
+                FinalizedFeatureKey(name=row.name, max_version_level=row.finalized_level)
+                for row in response.features
+            ],
+            finalized_features_epoch=response.header.offset,
+        )
+
+    async def _update_features(self, request: UpdateFeaturesRequest) -> UpdateFeaturesResponse:
+        wire = admin_pb2.UpdateFeaturesRequest(validate_only=request.validate_only)
+        for update in request.feature_updates:
+            wire.updates.add(
+                feature=update.feature,
+                level=update.max_version_level,
+                upgrade_type=update.upgrade_type,
+            )
+        await self._controllers.update_features(wire, self._timeout_ms)
+        return UpdateFeaturesResponse()
 
     async def _alter_configs(
         self, request: IncrementalAlterConfigsRequest

@@ -16,7 +16,13 @@ from klamm.common.config.load import META_PROPERTIES, read_file, with_former_dir
 from klamm.common.config.settings import Problems, Settings, resolve
 from klamm.common.directory import DataDirectory, InitialUsers, parse_meta
 from klamm.common.ids import parse_uuid, random_cluster_id
-from klamm.common.metadata.features import KNOWN, METADATA_VERSION, METADATA_VERSION_LEVEL, RELEASES
+from klamm.common.metadata.features import (
+    ALWAYS_ON,
+    KNOWN,
+    METADATA_VERSION,
+    METADATA_VERSION_LEVEL,
+    RELEASES,
+)
 from klamm.kafka_cli import command, initial_users
 from klamm.kafka_cli.command import ToolError
 from klamm.kafka_cli.options import SubcommandParser, attribute
@@ -24,14 +30,10 @@ from klamm.kafka_cli.options import SubcommandParser, attribute
 RELEASE = RELEASES[METADATA_VERSION_LEVEL]
 
 _KAFKAS_RELEASE = re.compile(r"(3\.[3-9]|4\.\d+)(\.\d+|-IV\d+)?")
-_KAFKAS_FEATURES = (
-    "eligible.leader.replicas.version",
-    "group.version",
-    "kraft.version",
-    "share.version",
-    "streams.version",
-)
-"""Features that have levels in Kafka, but not in Klamm."""
+_KAFKAS_FEATURES = (*ALWAYS_ON, "streams.version")
+"""Features whose level can be chosen in Kafka, but not in Klamm."""
+
+_LEVELS = KNOWN | ALWAYS_ON
 
 
 def main() -> None:
@@ -56,7 +58,14 @@ def _parser() -> SubcommandParser:
     format_ = tools.add_parser("format", parents=[config], help="Format the directories of a node.")
     format_.set_defaults(run=_format)
     _add_format_options(format_)
+    add_feature_commands(tools)
+    random = tools.add_parser("random-uuid", help="Print a new cluster id.")
+    random.set_defaults(run=_random_uuid)
+    return parser
 
+
+def add_feature_commands(tools: "argparse._SubParsersAction[SubcommandParser]") -> None:
+    """Add the subcommands that `kafka-features` has, too. They set the option `run`."""
     versions = tools.add_parser("version-mapping", help="Show the features of a release.")
     versions.set_defaults(run=_version_mapping)
     versions.add_argument(
@@ -71,9 +80,6 @@ def _parser() -> SubcommandParser:
         required=True,
         help="The level of a feature: NAME=LEVEL. Can be repeated.",
     )
-    random = tools.add_parser("random-uuid", help="Print a new cluster id.")
-    random.set_defaults(run=_random_uuid)
-    return parser
 
 
 def _add_format_options(format_: argparse.ArgumentParser) -> None:
@@ -167,7 +173,8 @@ def _check_features(options: argparse.Namespace) -> None:
     for text in options.feature:
         name, _, number = text.partition("=")
         if name in _KAFKAS_FEATURES and number.isdecimal():
-            command.no_effect(f"--feature {text}", "Klamm has no levels for this feature")
+            state = "always on" if name in ALWAYS_ON else "not supported"
+            command.no_effect(f"--feature {text}", f"this feature is {state} in Klamm")
         elif name == METADATA_VERSION and number.isdecimal() and int(number) != KNOWN[name]:
             command.no_effect(f"--feature {text}", has_always)
         elif _feature(text)[1] != KNOWN[name]:
@@ -289,7 +296,7 @@ def _print_found(one: str, many: str, lines: Sequence[str]) -> None:
 
 def _version_mapping(options: argparse.Namespace) -> int:
     _check_release(options.release_version)
-    for name, level in KNOWN.items():
+    for name, level in _LEVELS.items():
         print(f"{name}={level}" + (f" ({RELEASE})" if name == METADATA_VERSION else ""))
     return 0
 
@@ -316,8 +323,9 @@ def _check_release(name: str | None) -> None:
 def _feature(text: str) -> tuple[str, int]:
     """Parse NAME=LEVEL. Raises: ToolError: There is no such feature or level."""
     name, _, level = text.partition("=")
-    if name not in KNOWN:
-        raise ToolError(f"Unsupported feature: {name}. Supported features are: {', '.join(KNOWN)}")
-    if not (level.isascii() and level.isdecimal() and int(level) <= KNOWN[name]):
-        raise ToolError(f"{name} must have a level of at most {KNOWN[name]}, is {text!r}")
+    if name not in _LEVELS:
+        names = ", ".join(_LEVELS)
+        raise ToolError(f"Unsupported feature: {name}. Supported features are: {names}")
+    if not (level.isascii() and level.isdecimal() and int(level) <= _LEVELS[name]):
+        raise ToolError(f"{name} must have a level of at most {_LEVELS[name]}, is {text!r}")
     return name, int(level)

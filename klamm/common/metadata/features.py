@@ -26,6 +26,15 @@ KNOWN = {
     TRANSACTION_VERSION: TRANSACTION_VERSION_LEVEL,
 }
 
+ALWAYS_ON = {
+    "eligible.leader.replicas.version": 1,
+    "group.version": 1,
+    "kraft.version": 1,
+    "share.version": 2,
+}
+"""Kafka's features for what Klamm always does, with Kafka's levels. Clients are told that they are
+finalized. They are neither in the log nor in registrations, since nothing depends on them."""
+
 _LOWEST = {METADATA_VERSION: METADATA_VERSION_MIN}
 """The lowest level is 1 for all other features."""
 
@@ -50,6 +59,12 @@ def supported() -> Supported:
     return tuple(
         SupportedFeature(name, _LOWEST.get(name, 1), most) for name, most in sorted(KNOWN.items())
     )
+
+
+def advertised() -> Supported:
+    """The features that clients are told of, by name: `supported`, and those that are always on."""
+    always_on = (SupportedFeature(name, 1, level) for name, level in ALWAYS_ON.items())
+    return tuple(sorted((*supported(), *always_on)))
 
 
 def lacking(features: Iterable[SupportedFeature], name: str, level: int) -> str | None:

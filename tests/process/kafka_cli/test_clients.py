@@ -148,6 +148,22 @@ def test_a_config_is_changed_at_the_controller(kafka: Cluster, run: Run) -> None
     assert "use --bootstrap-server" in run(f"{describe} {by_controller}", status=1)
 
 
+@pytest.mark.parametrize("node", ["server", "controller"])
+def test_features_are_shown_and_upgraded(kafka: Cluster, run: Run, node: str) -> None:
+    controller = kafka.harness.local.controller_addresses[0]
+    address = kafka.bootstrap_servers if node == "server" else controller
+    tool = f"features --bootstrap-{node} {address}"
+    described = run(f"{tool} describe")
+    levels = dict(re.findall(r"Feature: (\S+)\t.*FinalizedVersionLevel: (\S+)", described))
+    assert levels["metadata.version"] == "4.0-IV2"
+    assert levels["kraft.version"] == "1"
+    assert run(f"{tool} upgrade --feature share.version=1") == "share.version was upgraded to 1.\n"
+    assert "metadata.version can be" in run(f"{tool} upgrade --release-version 4.0 --dry-run")
+    refusal = run(f"{tool} disable --feature group.version", status=1)
+    assert "Could not disable group.version. group.version is always at 1" in refusal
+    assert "must be NAME=LEVEL" in run(f"{tool} upgrade --feature share.version", status=1)
+
+
 def test_the_performance_tests_count_what_they_move(kafka: Cluster, run: Run) -> None:
     kafka.create_topic("load", partitions=2)
     sent = run(

@@ -7,7 +7,7 @@ import pytest
 from broker.api import api_versions
 from broker.api.context import RequestContext
 from klamm.common.errors import ApiError, ErrorCode, UnreachableError
-from klamm.common.metadata.features import METADATA_VERSION, supported
+from klamm.common.metadata.features import ALWAYS_ON, METADATA_VERSION, advertised
 from klamm.common.metadata.records import FeatureLevelRecord
 from klamm.common.protocol import codec
 from klamm.common.protocol.api import ApiKey
@@ -56,12 +56,13 @@ async def test_api_versions_returns_supported_and_finalized_features(
         (supported_feature.name, supported_feature.min_version, supported_feature.max_version)
         for supported_feature in answer.supported_features
     ]
-    assert rows == list(supported())
+    assert rows == list(advertised())
     assert all(low > 0 for _, low, _ in rows), (
         "version 3 cannot return features with a minimum of 0"
     )
-    (row,) = answer.finalized_features
-    assert (row.name, row.min_version_level, row.max_version_level) == (METADATA_VERSION, 22, 22)
+    finalized = {row.name: row.max_version_level for row in answer.finalized_features}
+    assert finalized == {METADATA_VERSION: 22, **ALWAYS_ON}
+    assert all(row.min_version_level == row.max_version_level for row in answer.finalized_features)
     assert answer.finalized_features_epoch == one.metadata.image.provenance.offset
 
 

@@ -190,3 +190,17 @@ def test_what_a_broker_supports_is_in_its_registration(said: Supported, level: i
     (record,) = brokers.register(view, asks(said), Offset(50), session_alive=False).records
     image = replayed(view, [record]).image
     assert image.brokers[NodeId(9)].features == said
+
+
+@pytest.mark.parametrize("level", [1, 2])
+def test_an_upgrade_of_a_feature_that_is_always_on_writes_nothing(level: int) -> None:
+    decision = features.update(AT_22, (FeatureUpdate("share.version", level),), ALL)
+    assert decision.results == (FeatureChange("share.version", 2, 2),)
+    assert not decision.records
+
+
+@pytest.mark.parametrize(("level", "kind"), [(3, UPGRADE), (0, UPGRADE), (1, SAFE), (0, UNSAFE)])
+def test_a_feature_that_is_always_on_keeps_its_level(level: int, kind: UpgradeType) -> None:
+    code, message = refused(AT_22, FeatureUpdate("share.version", level, kind))
+    assert code is ErrorCode.INVALID_UPDATE_VERSION
+    assert "share.version is always at 2" in message

@@ -194,8 +194,12 @@ async def test_describe_features_returns_finalized_and_supported_levels() -> Non
         for feature in answer.features
     ]
     assert rows == [
+        ("eligible.leader.replicas.version", 1, 1, 1),
+        ("group.version", 1, 1, 1),
+        ("kraft.version", 1, 1, 1),
         ("later.version", 3, 0, 0),
         (METADATA_VERSION, 22, METADATA_VERSION_MIN, METADATA_VERSION_LEVEL),
+        ("share.version", 2, 1, 2),
         (TRANSACTION_VERSION, 0, 1, 2),
     ]
     (said,) = cluster.brokers[0].features

@@ -160,5 +160,9 @@ def test_ids_and_versions(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out.splitlines() == [
         "metadata.version=24 (4.0-IV2)",
         "transaction.version=2",
+        "eligible.leader.replicas.version=1",
+        "group.version=1",
+        "kraft.version=1",
+        "share.version=2",
         "transaction.version=2 has no dependencies.",
     ]
