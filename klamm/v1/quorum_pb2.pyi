@@ -685,6 +685,7 @@ class ReplicaState(_message.Message):
     LAST_FETCH_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
     LAST_CAUGHT_UP_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
     RECOVERING_FIELD_NUMBER: _builtins.int
+    IS_READER_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     """The node.id."""
     directory_id: _builtins.bytes
@@ -699,6 +700,8 @@ class ReplicaState(_message.Message):
     """True: its log has lost records that it had acknowledged, and it has no vote until it has them
     again.
     """
+    is_reader: _builtins.bool
+    """True for an observer that only reads committed records, such as a broker; false for controllers."""
     def __init__(
         self,
         *,
@@ -708,10 +711,11 @@ class ReplicaState(_message.Message):
         last_fetch_timestamp_ms: _builtins.int = ...,
         last_caught_up_timestamp_ms: _builtins.int = ...,
         recovering: _builtins.bool = ...,
+        is_reader: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory_id", b"directory_id", "last_caught_up_timestamp_ms", b"last_caught_up_timestamp_ms", "last_fetch_timestamp_ms", b"last_fetch_timestamp_ms", "log_end_offset", b"log_end_offset", "node_id", b"node_id", "recovering", b"recovering"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory_id", b"directory_id", "is_reader", b"is_reader", "last_caught_up_timestamp_ms", b"last_caught_up_timestamp_ms", "last_fetch_timestamp_ms", b"last_fetch_timestamp_ms", "log_end_offset", b"log_end_offset", "node_id", b"node_id", "recovering", b"recovering"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

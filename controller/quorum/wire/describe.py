@@ -43,6 +43,7 @@ def describe(
                 log_end_offset=observer.end_offset,
                 last_fetch_timestamp_ms=observer.fetched_wall_ms,
                 last_caught_up_timestamp_ms=observer.caught_up_wall_ms,
+                is_reader=True,
             )
             for observer in observers
         ],

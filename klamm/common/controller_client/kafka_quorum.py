@@ -49,13 +49,24 @@ def remove_request(request: RemoveRaftVoterRequest) -> ChangeVotersRequest:
 
 
 def describe_response(quorum: quorum_pb2.DescribeQuorumResponse) -> DescribeQuorumResponse:
-    """Kafka's response for the leader's description of the quorum."""
+    """Kafka's response for the leader's description of the quorum.
+
+    As in Kafka, a node with both roles is listed once, as a controller. An observer with the id of
+    a voter would mean that this controller has a new disk.
+    """
+    replicas = (*quorum.current_voters, *quorum.observers)
+    controllers = {replica.node_id for replica in replicas if not replica.is_reader}
+    observers = [
+        observer
+        for observer in quorum.observers
+        if not (observer.is_reader and observer.node_id in controllers)
+    ]
     state = PartitionData(
         leader_id=quorum.leader_id,
         leader_epoch=quorum.leader_epoch,
         high_watermark=quorum.high_watermark,
         current_voters=_states(quorum.current_voters),
-        observers=_states(quorum.observers),
+        observers=_states(observers),
     )
     nodes = [
         Node(

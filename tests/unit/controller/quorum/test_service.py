@@ -222,6 +222,7 @@ async def test_describe_quorum(tmp_path: Path) -> None:
         assert [voter.node_id for voter in answer.current_voters] == [1, 2, 3]
         assert all(voter.last_caught_up_timestamp_ms > 0 for voter in answer.current_voters)
         assert [observer.node_id for observer in answer.observers] == [9]
+        assert answer.observers[0].is_reader
         assert {voter.endpoint.port for voter in answer.voters} == set(group.ports.values())
         standby = next(member for member in group.all if member is not active)
         asked = await standby.node.describe(DEADLINE_MS)
