@@ -66,6 +66,7 @@ def _first_is_kept(self: LatestOffsets, record: Record) -> bool:
 def _unsynced(new: Segment, cleaner: Cleaner) -> None:
     compaction._append(new, cleaner.finish())
     new.write_indexes()
+    new.end_unsynced = False
 
 
 def _with_an_empty_epoch(self: EpochChain, to: Offset) -> EpochChain:
