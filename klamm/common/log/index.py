@@ -29,7 +29,6 @@ from typing import ClassVar, Self
 from klamm.common.ids import Offset
 from klamm.common.log.files import File, Files
 
-OFFSET_ENTRY_BYTES = 8
 POSITION_MAX = 2**31 - 1
 """The largest position in an entry, and therefore of a segment."""
 RELATIVE_OFFSET_MAX = 2**31 - 1
@@ -97,15 +96,36 @@ class _Index:
         Raises:
             CorruptIndexError: It is truncated or not in order.
         """
-        if len(data) % cls._ENTRY.size:
-            raise CorruptIndexError(f"{len(data)} bytes are not a whole number of entries")
         index = cls(base_offset)
         index._columns = cls._decode_columns(data)
         index._saved = len(index)
         return index
 
     @classmethod
+    def read(cls, base_offset: Offset, files: Files, path: Path, kept: int | None) -> Self:
+        """Read the last `kept` entries of an index file, or all if it is None. The others stay
+        unloaded, so they are checked only when they are used. A missing file counts as empty.
+
+        Raises:
+            CorruptIndexError: As `decode`.
+        """
+        index = cls(base_offset)
+        file = files.open_existing(path)
+        if file is None:
+            return index
+        with closing(file):
+            skipped = 0 if kept is None else max(0, file.size // cls._ENTRY.size - kept)
+            start = skipped * cls._ENTRY.size
+            index._columns = cls._decode_columns(file.read_at(start, file.size - start))
+        index._unloaded = skipped
+        index._saved = len(index)
+        index._source = files, path
+        return index
+
+    @classmethod
     def _decode_columns(cls, data: bytes) -> "list[array[int]]":
+        if len(data) % cls._ENTRY.size:
+            raise CorruptIndexError(f"{len(data)} bytes are not a whole number of entries")
         columns = cls._empty_columns()
         start = 0
         for column in columns:
@@ -230,7 +250,7 @@ class OffsetIndex(_Index):
         self._remove_from(self._POSITIONS, size_bytes)
 
     def check_within(self, log_bytes: int) -> None:
-        """Check an index that was just decoded against the size of its log file.
+        """Check an index that was just read against the size of its log file.
 
         Raises:
             CorruptIndexError: It refers to positions outside of the log.

@@ -25,7 +25,6 @@ from klamm.common.log.damaged_batch import is_placeholder
 from klamm.common.log.files import Buffer, File, Files, FileSlice
 from klamm.common.log.index import (
     NO_TIMESTAMP,
-    OFFSET_ENTRY_BYTES,
     POSITION_MAX,
     RELATIVE_OFFSET_MAX,
     CorruptIndexError,
@@ -531,15 +530,7 @@ class Segment:
         Raises:
             CorruptIndexError: The entry is invalid.
         """
-        if not self._files.exists(self.index_path):
-            return None
-        file = self._files.open(self.index_path)
-        try:
-            start = max(0, file.size - OFFSET_ENTRY_BYTES)
-            data = file.read_at(start, OFFSET_ENTRY_BYTES)
-        finally:
-            file.close()
-        return self._decode_offsets(data).last()
+        return self._read_offset_index(kept=1).last()
 
     def resume_indexes(self, before: Offset) -> tuple[int, BatchHeader] | None:
         """Load the index files up to the last entry before the offset `before`. Returns the
@@ -557,12 +548,15 @@ class Segment:
             is_whole = verify_checksum(self.read(entry.position, position))
             if header.last_offset != entry.last_offset or not is_whole:
                 return None
+            offset_index.truncate(position)
+            time_index.truncate(header.next_offset)
         except (CorruptIndexError, CorruptLogError):
             return None
-        offset_index.truncate(position)
-        time_index.truncate(header.next_offset)
+        youngest = time_index.last() or TimeEntry(NO_TIMESTAMP, self.base_offset)
+        if youngest.timestamp_ms < header.max_timestamp_ms:
+            return None  # The time index lacks its end.
         self._indexes = offset_index, time_index
-        self._youngest = time_index.last() or TimeEntry(NO_TIMESTAMP, self.base_offset)
+        self._youngest = youngest
         self._bytes_since_entry = header.size_bytes
         self.end_offset = header.next_offset
         self._memo.clear()
@@ -671,24 +665,14 @@ class Segment:
         return self._indexes
 
     def _read_indexes(self) -> tuple[OffsetIndex, TimeIndex]:
-        return (
-            self._decode_offsets(self._read_all(self.index_path)),
-            TimeIndex.decode(self.base_offset, self._read_all(self.time_index_path)),
-        )
+        kept = None if self.open_segments is None else INDEX_ENTRIES_KEPT
+        time_index = TimeIndex.read(self.base_offset, self._files, self.time_index_path, kept)
+        return self._read_offset_index(kept), time_index
 
-    def _decode_offsets(self, data: bytes) -> OffsetIndex:
-        index = OffsetIndex.decode(self.base_offset, data)
+    def _read_offset_index(self, kept: int | None) -> OffsetIndex:
+        index = OffsetIndex.read(self.base_offset, self._files, self.index_path, kept)
         index.check_within(self.size_bytes)
         return index
-
-    def _read_all(self, path: Path) -> bytes:
-        if not self._files.exists(path):
-            return b""
-        file = self._files.open(path)
-        try:
-            return file.read_at(0, file.size)
-        finally:
-            file.close()
 
 
 @contextmanager

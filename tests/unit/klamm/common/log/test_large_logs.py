@@ -86,6 +86,31 @@ def test_a_checkpoint_writes_only_what_is_new(monkeypatch: pytest.MonkeyPatch) -
         assert written == [12, 8], "one entry for each index"
 
 
+def test_a_start_after_a_crash_reads_only_the_ends_of_files(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    read: list[int] = []
+    read_at = SimFile.read_at
+
+    def counted(file: SimFile, position: int, size: int) -> bytes:
+        data = read_at(file, position, size)
+        read.append(len(data))
+        return data
+
+    monkeypatch.setattr(SimFile, "read_at", counted)
+    files = SimFiles()
+    log = open_log(files, DENSE)
+    totals: list[int] = []
+    for _ in range(2):
+        fill(log, [1] * 1_000)
+        point = checkpoint(log)
+        files.kill()
+        read.clear()
+        log = open_log(files, DENSE, recovery_point=point)
+        totals.append(sum(read))
+    assert totals[1] < 1.1 * totals[0]
+
+
 @pytest.mark.parametrize("segment_bytes", [40_000, 10_000_000], ids=["closed", "active"])
 def test_indexes_do_not_stay_in_memory(tmp_path: Path, segment_bytes: int) -> None:
     config = LogConfig(segment_bytes=segment_bytes, index_interval_bytes=0)
@@ -187,14 +212,14 @@ DAMAGE: dict[str, Callable[[bytes], bytes]] = {
 @pytest.mark.parametrize("config", [DENSE, SEGMENTED], ids=["active", "closed"])
 @pytest.mark.parametrize("path", INDEXES, ids=lambda path: path.suffix)
 @pytest.mark.parametrize("damage", [*DAMAGE, "removed"])
-@pytest.mark.parametrize("then", ["read", "append", "truncate"])
+@pytest.mark.parametrize("then", ["read", "append", "truncate", "restart"])
 def test_an_index_file_that_is_damaged_while_in_use_changes_no_result(
     config: LogConfig, path: Path, damage: str, then: str
 ) -> None:
     files = SimFiles()
     log = open_log(files, config)
     batches = fill(log, [1] * 50)
-    checkpoint(log)
+    point = checkpoint(log)
     if damage == "removed":
         files.remove(path)
     else:
@@ -202,6 +227,9 @@ def test_an_index_file_that_is_damaged_while_in_use_changes_no_result(
     if then == "append":
         batches += fill(log, [1])
         checkpoint(log)
+    elif then == "restart":
+        files.kill()
+        log = open_log(files, config, recovery_point=point)
     elif then == "truncate":
         del batches[log.truncate_to(Offset(20)) :]
     check(log, batches)
