@@ -77,7 +77,8 @@ def test_a_disk_that_another_program_fills_is_not_logged_again_and_again(tmp_pat
             kafka.create_topic("before")
             fill(disk / "ballast")
             kafka.until(lambda: FAILED in kafka.log("controller-1"), "a failure", PROCESSES_S)
-            time.sleep(4 * RETRY_MS / 1_000)  # Nothing is to happen, so there is no condition.
+            retried_s = time.monotonic() + 4 * RETRY_MS / 1_000  # Retries leave no other trace.
+            kafka.until(lambda: time.monotonic() > retried_s, "four retries", PROCESSES_S)
             (disk / "ballast").unlink()
             kafka.create_topic("after")
             assert kafka.log("controller-1").count(FAILED) == 1
