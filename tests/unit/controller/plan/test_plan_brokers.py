@@ -349,3 +349,8 @@ def test_a_new_disk_is_accepted_in_parts(monkeypatch: pytest.MonkeyPatch) -> Non
     awaited = [partition(view, number).awaits_unclean_election for number in range(6)]
     assert awaited == [True, False] * 3
     assert not failover.is_in_an_isr(view, TWO)
+
+
+def test_a_former_disk_is_not_eligible_even_if_its_last_epoch_is_unknown() -> None:
+    view = returned(with_topic(cluster(), ((2, 3), (2,), 2)), asked(directory=7))
+    assert partition(view).elr == ()
