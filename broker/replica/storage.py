@@ -81,6 +81,12 @@ CLOSES_AT_ONCE = 16
 """Partitions that are flushed and closed in parallel: disks handle many syncs at once better than
 one after the other."""
 
+_DAMAGED_CHECKPOINT = (
+    "checkpoint damaged: the broker does without it, and will write it anew. Check the disk"
+)
+
+_UNREADABLE = "'A partition whose files cannot be read' in docs/how-to/manage-partitions.md"
+
 _PARTITION_DIRECTORY = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249})-(?P<partition>\d{1,10})")
 
 
@@ -200,7 +206,7 @@ class PartitionStorage:
             except (OSError, StorageError) as error:
                 if lacks_descriptor(error):
                     raise  # With some logs missing, the broker would report them as lost.
-                _log.error("log cannot be opened", partition=name, error=error)
+                _log.error("log cannot be opened", partition=name, error=error, help=_UNREADABLE)
                 self.on_failed(name, error)
             else:
                 if stored is not None:
@@ -244,9 +250,7 @@ class PartitionStorage:
             if self._has_records(path):
                 raise UnknownTopicIdError(
                     f"{path / PARTITION_METADATA} is missing, damaged, or in another format, so "
-                    "the topic of the records beside it is unknown. They are kept. If no other "
-                    "replica takes over, see 'A partition whose files cannot be read' in "
-                    "docs/how-to/manage-partitions.md"
+                    "the topic of the records beside it is unknown. They are kept"
                 )
             return None
         self.topic_ids[name] = topic_id
@@ -268,7 +272,7 @@ class PartitionStorage:
             data = self._read(self._directory, FLUSHED_LOGS)
             return {} if data is None else flushed_logs.decode(data)
         except (ValueError, checkpoint.CorruptCheckpointError) as error:
-            _log.warning("checkpoint damaged", file=FLUSHED_LOGS, error=error)
+            _log.warning(_DAMAGED_CHECKPOINT, file=FLUSHED_LOGS, error=error)
             return {}
 
     def _reopen(self, path: Path, flushed: FlushedPartition, config: LogConfig) -> Stored | None:
@@ -390,7 +394,7 @@ class PartitionStorage:
         try:
             return checkpoint.read_offsets(self._files, self._directory / HIGH_WATERMARKS)
         except checkpoint.CorruptCheckpointError as error:
-            _log.warning("checkpoint damaged", error=error)
+            _log.warning(_DAMAGED_CHECKPOINT, error=error)
             return {}
 
     def begin_checkpoint(self) -> ChangedPartitions:
@@ -439,7 +443,7 @@ class PartitionStorage:
         try:
             return checkpoint.read_cleaned(self._files, self._path(name))
         except checkpoint.CorruptCheckpointError as error:
-            _log.warning("checkpoint damaged", error=error)
+            _log.warning(_DAMAGED_CHECKPOINT, error=error)
             return None
 
     def write_cleaned(self, name: TopicPartition, end: OffsetAndEpoch) -> None:
@@ -484,7 +488,7 @@ class PartitionStorage:
         try:
             return checkpoint.read_offsets(self._files, self._directory / name)
         except checkpoint.CorruptCheckpointError as error:
-            _log.warning("checkpoint damaged", error=error)
+            _log.warning(_DAMAGED_CHECKPOINT, error=error)
             return {}
 
     def write_log_starts(self, offsets: Mapping[TopicPartition, Offset]) -> None:
