@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from tests.sim.brokers.world import BrokersWorld
 
 DATA = Path("/data")
+CLUSTER_ID = "simulated"
 HEARS_S = 0.001, 0.03
 """The shortest and the longest time between two looks at the metadata log."""
 
@@ -60,22 +61,19 @@ class SimClock:
         return self._loop.time()
 
 
-def _disk(rng: Random, owner: NodeId) -> SimFiles:
+def new_disk(rng: Random, owner: NodeId, directory_id: UUID | None = None) -> SimFiles:
+    """A formatted disk. By default, all disks of a broker have the same directory id."""
     files = SimFiles(rng)
     files.make_directory(DATA)
-    _identify(files, owner)
+    identify(files, DATA, CLUSTER_ID, owner, directory_id or UUID(int=owner))
     return files
-
-
-def _identify(files: SimFiles, owner: NodeId) -> None:
-    identify(files, DATA, "simulated", owner, UUID(int=owner))
 
 
 class SimBroker:
     def __init__(self, world: "BrokersWorld", node_id: NodeId) -> None:
         self.id = node_id
         self.image: MetadataImage = EMPTY
-        self.files = self.own_disk = _disk(world.rng, node_id)
+        self.files = self.own_disk = new_disk(world.rng, node_id)
         self.copied_disk: SimFiles | None = None
         self.clock = SimClock(world.loop)
         self.machine = 0
@@ -110,7 +108,7 @@ class SimBroker:
     def start(self) -> None:
         """Start the process. It does not start if the disk belongs to another broker."""
         try:
-            _identify(self.files, self.id)
+            self.meta = identify(self.files, DATA, CLUSTER_ID, self.id, UUID(int=self.id))
         except StartError:
             assert self.files is not self.own_disk, "it does not know its own disk"
             return
@@ -167,7 +165,7 @@ class SimBroker:
     def replace_disk(self, by: SimFiles | None = None) -> None:
         """Replace the disk by another one, or by an empty one. The broker must be down."""
         assert not self.is_up, "its files are open"
-        self.files = self.own_disk = by or _disk(self._world.rng, self.id)
+        self.files = self.own_disk = by or new_disk(self._world.rng, self.id)
         self.has_lost, self.is_damaged = True, by is not None and self.is_damaged
 
     def copy_disk(self) -> SimFiles:
@@ -271,7 +269,9 @@ class SimBroker:
             with suppress(LeaseHeldError):
                 if world.reaches_active(self):
                     previous = replicas.previous_broker_epoch
-                    self.uptime = world.controllers.register(self.id, previous)
+                    self.uptime = world.controllers.register(
+                        self.id, previous, self.meta.directory_id
+                    )
         await self.session.run()
 
     async def _follow(self, publishers: tuple[Callable[[Any, MetadataImage], None], ...]) -> None:

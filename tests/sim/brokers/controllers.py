@@ -1,5 +1,5 @@
-"""The metadata log and the controllers' real decisions. No metadata is ever lost. Brokers read the
-log with delay, sometimes several changes at once."""
+"""The metadata log and the controllers' real decisions. Metadata are only lost by `restore`.
+Brokers read the log with delay, sometimes several changes at once."""
 
 from collections.abc import Callable, Mapping
 from uuid import UUID
@@ -11,7 +11,8 @@ from controller.plan.losses import LostReplica
 from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.metadata import snapshot
 from klamm.common.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL, supported
 from klamm.common.metadata.image import BrokerImage, MetadataImage
 from klamm.common.metadata.records import (
@@ -91,7 +92,7 @@ class Controllers:
         assert found is not None, name
         self._write(RemoveTopicRecord(topic_id=found.topic_id))
 
-    def register(self, broker: NodeId, previous: Offset) -> Offset:
+    def register(self, broker: NodeId, previous: Offset, directory_id: DirectoryId) -> Offset:
         """Register a broker that has started. It is fenced at first."""
         self._incarnations += 1
         asked = Registration(
@@ -103,6 +104,7 @@ class Controllers:
                 ),
             ),
             rack=rack(broker),
+            log_dirs=(directory_id,),
             features=supported(),
             previous_broker_epoch=previous,
         )
@@ -111,6 +113,15 @@ class Controllers:
         if decision.results is None:
             raise LeaseHeldError  # Only a part was decided; the broker retries in the same way.
         return decision.results
+
+    def unregister(self, broker: NodeId) -> None:
+        self._write(*brokers.unregister(self._view, broker).records)
+
+    def restore(self, image: MetadataImage) -> None:
+        """Replace the log by a snapshot of `image`. All brokers must be down."""
+        records = tuple(snapshot.records(image))
+        self.history = [(Offset(image.provenance.offset - len(records)), records)]
+        self._view = View().replay(records, image.provenance)
 
     def fence(self, *lost: NodeId) -> None:
         self._write(*brokers.fence(self._view, lost).records)

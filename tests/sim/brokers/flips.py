@@ -97,6 +97,7 @@ FILES = {
     DATA / "log-start-offset-checkpoint": rb"orders 0 \d",
     DATA / "flushed-logs": rb'"orders-0","\d',
     DATA / "boot-id": rb"\d",
+    DATA / "history-id": rb"[\w-]{5}",
     DATA / "broker-epoch": rb'"brokerEpoch": \d',
     DATA / ".kafka_cleanshutdown": rb'"brokerEpoch": \d',
 }

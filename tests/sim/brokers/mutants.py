@@ -27,6 +27,7 @@ from klamm.common.log.record_batch import BatchHeader
 from tests.sim.brokers import (
     failover_mutants,
     group_mutants,
+    mismatch_mutants,
     replication_mutants,
     share_mutants,
     storage_mutants,
@@ -254,4 +255,5 @@ MUTANTS = (
     ),
     *share_mutants.MUTANTS,
     *failover_mutants.MUTANTS,
+    *mismatch_mutants.MUTANTS,
 )

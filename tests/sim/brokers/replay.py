@@ -14,7 +14,7 @@ import sys
 from functools import partial
 
 from klamm.common.errors import KlammError
-from tests.sim.brokers import copies, fault_profiles, groups, outages, records, shares
+from tests.sim.brokers import copies, fault_profiles, groups, mismatches, outages, records, shares
 from tests.sim.brokers.world import BrokersWorld, FaultProfile, Scenario
 from tests.sim.loop import SimulatedLoop
 from tests.sim.searching import search
@@ -46,6 +46,8 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "successors": (records.Records, fault_profiles.Successors),
     "blackouts": (records.Durable, fault_profiles.Blackouts),
     "lonely": (records.Records, fault_profiles.Lonely),
+    "restores": (mismatches.Restores, FaultProfile),
+    "new disks": (mismatches.NewDisks, FaultProfile),
     "false alarms": (outages.FalseAlarms, FaultProfile),
     "lost machines": (outages.LostMachines, FaultProfile),
     "lasting cuts": (outages.LastingCuts, FaultProfile),
@@ -62,7 +64,8 @@ def run_seed(seed: int, profile: str = "") -> Scenario:
     async def main() -> Scenario:
         world, (scenario_of, faults) = BrokersWorld(loop), PROFILES[profile]
         scenario = scenario_of(world)
-        await world.run(scenario, faults, 0 if isinstance(scenario, outages.Outages) else ROUNDS)
+        has_own_faults = isinstance(scenario, outages.Outages | mismatches.Mismatches)
+        await world.run(scenario, faults, 0 if has_own_faults else ROUNDS)
         return scenario
 
     again = f"python -m tests.sim.brokers.replay {seed} --profile={shlex.quote(profile)}"
