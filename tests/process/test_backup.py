@@ -188,9 +188,9 @@ def _check_same(nodes: Cluster, root: Path, taken: dict[str, Any], before: dict[
     assert after["cluster_id"] == before["cluster_id"]
     jump = (after["offset"] - taken["offset"]) // OFFSETS_PER_EPOCH
     assert jump >= EPOCH_JUMP
-    for partition in (partition for topic in after["topics"] for partition in topic["partitions"]):
-        partition["leader_epoch"] -= jump
-        partition["partition_epoch"] -= jump
+    for partition in (partition for topic in before["topics"] for partition in topic["partitions"]):
+        partition["leader_epoch"] = jump
+        partition["partition_epoch"] = jump
     assert after["topics"] == before["topics"]
     assert after["brokers"] == before["brokers"]
     assert [topic["configs"] for topic in after["topics"]] == [CONFIGS]

@@ -13,7 +13,6 @@ from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.common.metadata.image import (
     EMPTY,
     MetadataImage,
-    PartitionImage,
     TopicImage,
     TopicsImage,
 )
@@ -29,34 +28,45 @@ def bumped(image: MetadataImage) -> MetadataImage:
     return bump_epochs(image, EPOCH_JUMP, HISTORY)
 
 
-def lowered(image: MetadataImage) -> MetadataImage:
-    """Undo the effect of `bump_epochs` on numbers."""
-    by_id = {topic.topic_id: _lowered(topic) for topic in image.topics.by_id.values()}
+def expected_after(image: MetadataImage) -> MetadataImage:
+    """The result of `bumped` for an image with small epochs."""
+    by_id = {topic.topic_id: _with_late_epochs(topic) for topic in image.topics.by_id.values()}
+    brokers = {id_: replace(broker, history_id=HISTORY) for id_, broker in image.brokers.items()}
     return replace(
         image,
+        brokers=Map(brokers),
         topics=TopicsImage(Map(by_id), image.topics.by_name),
-        next_producer_id=image.next_producer_id - OFFSET_JUMP,
-        provenance=replace(image.provenance, offset=Offset(image.provenance.offset - OFFSET_JUMP)),
+        next_producer_id=image.next_producer_id + OFFSET_JUMP,
+        provenance=replace(image.provenance, offset=Offset(image.provenance.offset + OFFSET_JUMP)),
     )
 
 
-def _lowered(topic: TopicImage) -> TopicImage:
-    return replace(topic, partitions=tuple(map(_earlier, topic.partitions)))
-
-
-def _earlier(partition: PartitionImage) -> PartitionImage:
-    return partition._replace(
-        leader_epoch=Epoch(partition.leader_epoch - EPOCH_JUMP),
-        partition_epoch=partition.partition_epoch - EPOCH_JUMP,
+def _with_late_epochs(topic: TopicImage) -> TopicImage:
+    partitions = tuple(
+        partition._replace(leader_epoch=Epoch(EPOCH_JUMP), partition_epoch=EPOCH_JUMP)
+        for partition in topic.partitions
     )
+    return replace(topic, partitions=partitions)
+
+
+def leader_epochs(image: MetadataImage) -> set[int]:
+    return {partition.leader_epoch for topic in image.topics for partition in topic.partitions}
 
 
 @pytest.mark.parametrize("seed", range(6))
 def test_only_epochs_and_ids_change(seed: int) -> None:
     _, image = history(Random(seed), 300)
-    after = bumped(image)
-    brokers = {id_: replace(broker, history_id=HISTORY) for id_, broker in image.brokers.items()}
-    assert lowered(after) == replace(image, brokers=Map(brokers))
+    assert bumped(image) == expected_after(image)
+
+
+def test_each_restore_has_later_epochs_whichever_backup_it_takes() -> None:
+    _, original = history(Random(3), 300)
+    first = bump_epochs(original, 30_000_000, HISTORY)
+    second = bump_epochs(first, 30_000_100, HISTORY)
+    third = bump_epochs(original, 30_000_200, HISTORY)
+    with_slow_clock = bump_epochs(third, EPOCH_JUMP, HISTORY)
+    epochs = [leader_epochs(image) for image in (first, second, third, with_slow_clock)]
+    assert epochs == [{30_000_000}, {30_000_100}, {30_000_200}, {31_000_200}]
 
 
 def test_a_later_restore_jumps_further_within_limits() -> None:
