@@ -10,20 +10,27 @@ from broker.replica.local_partitions import LocalPartitions
 from broker.replica.storage import PartitionStorage
 from broker.replica.strays import FollowedHistory
 from controller.plan import brokers
+from controller.plan.brokers import NO_BROKER_EPOCH, Registration
 from controller.plan.partition_leaders import Changes, Update
 from controller.recovery import epoch_bump
 from controller.recovery.compare import EPOCH_JUMP
 from klamm.common.ids import TopicId
-from klamm.common.metadata.image import MetadataImage, PartitionImage
+from klamm.common.metadata.image import BrokerImage, MetadataImage, PartitionImage
 from klamm.common.metadata.records import PartitionChange
 from tests.sim.planting import Mutant, Patch
 
 _add = Changes.add
+_history_id = brokers._history_id
 _bump_epochs = epoch_bump.bump_epochs
 
 
 def _with_one_history_id(image: MetadataImage, jump: int, _: UUID) -> MetadataImage:
     return _bump_epochs(image, jump, UUID(int=10**12))
+
+
+def _whatever_the_epoch(before: BrokerImage | None, asked: Registration) -> UUID:
+    """Without the second safeguard, which notices most restores by the broker's last epoch."""
+    return _history_id(before, replace(asked, previous_broker_epoch=NO_BROKER_EPOCH))
 
 
 def _with_the_former_history_id(image: MetadataImage, jump: int, history_id: UUID) -> MetadataImage:
@@ -61,7 +68,10 @@ MUTANTS = (
     Mutant(
         "all restores have one history id",
         "a second restore has brokers delete what was created after the first",
-        _patch(epoch_bump, "bump_epochs", _with_one_history_id),
+        lambda: [
+            (epoch_bump, "bump_epochs", _with_one_history_id),
+            (brokers, "_history_id", _whatever_the_epoch),
+        ],
         RESTORES,
     ),
     Mutant(

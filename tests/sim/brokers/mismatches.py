@@ -269,10 +269,10 @@ class Restores(Mismatches):
         await self._restore_from(self.world.rng.choice(self._backups))
 
     async def _restore_twice(self) -> None:
-        """In between, records are written in later leader epochs."""
+        """In between, records are written in later leader epochs, and to a new topic."""
         await self._restore_from(self._backups[-1])
         await self._kill()
-        await self._start_all()
+        await self._create()
         await self._write()
         await self._restore_from(self._backups[-1])
 
