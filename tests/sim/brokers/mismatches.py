@@ -92,6 +92,12 @@ class Mismatches(Scenario):
         )
         gone = [record.value for record in self.written if record.value not in kept]
         assert not gone, f"no disk has {gone} any more: {self.describe()}"
+        for topic in self._topics():
+            if leader := self._leader(topic):
+                last_epoch = leader.log.epochs.last_epoch
+                assert last_epoch <= leader.leader_epoch, (
+                    f"{topic.name} has records of epoch {last_epoch}: {self.describe()}"
+                )
 
     async def _check_deletion(self) -> None:
         """Whatever has happened, a broker deletes the topics that are deleted while it is down."""
