@@ -16,6 +16,7 @@ ROUNDS = 4
 FETCH_TIMEOUTS_A_ROUND = 6
 """Something must be committed in each round. That is enough for a leader to resign, and for
 several elections."""
+JOIN_MS = 20_000.0
 FOR_EVER_MS = 1e12
 
 
@@ -24,6 +25,7 @@ def check_progress_while_faults_last(world: "QuorumWorld") -> None:
 
     The sick nodes are restarted at the end, because an fsync that hangs never ends otherwise.
     """
+    _wait_until_all_have_joined(world)
     voters = world.rng.sample(world.voters, len(world.voters))
     if world.rng.random() < 0.5:
         voters.sort(key=lambda node: not node.leads)
@@ -38,6 +40,18 @@ def check_progress_while_faults_last(world: "QuorumWorld") -> None:
         assert len(world.invariants.committed) > committed, "no commit while faults last"
     for node in sick:
         node.crash()
+
+
+def _wait_until_all_have_joined(world: "QuorumWorld") -> None:
+    """A voter whose disk the log does not name yet has no vote, so it cannot be part of a healthy
+    majority (docs/decisions/006-node-and-directory-id.md)."""
+    end_ms = world.now_ms + JOIN_MS
+    while not all(
+        node.state is not None and len(node.state.voters.named_ids) == len(world.voters)
+        for node in world.voters
+    ):
+        assert world.now_ms < end_ms, "not all voters have joined"
+        world.until(world.now_ms + 100)
 
 
 def _begin(world: "QuorumWorld", node: "Node", kind: str) -> None:
