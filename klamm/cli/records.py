@@ -33,6 +33,17 @@ def add_to(app: typer.Typer) -> None:
     app.command("consume")(consume)
 
 
+FromLogOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--from-log",
+        metavar="DIR",
+        help="Produce the records in this directory of a partition, such as a stray one, with "
+        "their keys, headers and timestamps. Standard input is not read.",
+    ),
+]
+
+
 @pass_connection
 def produce(
     connection: Connection,
@@ -54,15 +65,7 @@ def produce(
     compression: Annotated[
         str, typer.Option("--compression", help="The compression: none, gzip, snappy, lz4 or zstd.")
     ] = "none",
-    from_log: Annotated[
-        Path | None,
-        typer.Option(
-            "--from-log",
-            metavar="DIR",
-            help="Produce the records in this directory of a partition, such as a stray one, with "
-            "their keys, headers and timestamps. Standard input is not read.",
-        ),
-    ] = None,
+    from_log: FromLogOption = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
     """Produce each line of standard input as a record, and wait for the acknowledgements.
