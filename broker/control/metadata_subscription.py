@@ -190,7 +190,7 @@ class MetadataFollower:
                 if self._loader.end != end:
                     search.cancel()
                     search = self._search_if_stalled(leader)
-        except ConnectionLostError:
+        except (ConnectionLostError, UnreachableError):
             self._controllers.leader_lost(leader)
             raise
         finally:

@@ -30,7 +30,7 @@ from klamm.v1.metadata_pb2_grpc import (
     add_MetadataServiceServicer_to_server,
 )
 from klamm.v1.quorum_pb2_grpc import QuorumServiceServicer, add_QuorumServiceServicer_to_server
-from tests.deadline import DEADLINE_S, wait_until
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.klamm.common.metadata.histories import history
 from tests.unit.klamm.common.metadata.test_metadata_snapshot import snapshot_of
 
@@ -250,6 +250,20 @@ async def test_the_follower_changes_to_the_next_leader(
         it.log.commit()
         await it.loader.reached(3)
         assert it.loader.loaded == [0, 1, 2]
+
+
+async def test_the_follower_leaves_a_leader_that_has_died_before_the_first_fetch() -> None:
+    """Its port refuses the connection, so there is no stream that could break."""
+    async with world() as it:
+        former, successor = it.controllers
+        it.task.cancel()
+        leader = await it.connections.find(DEADLINE_MS)
+        await former.server.stop(grace_ms=0)
+        await wait_until(lambda: not it.connections.node(leader.address).is_connected)
+        it.log.elect(successor.node_id)
+        it.log.commit()
+        it.task = asyncio.create_task(it.follower.run())
+        await it.loader.reached(1)
 
 
 async def test_no_records_are_taken_while_no_controller_is_active() -> None:
