@@ -87,8 +87,8 @@ class Controllers:
         assert addresses, "a client needs the address of at least one controller"
         self._initial = frozenset(addresses[:NODES_MAX])
         self._nodes = {address: self._new_node(address) for address in addresses[:NODES_MAX]}
-        self._answered: set[str] = set()
-        """Addresses that have responded to a search. Used for membership tests only."""
+        self._responders: dict[str, NodeId] = {}
+        """For each address that has responded to a search, the id of the controller there."""
         self._tls_errors: dict[str, str] = {}
         """For each address that does not respond, why TLS fails there; empty if TLS is not the
         reason."""
@@ -346,7 +346,7 @@ class Controllers:
     async def _ask_all(self, lost: Leader | None) -> Leader | None:
         """Ask all controllers once. See `_search_later_leader` for `lost`."""
         asked = [
-            asyncio.create_task(self._ask(self.node(address), lost or self._lost))
+            asyncio.create_task(self._ask(self.node(address), self._after_epoch(address, lost)))
             for address in self.addresses
             if lost is None or address != lost.address
         ]
@@ -360,7 +360,7 @@ class Controllers:
                 asked = [task for task in asked if not task.done()]
                 found = [leader for task in done if (leader := task.result()) is not None]
                 for leader in found:
-                    if leader.address in self._initial or leader.address in self._answered:
+                    if leader.address in self._initial or leader.address in self._responders:
                         return leader
                 named = named or next(iter(found), None)
                 if not done:
@@ -372,10 +372,19 @@ class Controllers:
             self.check_tls_errors()
         return named
 
-    async def _ask(self, node: Node, lost: Leader) -> Leader | None:
-        """The leader that `node` knows, if its epoch is later than that of `lost`; else None."""
-        # If only the connection broke, the lost leader may still lead in the same epoch.
-        after = lost.epoch - 1 if node.address == lost.address else lost.epoch
+    def _after_epoch(self, address: str, lost: Leader | None) -> Epoch:
+        """The controller at `address` is asked for a leader of a later epoch than this. See
+        `_search_later_leader` for `lost`."""
+        if lost is not None:
+            return lost.epoch
+        # If only the connection broke, the lost leader may still lead in the same epoch. It may
+        # also be reachable at another address than the one that it advertises.
+        if address == self._lost.address or self._responders.get(address) == self._lost.node_id:
+            return Epoch(self._lost.epoch - 1)
+        return self._lost.epoch
+
+    async def _ask(self, node: Node, after: Epoch) -> Leader | None:
+        """The leader that `node` knows, if its epoch is later than `after`; else None."""
         request = pb.FindControllerRequest(after_epoch=after, max_wait_ms=ASK_WAIT_MS)
         try:
             response = await node.metadata.FindController(
@@ -390,12 +399,12 @@ class Controllers:
             self.on_wrong_node(node.address)
             return None
         self.mark_reachable(node.address)
+        self._responders[node.address] = NodeId(header.responder_id)
         self._no_leader_reasons[node.address] = response.no_leader_reason
         if header.leader_id == NO_NODE or header.epoch <= after:
             return None
         for controller in response.controllers:
             self._add(controller.grpc, NodeId(controller.node_id))
-        self._answered.add(node.address)
         if header.responder_id == header.leader_id:
             return Leader(NodeId(header.leader_id), Epoch(header.epoch), node.address)
         for controller in response.controllers:
@@ -419,7 +428,7 @@ class Controllers:
         others = [node for node in self._nodes if node not in kept]
         learned = (other for other in others if other not in self._initial)
         node = self._nodes.pop(next(learned, others[0]))
-        self._answered.discard(node.address)
+        self._responders.pop(node.address, None)
         if node.address in self._following:
             self._following.pop(node.address).cancel()
         self._no_leader_reasons.pop(node.address, None)

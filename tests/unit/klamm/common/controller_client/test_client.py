@@ -4,6 +4,7 @@ A change is sent again only if it certainly had no effect. Queries go to any con
 """
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator
 
 import pytest
@@ -395,3 +396,21 @@ async def test_given_addresses_are_used_if_the_advertised_ones_cannot_be_reached
         assert (await client.create_topics(CreateTopicsRequest(), 5_000)).committed_offset == 7
         assert controllers[leader].calls.count("CreateTopics") == 1
         await client.close()
+
+
+@pytest.mark.parametrize("named_by", ["a refusal", "a transfer"])
+async def test_a_leader_named_by_an_unreachable_address_is_found_at_the_given_one(
+    world: World, named_by: str
+) -> None:
+    """No further election comes that would end a search for a later leader."""
+    quorum, controllers, client = world
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        controllers[2].address = f"127.0.0.1:{closed.getsockname()[1]}"
+        quorum.elect(1)
+        await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+        quorum.elect(2)
+        if named_by == "a transfer":
+            client.controllers.learn_leader(quorum.leader, quorum.epoch)
+        await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+    assert controllers[2].calls.count("CreateTopics") == 1
