@@ -70,6 +70,9 @@ WATCH_SILENCE_MS_MAX = 3_000
 """The same for a watch. Its controller responds twice a second, except while it waits up to 2 s
 for an election."""
 
+SLOW_CALL_MS = 500
+"""If a call to the leader takes longer, the leader may be paused, and the others are asked."""
+
 REPLACED_GRACE_MS = 200
 """After a new leader is known, a call to the former one may still complete within this time."""
 
@@ -675,7 +678,7 @@ class ControllerClient:
         leader, because a node that was paused keeps its connections and may never respond."""
         answer = asyncio.ensure_future(call)
         replaced = asyncio.ensure_future(self.controllers.wait_other_leader(leader.address))
-        successor = asyncio.ensure_future(self.controllers.wait_successor(leader))
+        successor = asyncio.ensure_future(self.controllers.wait_successor(leader, SLOW_CALL_MS))
         try:
             await asyncio.wait((answer, replaced), return_when=asyncio.FIRST_COMPLETED)
             if not answer.done():

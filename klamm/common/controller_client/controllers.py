@@ -48,9 +48,6 @@ again."""
 ASK_GRACE_MS = 500
 """A controller that has not responded this long after ASK_WAIT_MS counts as unreachable."""
 
-SLOW_CALL_MS = 500
-"""If a call to the leader takes longer, the leader may be paused, and the others are asked."""
-
 LEARNED_ADDRESS_WAIT_MS = 200
 """How long to wait for the leader's own response, if its address is only known from other
 controllers. Outside of a container network such addresses may be unreachable."""
@@ -233,7 +230,7 @@ class Controllers:
             await self._changed.wait()
         return self._leader
 
-    async def wait_successor(self, leader: Leader, after_ms: int = SLOW_CALL_MS) -> None:
+    async def wait_successor(self, leader: Leader, after_ms: int) -> None:
         """Wait for `after_ms`, then ask the others for a later leader than `leader` until there is
         one.
 

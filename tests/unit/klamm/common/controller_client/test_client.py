@@ -103,7 +103,7 @@ async def test_the_leader_named_in_a_refusal_is_used(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # After a slow call, the client would ask the others, too.
-    monkeypatch.setattr("klamm.common.controller_client.controllers.SLOW_CALL_MS", DEADLINE_MS)
+    monkeypatch.setattr("klamm.common.controller_client.client.SLOW_CALL_MS", DEADLINE_MS)
     quorum, controllers, client = world
     quorum.elect(1)
     await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
