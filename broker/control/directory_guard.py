@@ -6,6 +6,8 @@
     publish   A running broker may get the snapshot of such controllers before it registers again.
     check     A running broker may never register with them: it looks for a leader with a later
               epoch than the one that it has lost, and they have begun with epoch 1.
+
+It also stops a running broker that was replaced, with another directory, while it was cut off.
 """
 
 import asyncio
@@ -16,7 +18,7 @@ from typing import Protocol
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.directory import DataDirectory
 from klamm.common.errors import KlammError, StartError
-from klamm.common.ids import TopicId, TopicPartition
+from klamm.common.ids import Offset, TopicId, TopicPartition
 from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.strays import is_foreign, summarize_by_topic
@@ -45,6 +47,8 @@ class DirectoryGuard:
         self._disk = disk
         self._accepted: pb.RegisterBrokerRequest | None = None
         """The last registration that controllers have accepted."""
+        self._first_epoch: Offset | None = None
+        """The broker epoch of this process's first registration."""
 
     async def register(
         self, request: pb.RegisterBrokerRequest, timeout_ms: int
@@ -54,6 +58,8 @@ class DirectoryGuard:
         if response.strays:
             raise self._refusal()
         self._accepted = request
+        if self._first_epoch is None:
+            self._first_epoch = Offset(response.broker_epoch)
         return response
 
     def publish(self, delta: MetadataDelta, image: MetadataImage) -> None:
@@ -63,6 +69,25 @@ class DirectoryGuard:
         log_dirs = [self._directory.directory_id]
         if self._disk.began and is_foreign(image, self._directory.node_id, log_dirs, stored):
             raise self._refusal()
+        if self._is_replaced(image):
+            # Its partitions go on without the records here, which this process would delete or
+            # truncate as it follows them. A start keeps them as strays.
+            raise StartError(
+                f"another process has registered as broker {self._directory.node_id}, with another "
+                f"log directory. This one stops, and keeps its data in {self._directory.path}. To "
+                "go on with that directory, stop the other process, and start this one again."
+            )
+
+    def _is_replaced(self, image: MetadataImage) -> bool:
+        """Whether another log directory was registered for this broker after this process. An
+        earlier one may be in the image of restored controllers."""
+        registered = image.brokers.get(self._directory.node_id)
+        return (
+            registered is not None
+            and self._first_epoch is not None
+            and registered.broker_epoch > self._first_epoch
+            and self._directory.directory_id not in registered.log_dirs
+        )
 
     async def check(self) -> None:
         """Ask any controller whether it would refuse a registration. Returns if none responds."""

@@ -8,15 +8,19 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import pytest
 
 from broker.app import serve
+from broker.replica.strays import HISTORY_ID
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.sources import from_file
 from klamm.common.directory import DataDirectory
 from klamm.common.errors import StartError, UnknownRecordError
-from klamm.common.ids import NodeId, Offset
+from klamm.common.ids import DirectoryId, NodeId, Offset
+from klamm.common.log.checkpoint import read_whole
+from klamm.common.log.files import SystemFiles
 from klamm.common.metadata.image import EMPTY, MetadataImage
 from klamm.v1 import controller_pb2
 from klamm.v1.controller_pb2_grpc import (
@@ -105,3 +109,41 @@ async def test_a_record_that_does_not_fit_is_explained_if_the_controllers_have_b
     expected, words = (StartError, UNKNOWN) if has_begun_anew else (UnknownRecordError, "offset")
     with pytest.raises(expected, match=words):
         await asyncio.wait_for(broker, DEADLINE_S)
+
+
+def registered_with_another_directory(broker_epoch: int, offset: int) -> MetadataImage:
+    other = replace(
+        FORMER.brokers[ME],
+        broker_epoch=Offset(broker_epoch),
+        log_dirs=(DirectoryId(UUID(int=77)),),
+        history_id=UUID(int=78),
+    )
+    provenance = replace(FORMER.provenance, offset=Offset(offset))
+    return replace(FORMER, brokers=FORMER.brokers.set(ME, other), provenance=provenance)
+
+
+async def test_a_broker_that_was_replaced_while_it_was_cut_off_stops(
+    controller: Controller, broker: asyncio.Task[None], tmp_path: Path
+) -> None:
+    """If it adopted the history of its replacement, it would delete its records once the empty
+    partition of that one is moved."""
+    followed = (tmp_path / HISTORY_ID).read_bytes()
+    controller.offer(registered_with_another_directory(broker_epoch=900, offset=1_000))
+    await wait_until(lambda: broker.done() or history_in(tmp_path) != followed)
+    assert history_in(tmp_path) == followed
+    with pytest.raises(StartError, match="another process has registered as broker 1"):
+        await broker
+
+
+async def test_a_backup_from_before_the_disk_was_replaced_does_not_stop_the_broker(
+    controller: Controller, broker: asyncio.Task[None], tmp_path: Path
+) -> None:
+    followed = (tmp_path / HISTORY_ID).read_bytes()
+    earlier = FORMER.brokers[ME].broker_epoch - 1
+    controller.offer(registered_with_another_directory(broker_epoch=earlier, offset=1_000))
+    await wait_until(lambda: broker.done() or history_in(tmp_path) != followed)
+    assert not broker.done()
+
+
+def history_in(directory: Path) -> bytes | None:
+    return read_whole(SystemFiles(), directory / HISTORY_ID)
