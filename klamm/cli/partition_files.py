@@ -9,8 +9,17 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from klamm.common.errors import CommandError
+from klamm.common.ids import Offset
 from klamm.common.log.compression import DECOMPRESSED_BYTES_MAX
-from klamm.common.log.record_batch import BatchHeader, iter_batches, verify_checksum, walk_records
+from klamm.common.log.damaged_batch import whole_batch_in
+from klamm.common.log.record_batch import (
+    HEADER_BYTES,
+    BatchHeader,
+    iter_batches,
+    peek_header,
+    verify_checksum,
+    walk_records,
+)
 from klamm.common.log.records import ControlType, CorruptBatchError, Record, control_type
 
 
@@ -60,7 +69,9 @@ def _batches(segments: list[Path]) -> Iterator[tuple[BatchHeader, memoryview]]:
                     raise CorruptBatchError(f"the batch at byte {position} fails its checksum")
                 position += header.size_bytes
                 yield header, batch
-            if position < len(data) and segment != segments[-1]:
+            if position < len(data) and (
+                segment != segments[-1] or _hides_batches(data[position:])
+            ):
                 raise CorruptBatchError(f"the batch at byte {position} is incomplete")
         except OSError as error:
             raise CommandError(f"Cannot read {segment}: {error.strerror}.") from error
@@ -68,6 +79,14 @@ def _batches(segments: list[Path]) -> Iterator[tuple[BatchHeader, memoryview]]:
             raise CommandError(
                 f"{segment} is corrupt: {error}. To read the other segments, move it away."
             ) from error
+
+
+def _hides_batches(rest: memoryview) -> bool:
+    """Whether whole batches follow the incomplete one with which `rest` begins. Then its length is
+    damaged, and it is not a torn end."""
+    if len(rest) < HEADER_BYTES:
+        return False
+    return whole_batch_in(bytes(rest), Offset(peek_header(rest).base_offset)) is not None
 
 
 def _mapped(segment: Path) -> memoryview:

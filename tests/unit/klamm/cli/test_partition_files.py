@@ -54,6 +54,13 @@ def test_damage_is_named_before_any_record_is_returned(tmp_path: Path, damaged: 
         read_committed(write(tmp_path, data(0, b"a"), damaged, data(2, b"c")))
 
 
+def test_a_damaged_length_in_the_last_segment_is_not_taken_for_a_torn_end(tmp_path: Path) -> None:
+    damaged = bytearray(data(1, b"b"))
+    damaged[9] ^= 1  # The length grows by 64 KiB.
+    with pytest.raises(CommandError, match=r"0000\.log is corrupt"):
+        read_committed(write(tmp_path, data(0, b"a") + damaged + data(2, b"c")))
+
+
 def test_a_directory_without_segments_is_refused(tmp_path: Path) -> None:
     with pytest.raises(CommandError, match="no segments"):
         read_committed(tmp_path)
