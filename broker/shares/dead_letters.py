@@ -108,7 +108,7 @@ class DeadLetters:
         index = partition.name.partition % len(topic.partitions)
         originals: dict[int, Record] = {}
         if configs.copies_dead_letters:
-            originals = await records_thread.run(self._originals, partition, first, run.last)
+            originals = await self._originals(partition, first, run.last)
         size_max = self._replicas.topic_config(name).max_message_bytes - HEADER_BYTES
         letters: list[NewRecord] = []
         size_bytes = 0
@@ -170,21 +170,14 @@ class DeadLetters:
         return name
 
     @staticmethod
-    def _originals(partition: Partition, first: int, last: int) -> dict[int, Record]:
-        """The original records, as far as they fit into READ_BYTES. Empty if they are gone. Runs in
-        a thread."""
+    async def _originals(partition: Partition, first: int, last: int) -> dict[int, Record]:
+        """The original records, as far as they fit into READ_BYTES. Empty if they are gone."""
         start = max(Offset(first), partition.log_start_offset)
         if start > last:
             return {}
         try:
-            data = partition.log.read(start, READ_BYTES)
-            return {
-                record.offset: record
-                for header, batch in iter_batches(data)
-                if not header.is_control
-                for record in read_records(batch)
-                if first <= record.offset <= last
-            }
+            data = partition.log.read(start, READ_BYTES)  # The log belongs to the event loop.
+            return await records_thread.run(_records_between, data, first, last)
         except (ApiError, OSError, CorruptBatchError, StorageError) as error:
             _log.warning(
                 "dead letters without their records", partition=partition.name, error=error
@@ -217,6 +210,17 @@ class DeadLetters:
             yield NewRecord(
                 key=original and original.key, value=original and original.value, headers=headers
             )
+
+
+def _records_between(data: bytes, first: int, last: int) -> dict[int, Record]:
+    """The records of these batches from offset `first` to `last`, by their offsets."""
+    return {
+        record.offset: record
+        for header, batch in iter_batches(data)
+        if not header.is_control
+        for record in read_records(batch)
+        if first <= record.offset <= last
+    }
 
 
 def _size_bytes(letter: NewRecord) -> int:
