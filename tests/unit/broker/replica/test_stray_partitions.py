@@ -1,6 +1,7 @@
 """A broker deletes a partition only if the metadata prove its deletion, and never lets an empty log
 lead in place of records that it cannot identify."""
 
+import asyncio
 import errno
 import shutil
 from dataclasses import replace
@@ -12,9 +13,11 @@ import pytest
 
 from broker.replica.storage import HIGH_WATERMARKS, PARTITION_METADATA
 from broker.replica.strays import HISTORY_ID
+from klamm.common import node
 from klamm.common.errors import StartError
 from klamm.common.ids import NO_NODE, Epoch
 from klamm.common.metadata.records import FIRST_HISTORY
+from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, THREE, TOPIC, TWO, Replicas, partition_image
 from tests.unit.broker.replica.test_manager import OTHER_ID, append, directories, restarted, started
@@ -126,6 +129,27 @@ async def test_a_former_disk_keeps_the_records_that_it_would_truncate(replicas: 
     again.publish(image._replace(unclean_epoch=Epoch(3)))
     assert kept(again) == [STRAY]
     assert again.partition().fetch_position() is not None
+
+
+async def test_so_does_a_former_disk_that_has_no_room_to_open_them_at_first() -> None:
+    files = SimFiles()
+    directory = Path("/data")
+    files.make_directory(directory)
+    fill(Replicas(directory, files=files))
+    files.kill()
+    files.fail("open", errno.ENOSPC, path=f"orders-0/{0:020d}.log", once=False)
+    again = Replicas(directory, files=files)
+    await again.manager.load()
+    set_history(again, RESTORED)
+    image = partition_image(leader=TWO, leader_epoch=5, isr=(TWO,))
+    again.publish(image._replace(unclean_epoch=Epoch(3)))
+    assert again.manager.partition(TOPIC, 0) is None
+    files.heal()
+    running = asyncio.create_task(again.manager.run())
+    await wait_until(lambda: again.manager.partition(TOPIC, 0) is not None)
+    await node.end([running])
+    (segment,) = (path for path, data in files.snapshot().items() if b"precious" in data)
+    assert segment.parent.name == STRAY
 
 
 async def without_topic_id(replicas: Replicas, content: bytes | None = b"version: 0\n") -> Replicas:
