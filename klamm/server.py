@@ -33,7 +33,7 @@ from klamm.common.config.node import data_directories, log_dirs
 from klamm.common.config.settings import Problems, resolve
 from klamm.common.config.sources import Given
 from klamm.common.errors import StartError
-from klamm.common.node import handle_signals, while_running
+from klamm.common.node import OWNERS_ONLY, handle_signals, while_running
 
 BOTH = ("controller", "broker")
 """In the order in which they start. They stop in reverse order, so that the broker can do a
@@ -64,6 +64,7 @@ def main() -> int:
             os.execv(sys.executable, run_node.command(*roles, *argv))  # noqa: S606
         by_role = commands(given, argv)
         config = BrokerConfig.from_sources(given)
+        os.umask(OWNERS_ONLY)
         with suppress(OSError):  # Only scripts need the file, and a full disk must not stop us.
             both_roles.mark(config.settings, config.cluster_id, config.node_id)
     except StartError as error:
