@@ -47,7 +47,10 @@ def _topic(topic: str) -> Owner:
     return Owner(resource, ("topics", topic, "configs"), "KafkaTopicConfig", {"topic_name": topic})
 
 
-def _broker(broker_id: int) -> Owner:
+def _broker(cluster: Here, broker_id: int) -> Owner:
+    # The request goes to the broker itself, and would wait for one that is not there.
+    if all(broker.broker_id != broker_id for broker in cluster.described.brokers):
+        raise HTTPException(404, f"there is no active broker {broker_id}")
     name = str(broker_id)
     resource = Resource(ResourceType.BROKER, name)
     path = "brokers", name, "configs"
