@@ -213,11 +213,14 @@ def test_java_clients(kafka: Cluster, tmp_path: Path) -> None:
     size = "--num-records", "50", "--record-size", "9", "--throughput", "-1"
     kafka_tool("ProducerPerformance", *at, "--topic", "orders", *size)
     assert [fault.hits for fault in faults] == [1, 1]
-    assert len(kafka.records("orders")) == 50
+    partitions = kafka.records("orders", "partition")
+    assert len(partitions) == 50
     config = tmp_path / "consumer.properties"
     config.write_text("auto.offset.reset=earliest\n")
+    # One with records: the consumer may be done before it has fetched an empty partition.
+    used = max(partitions)
     faults = [
-        kafka.fault("Fetch", topic="orders", partition=1, then="NOT_LEADER_OR_FOLLOWER"),
+        kafka.fault("Fetch", topic="orders", partition=used, then="NOT_LEADER_OR_FOLLOWER"),
         *(
             kafka.fault(api, group="shop", then="response lost")
             for api in ("JoinGroup", "OffsetCommit")
