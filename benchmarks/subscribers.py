@@ -27,7 +27,7 @@ SUBSCRIBERS = (3, 100)
 FIRST_SUBSCRIBER_ID = 1_000
 LOG_BYTES_A_PARTITION = 10
 """A snapshot is written after this many bytes for each partition, which is less than their
-creation takes. So there is a snapshot with most partitions."""
+creation takes. So there is a snapshot, though it may lack the last partitions."""
 
 
 class SubscribedRun(Run):
@@ -95,6 +95,11 @@ async def run(partitions: int, subscribers: int) -> Results:
     return measured.results
 
 
+async def run_all(partitions: int) -> list[Results]:
+    """On one event loop, because gRPC keeps calling back into the first one."""
+    return [await run(partitions, count) for count in SUBSCRIBERS]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -103,7 +108,7 @@ def main() -> None:
     partitions = parser.parse_args().partitions
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    columns = [asyncio.run(run(partitions, count)) for count in SUBSCRIBERS]
+    columns = asyncio.run(run_all(partitions))
     table = Table("seconds", *(f"{count} subscribers" for count in SUBSCRIBERS))
     for what in columns[0]:
         table.add_row(what, *(f"{column[what]:g}" for column in columns))
