@@ -7,7 +7,7 @@
     snapshot.py         commits while snapshots of a million partitions are written
     scale.py            the controllers alone with up to millions of partitions; Klamm and Kafka
     subscribers.py      what 100 brokers that follow the metadata log cost the active controller
-    many_partitions.py  idle brokers, failovers and restarts with thousands of partitions
+    many_partitions.py  failovers and restarts of brokers with 10,000 partitions; Klamm and Kafka
     large_logs.py       memory, writes and restarts of a broker with 1 GB and with 20 GB
     startup.py          the start of a cluster until its first acknowledged record, and its memory
     create_topics.py, records.py, groups.py, transactions.py, idle_partitions.py

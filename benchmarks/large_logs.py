@@ -26,9 +26,16 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    Consumer,
+    KafkaError,
+    Message,
+    Producer,
+    TopicPartition,
+)
 
-from benchmarks.many_partitions import DEADLINE_S, VICTIM, processor_s, produce_to
+from benchmarks.systems import cpu_s
 from broker.replica.producer_state_manager import ProducerStateManager
 from broker.replica.storage import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from klamm.common.log.files import SystemFiles
@@ -39,6 +46,8 @@ from klamm.common.log.timestamps import state_timestamp
 from klamm.local_cluster.processes.cluster import LocalCluster
 from klamm.local_cluster.processes.node_process import NodeCommand, python_module
 
+DEADLINE_S = 300.0
+VICTIM = "broker-1"
 TOPIC = "large"
 PARTITIONS = [(TOPIC, partition) for partition in range(4)]
 VALUE = bytes(4_096)
@@ -60,8 +69,10 @@ class Subject:
     figures: dict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
 
     @property
-    def pid(self) -> int | None:
-        return self.cluster.nodes[VICTIM].pid
+    def pid(self) -> int:
+        pid = self.cluster.nodes[VICTIM].pid
+        assert pid is not None, f"{VICTIM} is not running"
+        return pid
 
     def counter(self, file: str, name: str) -> int:
         """A number in a file of the broker's directory in /proc."""
@@ -72,6 +83,18 @@ class Subject:
 def new_producer(cluster: LocalCluster, **settings: int) -> Producer:
     keys = {key.replace("_", "."): value for key, value in settings.items()}
     return Producer({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0, **keys})
+
+
+def produce_to_all(producer: Producer) -> None:
+    """Produce an acknowledged record to each partition."""
+
+    def check(error: KafkaError | None, _: Message) -> None:
+        assert error is None, error
+
+    for topic, partition in PARTITIONS:
+        producer.produce(topic, b"x", partition=partition, on_delivery=check)
+    unanswered = producer.flush(DEADLINE_S)
+    assert unanswered == 0, f"{unanswered} records not acknowledged in {DEADLINE_S} s"
 
 
 def fill_log(directory: Path, size_bytes: float) -> None:
@@ -124,7 +147,7 @@ def read_everything(subject: Subject) -> None:
     partitions = [TopicPartition(*partition, OFFSET_BEGINNING) for partition in PARTITIONS]
     left = sum(consumer.get_watermark_offsets(one, DEADLINE_S)[1] for one in partitions)
     began_s = time.monotonic()
-    before_s = processor_s(subject.pid)
+    before_s = cpu_s(subject.pid)
     consumer.assign(partitions)
     while left:
         found = len(consumer.consume(min(left, 1_000), DEADLINE_S))
@@ -134,7 +157,7 @@ def read_everything(subject: Subject) -> None:
     consumer.close()
     figures = subject.figures
     figures["read: MB/s"].append(subject.gigabytes * GB / MB / took_s)
-    busy_s = processor_s(subject.pid) - before_s
+    busy_s = cpu_s(subject.pid) - before_s
     figures["read: s of a core for a GB"].append(busy_s / subject.gigabytes)
     figures["memory after that: MB"].append(subject.counter("status", "VmRSS") * 1_024 / MB)
     figures["open files after that"].append(len(os.listdir(f"/proc/{subject.pid}/fd")))
@@ -142,7 +165,7 @@ def read_everything(subject: Subject) -> None:
 
 def quiet_minute(subject: Subject) -> None:
     producer = new_producer(subject.cluster)
-    produce_to(producer, PARTITIONS)
+    produce_to_all(producer)
     before = {name: subject.counter("io", name) for name in ("wchar", "write_bytes")}
     began_s = time.monotonic()
     for second in range(QUIET_S):
@@ -156,24 +179,24 @@ def quiet_minute(subject: Subject) -> None:
 
 def produce_batches(subject: Subject) -> None:
     producer = new_producer(subject.cluster, linger_ms=0, batch_num_messages=1)
-    produce_to(producer, PARTITIONS)
+    produce_to_all(producer)
     began_s = time.monotonic()
-    before_s = processor_s(subject.pid)
+    before_s = cpu_s(subject.pid)
     for number in range(PRODUCED_BATCHES):
         producer.produce(TOPIC, VALUE, partition=number % len(PARTITIONS))
     assert producer.flush(DEADLINE_S) == 0
     subject.figures["produce: batches/s"].append(PRODUCED_BATCHES / (time.monotonic() - began_s))
-    busy_s = processor_s(subject.pid) - before_s
+    busy_s = cpu_s(subject.pid) - before_s
     subject.figures["produce: µs of a core for a batch"].append(1e6 * busy_s / PRODUCED_BATCHES)
 
 
 async def kill_and_start(subject: Subject) -> None:
-    await asyncio.to_thread(produce_to, new_producer(subject.cluster), PARTITIONS)
+    await asyncio.to_thread(produce_to_all, new_producer(subject.cluster))
     await subject.cluster.kill(VICTIM)
     began_s = time.monotonic()
     await subject.cluster.start_node(VICTIM, DEADLINE_S)
     subject.figures["start after SIGKILL: s"].append(time.monotonic() - began_s)
-    subject.figures["start after SIGKILL: s of a core"].append(processor_s(subject.pid))
+    subject.figures["start after SIGKILL: s of a core"].append(cpu_s(subject.pid))
 
 
 def of_installation(python: str) -> NodeCommand:

@@ -1,189 +1,286 @@
-"""The cost of very many partitions: idle brokers, a failover, and restarts.
+"""Real brokers with thousands of partitions, beside Apache Kafka's.
 
-    python -m benchmarks.many_partitions [--topics 50] [--partitions 100] [--replicas 3]
-    python -m benchmarks.many_partitions --topics 12000 --partitions 1 --replicas 1 --nodes 1
+    python -m benchmarks.many_partitions                    10,000 partitions, both systems
+    python -m benchmarks.many_partitions --only klamm --steps kill pause --keep logs
 
-Each partition has a record. The processor time is shown as well, because it depends less on other
-load of the machine.
+Three controllers and three brokers with default settings (`nodes.py`). Topics have 100 partitions
+with 3 replicas, and each partition gets a record. Then these steps follow:
 
-1. Idle: the processor time of a broker.
-2. A broker is stopped and started until it serves, and again after SIGKILL.
-3. The time from killing the broker until a client has an acknowledged record in a hundred of its
-   partitions. With all partitions, the client itself would take most of the time.
+idle    the CPU time of a broker, in the quietest 5 s: this omits flushes and the JVM's compiler
+kill    a broker gets SIGKILL, misses a record in each partition, and starts again
+pause   the same with SIGSTOP and SIGCONT
+roll    one broker after the other shuts down gracefully, and starts again
+
+While a broker returns, and during the rolling restart, writers send ten records a second each, with
+acks=all, to random partitions. The wait of a write includes its retries.
+
+Needs Linux; for Kafka, Java and `make kafka-jars`.
 """
 
 import argparse
 import asyncio
-import os
-import tempfile
-import threading
+import json
+import random
+import statistics
+import sys
 import time
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
-from confluent_kafka import KafkaError, Message, Producer
+from benchmarks import systems
+from benchmarks.nodes import BROKERS, NODES, Nodes, run_with_nodes
+from benchmarks.results import COLD_NOTE, Results, Row, Unit, as_json, markdown
+from benchmarks.wire_client import Partition, does_without, is_in_sync
 
-from klamm.common.controller_client.client import ControllerClient
-from klamm.local_cluster.processes.cluster import LocalCluster
-from klamm.v1 import admin_pb2, metadata_pb2
-
-TOPICS_AT_ONCE = 200
-SETTLE_S = 15.0
-IDLE_S = 20.0
-DEADLINE_S = 300.0
-VICTIM = "broker-1"
-PROBES = 100
-
-Partitions = list[tuple[str, int]]
+PARTITIONS_PER_TOPIC = 100
+KAFKA_HEAP_GB = 2
+IDLE_WINDOW_S = 5
+WRITE_PAUSE_S = 0.1
+KILLED_BROKER = 3
+PAUSED_BROKER = 2
 
 
-def processor_s(pid: int | None) -> float:
-    """Processor time that a process has used since its start."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+@dataclass(frozen=True)
+class OutageRows:
+    """What is measured when a broker fails and returns."""
+
+    leaders: Row
+    written: Row
+    in_sync: Row
+    longest_wait: Row
 
 
-def produce_to(producer: Producer, partitions: Partitions) -> None:
-    """Produce an acknowledged record to each partition."""
-    left = threading.Semaphore(0)
+START = Row("Start the empty cluster", is_cold=True)
+CREATE = Row("Create all partitions, and write to each", is_cold=True)
+MEMORY = Row("Memory of the largest broker", Unit.MEGABYTES)
+IDLE = Row("CPU use of an idle broker, of one core", Unit.PERCENT)
+KILL = OutageRows(
+    leaders=Row("A broker is killed: all partitions have leaders"),
+    written=Row("A broker is killed: all partitions have taken a write"),
+    in_sync=Row("It starts again: all replicas are in sync", is_cold=True),
+    longest_wait=Row("It starts again: longest wait of a write", is_cold=True),
+)
+PAUSE = OutageRows(
+    leaders=Row("A broker is paused: all partitions have leaders"),
+    written=Row("A broker is paused: all partitions have taken a write"),
+    in_sync=Row("It resumes: all replicas are in sync"),
+    longest_wait=Row("It resumes: longest wait of a write"),
+)
+ROLL = Row("Rolling restart: time for each broker", is_cold=True)
+ROLL_WAIT = Row("Rolling restart: longest wait of a write", is_cold=True)
+ROLL_FENCINGS = Row("Rolling restart: healthy brokers fenced", Unit.COUNT)
+FENCINGS = Row("Healthy brokers fenced in the whole run", Unit.COUNT)
+STEPS = {
+    "idle": [IDLE],
+    "kill": [KILL.leaders, KILL.written, KILL.in_sync, KILL.longest_wait],
+    "pause": [PAUSE.leaders, PAUSE.written, PAUSE.in_sync, PAUSE.longest_wait],
+    "roll": [ROLL, ROLL_WAIT, ROLL_FENCINGS],
+}
 
-    def answered(error: KafkaError | None, _: Message) -> None:
-        assert error is None, error
-        left.release()
 
-    for topic, partition in partitions:
-        producer.produce(topic, b"x", partition=partition, on_delivery=answered)
-        producer.poll(0)
-    unanswered = producer.flush(DEADLINE_S)
-    assert unanswered == 0, f"{unanswered} records not acknowledged in {DEADLINE_S} s"
+@dataclass(frozen=True)
+class Plan:
+    """What to measure. `main` describes the fields."""
+
+    partitions: int = 10_000
+    writers: int = 10
+    steps: Sequence[str] = tuple(STEPS)
+    idle_s: int = 30
+    restarts: int = len(BROKERS)
+
+    def rows(self) -> list[Row]:
+        of_steps = [row for step in STEPS if step in self.steps for row in STEPS[step]]
+        return [START, CREATE, MEMORY, *of_steps, FENCINGS]
 
 
-def new_producer(cluster: LocalCluster) -> Producer:
-    """A new producer each time, for the reason given in benchmarks/failover.py."""
-    return Producer({"bootstrap.servers": cluster.bootstrap_servers, "acks": "all"})
+class Run:
+    """The measurements of one system."""
 
+    def __init__(self, nodes: Nodes, plan: Plan, results: Results) -> None:
+        self._nodes = nodes
+        self._plan = plan
+        self._results = results
+        topic_count = plan.partitions // PARTITIONS_PER_TOPIC
+        self._topics = [f"many-{number}" for number in range(topic_count)]
+        self._partitions = [
+            Partition(topic, number)
+            for topic in self._topics
+            for number in range(PARTITIONS_PER_TOPIC)
+        ]
+        self._caused_fencings = 0
+        """Those of brokers that were down."""
 
-async def create(client: ControllerClient, options: argparse.Namespace) -> Partitions:
-    names = [f"many-{number}" for number in range(options.topics)]
-    for first in range(0, len(names), TOPICS_AT_ONCE):
-        topics = [
-            admin_pb2.NewTopic(
-                name=name,
-                num_partitions=options.partitions,
-                replication_factor=options.replicas,
+    async def measure(self) -> None:
+        steps = self._plan.steps
+        await self._fill()
+        if "idle" in steps:
+            await self._idle()
+        if "kill" in steps:
+            await self._outage(KILLED_BROKER, self._nodes.kill, self._nodes.start, KILL)
+        if "pause" in steps:
+            await self._outage(PAUSED_BROKER, self._nodes.pause, self._nodes.resume, PAUSE)
+        if "roll" in steps:
+            await self._roll()
+        self._results.note(FENCINGS, self._wrong_fencings())
+
+    async def _fill(self) -> None:
+        with self._nodes.client() as client:
+            began_s = time.monotonic()
+            self._nodes.start(*NODES)
+            await client.wait_for_brokers()
+            self._results.note(START, time.monotonic() - began_s)
+            began_s = time.monotonic()
+            await client.create(self._topics, PARTITIONS_PER_TOPIC)
+            await client.write(self._partitions)
+            await client.wait_until(self._topics, is_in_sync)
+            self._results.note(CREATE, time.monotonic() - began_s)
+        self._results.note(MEMORY, max(self._nodes.memory_mb(BROKERS)))
+
+    async def _idle(self) -> None:
+        used_s = []
+        for _ in range(self._plan.idle_s // IDLE_WINDOW_S):
+            before_s = self._nodes.cpu_s(BROKERS)
+            await asyncio.sleep(IDLE_WINDOW_S)
+            used_s.append(self._nodes.cpu_s(BROKERS) - before_s)
+        self._results.note(IDLE, 100 * min(used_s) / IDLE_WINDOW_S / len(BROKERS))
+
+    async def _outage(
+        self,
+        broker: int,
+        fail: Callable[[int], None],
+        bring_back: Callable[[int], None],
+        rows: OutageRows,
+    ) -> None:
+        fencings_before = self._nodes.fencings()
+        with self._nodes.client(avoid=broker) as client:
+            began_s = time.monotonic()
+            fail(broker)
+            await client.wait_until(self._topics, does_without(broker))
+            self._results.note(rows.leaders, time.monotonic() - began_s)
+            await client.write(self._partitions)
+            self._results.note(rows.written, time.monotonic() - began_s)
+            if not self._excuse_fencings(broker, fencings_before):
+                raise LookupError(f"no controller has logged {self._nodes.system.fencing.pattern}")
+            async with self._writers(avoid=broker) as waits_s:
+                began_s = time.monotonic()
+                bring_back(broker)
+                await client.wait_until(self._topics, is_in_sync)
+                self._results.note(rows.in_sync, time.monotonic() - began_s)
+            self._results.note(rows.longest_wait, max(waits_s))
+
+    async def _roll(self) -> None:
+        wrong_before = self._wrong_fencings()
+        times_s = []
+        all_waits_s = []
+        for broker in BROKERS[: self._plan.restarts]:
+            fencings_before = self._nodes.fencings()
+            with self._nodes.client(avoid=broker) as client:
+                async with self._writers(avoid=broker) as waits_s:
+                    began_s = time.monotonic()
+                    await self._nodes.shut_down(broker)
+                    await client.wait_until(self._topics, does_without(broker))
+                    self._excuse_fencings(broker, fencings_before)
+                    self._nodes.start(broker)
+                    await client.wait_until(self._topics, is_in_sync)
+                    times_s.append(time.monotonic() - began_s)
+            all_waits_s += waits_s
+            self._results.say(
+                f"broker {broker} restarted in {times_s[-1]:.1f} s; "
+                f"longest wait of a write: {max(waits_s):.2f} s"
             )
-            for name in names[first : first + TOPICS_AT_ONCE]
-        ]
-        answer = await client.create_topics(admin_pb2.CreateTopicsRequest(topics=topics))
-        assert not any(result.error_code for result in answer.results), answer.results[
-            0
-        ].error_message
-    return [(name, partition) for name in names for partition in range(options.partitions)]
+        self._results.note(ROLL, statistics.median(times_s))
+        self._results.note(ROLL_WAIT, max(all_waits_s))
+        self._results.note(ROLL_FENCINGS, self._wrong_fencings() - wrong_before)
+
+    def _excuse_fencings(self, broker: int, before: Counter[int]) -> int:
+        """Count the fencings of a broker since `before` as justified. Returns their number."""
+        count = self._nodes.fencings()[broker] - before[broker]
+        self._caused_fencings += count
+        return count
+
+    def _wrong_fencings(self) -> int:
+        return self._nodes.fencings().total() - self._caused_fencings
+
+    @asynccontextmanager
+    async def _writers(self, *, avoid: int) -> AsyncIterator[list[float]]:
+        """Write during the block. Afterwards the list has the wait of each write, in seconds."""
+        waits_s: list[float] = []
+        is_over = asyncio.Event()
+        with self._nodes.client(avoid=avoid) as client:
+            await client.find_leaders(self._topics)
+
+        async def keep_writing(delay_s: float) -> None:
+            with self._nodes.client(avoid=avoid) as writer:
+                writer.leaders = dict(client.leaders)
+                await asyncio.sleep(delay_s)
+                while True:
+                    began_s = time.monotonic()
+                    await writer.write([random.choice(self._partitions)])
+                    waits_s.append(time.monotonic() - began_s)
+                    if is_over.is_set():
+                        return
+                    await asyncio.sleep(WRITE_PAUSE_S)
+
+        async with asyncio.TaskGroup() as tasks:
+            for number in range(self._plan.writers):
+                tasks.create_task(keep_writing(WRITE_PAUSE_S * number / self._plan.writers))
+            yield waits_s
+            is_over.set()
 
 
-async def led_by(client: ControllerClient, broker: int, partitions: Partitions) -> Partitions:
-    names = sorted({name for name, _ in partitions})
-    led: Partitions = []
-    for first in range(0, len(names), TOPICS_AT_ONCE):
-        some = names[first : first + TOPICS_AT_ONCE]
-        answer = await client.describe_topics(metadata_pb2.DescribeTopicsRequest(names=some))
-        led += [
-            (topic.name, partition.partition)
-            for topic in answer.topics
-            for partition in topic.partitions
-            if partition.leader_id == broker
-        ]
-    return led
+def measure(system: systems.System, plan: Plan, results: Results, keep: Path | None) -> None:
+    """Measure one system into `results`. `keep` is a new directory for its data and logs."""
+    asyncio.run(run_with_nodes(system, lambda nodes: Run(nodes, plan, results).measure(), keep))
 
 
-async def wait_in_sync(cluster: LocalCluster, client: ControllerClient) -> None:
-    """Wait until all replicas are in sync."""
-
-    async def full() -> bool:
-        answer = await client.describe_cluster(metadata_pb2.DescribeClusterRequest())
-        return not answer.under_replicated_partition_count + answer.offline_partition_count
-
-    await cluster.until(full, "every replica in sync", DEADLINE_S)
-
-
-async def restart(cluster: LocalCluster, client: ControllerClient, what: str) -> None:
-    began = time.monotonic()
-    await cluster.start_node(VICTIM, DEADLINE_S)
-    serves_s, busy_s = time.monotonic() - began, processor_s(cluster.nodes[VICTIM].pid)
-    await wait_in_sync(cluster, client)
-    in_sync_s = time.monotonic() - began
-    print(f"start after {what}: {serves_s:.1f} s ({busy_s:.1f} s of a core); ", end="")
-    print(f"in sync after {in_sync_s:.1f} s", flush=True)
+def partition_count(text: str) -> int:
+    """Parse an argument that is a number of partitions."""
+    count = int(text)
+    if count <= 0 or count % PARTITIONS_PER_TOPIC:
+        raise argparse.ArgumentTypeError(
+            f"must be a positive multiple of {PARTITIONS_PER_TOPIC}, got {count}"
+        )
+    return count
 
 
-async def idle(cluster: LocalCluster) -> None:
-    await asyncio.sleep(SETTLE_S)
-    pids = {name: node.pid for name, node in cluster.nodes.items()}
-    before = {name: processor_s(pid) for name, pid in pids.items()}
-    await asyncio.sleep(IDLE_S)
-    shares = {name: (processor_s(pid) - before[name]) / IDLE_S for name, pid in pids.items()}
-    print("idle:", ", ".join(f"{name} {100 * share:.1f} %" for name, share in shares.items()))
-
-
-async def fail_over(
-    cluster: LocalCluster, client: ControllerClient, partitions: Partitions
-) -> None:
-    # A broker that has just started again leads nothing.
-    preferred = admin_pb2.ELECTION_TYPE_PREFERRED
-    await client.elect_leaders(admin_pb2.ElectLeadersRequest(election_type=preferred, all=True))
-    led = await led_by(client, int(VICTIM.rpartition("-")[2]), partitions)
-    assert led, f"{VICTIM} leads no partition, so there is no failover to measure"
-    some = led[:: max(1, len(led) // PROBES)]
-    producer = new_producer(cluster)
-    await asyncio.to_thread(produce_to, producer, some)
-    pids = {name: node.pid for name, node in cluster.nodes.items() if name != VICTIM}
-    before = {name: processor_s(pid) for name, pid in pids.items()}
-    began = time.monotonic()
-    await cluster.kill(VICTIM)
-    await asyncio.to_thread(produce_to, producer, some)
-    took_s = time.monotonic() - began
-    busy = {name: processor_s(pid) - before[name] for name, pid in pids.items()}
-    print(f"failover of {len(led)} partitions: {took_s:.2f} s; of a core", end=" ")
-    print(", ".join(f"{name} {seconds:.2f} s" for name, seconds in busy.items()), flush=True)
-
-
-async def measure(options: argparse.Namespace, directory: Path) -> None:
-    async with LocalCluster.open(
-        directory, base_port=0, controllers=options.nodes, brokers=options.nodes
-    ) as cluster:
-        await cluster.start(DEADLINE_S)
-        client = ControllerClient(cluster.controller_addresses)
-        try:
-            partitions = await create(client, options)
-            await asyncio.to_thread(produce_to, new_producer(cluster), partitions)
-            await wait_in_sync(cluster, client)
-            await idle(cluster)
-            for _ in range(options.runs):
-                await cluster.node(VICTIM).stop(DEADLINE_S)
-                await restart(cluster, client, "a stop")
-                if options.replicas > 1:
-                    await fail_over(cluster, client, partitions)
-                else:
-                    await cluster.kill(VICTIM)
-                await restart(cluster, client, "SIGKILL")
-        finally:
-            await client.close()
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    parser.add_argument("--topics", type=int, default=50)
-    parser.add_argument("--partitions", type=int, default=100, help="of each topic")
-    parser.add_argument("--replicas", type=int, default=3)
-    parser.add_argument("--nodes", type=int, default=3, help="controllers, and as many brokers")
-    parser.add_argument("--runs", type=int, default=3)
-    parser.add_argument("--dir", type=Path, help="kept; else a temporary one")
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    add = parser.add_argument
+    add("partitions", type=partition_count, nargs="?", default=Plan.partitions)
+    add("--only", choices=("klamm", "kafka"), help="default: klamm, and then kafka")
+    add("--steps", choices=STEPS, nargs="+", default=Plan.steps, help="default: all")
+    add("--writers", type=int, default=Plan.writers, help="default: %(default)s")
+    add("--idle", type=int, default=Plan.idle_s, metavar="SECONDS", help="default: %(default)s")
+    add("--restarts", type=int, choices=BROKERS, default=Plan.restarts, help="brokers to roll")
+    add("--keep", type=Path, metavar="DIRECTORY", help="keep the data and logs there")
+    add("-o", "--output", choices=("table", "json"), default="table")
     options = parser.parse_args()
-    if options.dir is not None:
-        asyncio.run(measure(options, options.dir))
-        return
-    with tempfile.TemporaryDirectory(prefix="klamm-many-") as directory:
-        asyncio.run(measure(options, Path(directory)))
+    if options.writers < 1:
+        parser.error(f"--writers must be positive, got {options.writers}")
+    if options.idle < IDLE_WINDOW_S:
+        parser.error(f"--idle must be at least {IDLE_WINDOW_S}, got {options.idle}")
+    if options.keep and options.keep.exists():
+        parser.error(f"--keep must name a new directory, but {options.keep} exists")
+    plan = Plan(options.partitions, options.writers, options.steps, options.idle, options.restarts)
+    systems.prepare(parser, with_kafka=options.only != "klamm", replicas_per_broker=plan.partitions)
+    columns = []
+    for system in systems.chosen(options.only, KAFKA_HEAP_GB):
+        results = Results(system.name)
+        columns.append(results)
+        with results.part(f"{plan.partitions:,} partitions"):
+            measure(system, plan, results, options.keep and options.keep / system.name)
+    if options.output == "json":
+        print(json.dumps(as_json(plan.rows(), columns)))
+    else:
+        print(markdown(f"{plan.partitions:,} partitions", plan.rows(), columns))
+        print(f"\n{COLD_NOTE}")
+    return 1 if any(results.errors for results in columns) else 0
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -1,0 +1,175 @@
+"""Three controllers and three brokers of Klamm or of Apache Kafka, each a process of its own.
+
+Both systems get the same properties, which name only roles, ports and directories. All other
+settings are the defaults.
+"""
+
+import asyncio
+import signal
+import subprocess
+import tempfile
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from benchmarks.systems import CLUSTER_ID, HOST, System, cpu_s, memory_mb
+from benchmarks.wire_client import DEADLINE_S, Client
+from klamm.local_cluster.processes.ports import PortLocks, choose_ports
+
+BROKERS = (1, 2, 3)
+CONTROLLERS = (101, 102, 103)
+NODES = (*CONTROLLERS, *BROKERS)
+WATCH_S = 0.5
+LOG_TAIL_CHARACTERS = 1_000
+PROPERTIES = """
+process.roles={role}
+node.id={node}
+controller.quorum.voters={voters}
+controller.listener.names=CONTROLLER
+listeners={listener}://{host}:{port}
+listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT
+log.dirs={directory}/data
+"""
+
+
+class NodeFailedError(Exception):
+    """A node could not be formatted, or has exited by itself."""
+
+
+class Nodes:
+    """The processes of a cluster, by node id. Create it with `run_with_nodes`."""
+
+    def __init__(self, system: System, directory: Path, ports: dict[int, int]) -> None:
+        self.system = system
+        self.ports = ports
+        self._directory = directory
+        self._processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._stopping: set[int] = set()
+
+    def format(self) -> None:
+        """Write the properties of all nodes, and format their directories."""
+        voters = ",".join(f"{node}@{HOST}:{self.ports[node]}" for node in CONTROLLERS)
+        command = [*self.system.storage, "format", "-t", CLUSTER_ID, "-c", "server.properties"]
+        formatters = {}
+        for node in NODES:
+            home = self._home(node)
+            home.mkdir(parents=True)
+            properties = PROPERTIES.format(
+                role="broker" if node in BROKERS else "controller",
+                node=node,
+                voters=voters,
+                listener="PLAINTEXT" if node in BROKERS else "CONTROLLER",
+                host=HOST,
+                port=self.ports[node],
+                directory=home,
+            )
+            (home / "server.properties").write_text(properties)
+            formatters[node] = self._spawn(node, command)
+        failed = [node for node, process in formatters.items() if process.wait(DEADLINE_S)]
+        if failed:
+            raise self._failure(failed[0], "could not be formatted")
+
+    def start(self, *nodes: int) -> None:
+        """Start processes, without waiting for them."""
+        for node in nodes:
+            self._processes[node] = self._spawn(node, [*self.system.server, "server.properties"])
+
+    def kill(self, *nodes: int) -> None:
+        """Send SIGKILL, and wait until the processes have ended."""
+        self._signal(signal.SIGKILL, *nodes)
+        for node in nodes:
+            self._processes.pop(node).wait(DEADLINE_S)
+
+    def kill_all(self) -> None:
+        self.kill(*self._processes)
+
+    async def shut_down(self, node: int) -> None:
+        """Send SIGTERM, and wait until the node has shut down gracefully."""
+        self._stopping.add(node)
+        self._signal(signal.SIGTERM, node)
+        await asyncio.to_thread(self._processes[node].wait, DEADLINE_S)
+        del self._processes[node]
+        self._stopping.remove(node)
+
+    def pause(self, *nodes: int) -> None:
+        """Send SIGSTOP. Like a lost machine, the nodes go silent but close no connection."""
+        self._signal(signal.SIGSTOP, *nodes)
+
+    def resume(self, *nodes: int) -> None:
+        self._signal(signal.SIGCONT, *nodes)
+
+    def client(self, *, avoid: int | None = None) -> Client:
+        """A new client, which gets its metadata from another broker than `avoid`."""
+        source = next(broker for broker in BROKERS if broker != avoid)
+        return Client({broker: self.ports[broker] for broker in BROKERS}, source)
+
+    def cpu_s(self, nodes: Iterable[int]) -> float:
+        """The CPU time that these nodes have used together."""
+        return sum(cpu_s(self._processes[node].pid) for node in nodes)
+
+    def memory_mb(self, nodes: Iterable[int]) -> list[float]:
+        """The resident set size of each of these nodes."""
+        return [memory_mb(self._processes[node].pid) for node in nodes]
+
+    def log(self, node: int) -> str:
+        return (self._home(node) / "log").read_text(errors="replace")
+
+    def fencings(self) -> Counter[int]:
+        """For each broker, how often the controllers have fenced it without being asked to."""
+        logs = "".join(self.log(controller) for controller in CONTROLLERS)
+        lines = self.system.fencing.findall(logs)
+        return Counter(int(broker) for line in lines for broker in line.split(","))
+
+    async def watch(self) -> None:
+        """Run until a node exits by itself. Raises: NodeFailedError: With the end of its log."""
+        while True:
+            await asyncio.sleep(WATCH_S)
+            for node, process in self._processes.items():
+                if node not in self._stopping and process.poll() is not None:
+                    raise self._failure(node, f"has exited with status {process.returncode}")
+
+    def _home(self, node: int) -> Path:
+        return self._directory / str(node)
+
+    def _signal(self, number: signal.Signals, *nodes: int) -> None:
+        for node in nodes:
+            self._processes[node].send_signal(number)
+
+    def _spawn(self, node: int, command: list[str]) -> subprocess.Popen[bytes]:
+        with (self._home(node) / "log").open("ab") as log:
+            return subprocess.Popen(command, stdout=log, stderr=log, cwd=self._home(node))
+
+    def _failure(self, node: int, what: str) -> NodeFailedError:
+        tail = self.log(node)[-LOG_TAIL_CHARACTERS:]
+        return NodeFailedError(f"node {node} {what}. The end of its log:\n{tail}")
+
+
+async def run_with_nodes(
+    system: System, work: Callable[[Nodes], Awaitable[None]], keep: Path | None = None
+) -> None:
+    """Call `work` with nodes that are formatted but not started, and kill them afterwards.
+
+    Args:
+        system: Whose nodes.
+        work: The measurements.
+        keep: A new directory that keeps the data and logs. By default, they are deleted.
+
+    Raises:
+        NodeFailedError: A node has failed, and `work` was cancelled.
+    """
+    with ExitStack() as stack:
+        directory = keep or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nodes-")))
+        locks = stack.enter_context(closing(PortLocks()))
+        ports = choose_ports(0, len(NODES), locks)[: len(NODES)]
+        nodes = Nodes(system, directory.absolute(), dict(zip(NODES, ports, strict=True)))
+        stack.callback(nodes.kill_all)
+        nodes.format()
+        tasks = [asyncio.ensure_future(work(nodes)), asyncio.ensure_future(nodes.watch())]
+        try:
+            finished, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            finished.pop().result()
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,88 @@
+"""The results of benchmarks that run on both Klamm and Apache Kafka, and their Markdown tables."""
+
+import sys
+import time
+import traceback
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import NamedTuple
+
+COLD = "†"
+COLD_NOTE = f"{COLD} Includes the start of a JVM, or runs on one that has just started."
+FAILED = "failed"
+"""In place of a figure that is missing."""
+
+
+class Unit(Enum):
+    SECONDS = "s"
+    MEGABYTES = "MB"
+    PERCENT = "%"
+    COUNT = ""
+
+
+class Row(NamedTuple):
+    """Something that is measured."""
+
+    what: str
+    unit: Unit = Unit.SECONDS
+    is_cold: bool = False
+    """Whether Kafka's JVM has had no time to compile the code."""
+
+    def cell(self, value: float) -> str:
+        """The value with its unit: two significant digits for times, else a whole number."""
+        decimals = 0
+        if self.unit is Unit.SECONDS and value < 9.95:
+            decimals = 1 if value >= 0.995 else 2 if value >= 0.0995 else 3
+        return f"{value:,.{decimals}f} {self.unit.value}".strip()
+
+
+@dataclass
+class Results:
+    """The figures of one system. Progress is reported on stderr."""
+
+    system: str
+    figures: dict[Row, float] = field(default_factory=dict)
+    errors: list[str] = field(default_factory=list)
+
+    def note(self, row: Row, value: float) -> None:
+        self.figures[row] = value
+        self.say(f"{row.what}: {row.cell(value)}")
+
+    def say(self, text: str) -> None:
+        print(f"{time.strftime('%T')} {self.system}: {text}", file=sys.stderr, flush=True)
+
+    @contextmanager
+    def part(self, name: str) -> Iterator[None]:
+        """Run a part of a benchmark. If it fails, note why and go on with the next one."""
+        self.say(f"{name}…")
+        try:
+            yield
+        except Exception as error:
+            traceback.print_exc()
+            self.errors.append(f"{self.system}, {name}: {type(error).__name__}: {error}")
+
+
+def markdown(title: str, rows: Iterable[Row], columns: Sequence[Results]) -> str:
+    """A table with a column for each system."""
+    lines = [[title, *(column.system for column in columns)], ["---", *("---:" for _ in columns)]]
+    for row in rows:
+        cells = (
+            row.cell(column.figures[row]) if row in column.figures else FAILED for column in columns
+        )
+        lines.append([f"{row.what} {COLD}" if row.is_cold else row.what, *cells])
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
+
+
+def as_json(rows: Iterable[Row], columns: Sequence[Results]) -> list[dict[str, object]]:
+    """For each row its text, its unit, and the figure of each system; None if that is missing."""
+    return [
+        {
+            "what": row.what,
+            "unit": row.unit.value,
+            "cold": row.is_cold,
+            "figures": {column.system: column.figures.get(row) for column in columns},
+        }
+        for row in rows
+    ]

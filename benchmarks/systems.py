@@ -1,0 +1,113 @@
+"""How the nodes of Klamm and of Apache Kafka are started, and what Linux says about them."""
+
+import argparse
+import compileall
+import os
+import re
+import resource
+import shutil
+import signal
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).parent.parent
+JARS = ROOT / "build" / "kafka-jars"
+HOST = "127.0.0.1"
+CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
+
+
+@dataclass(frozen=True)
+class System:
+    """The commands of a system. Both take the name of a file with Kafka's properties."""
+
+    name: str
+    storage: tuple[str, ...]
+    """`kafka-storage`."""
+    server: tuple[str, ...]
+    """`kafka-server-start`."""
+    fencing: re.Pattern[str]
+    """Finds the ids, separated by commas, of brokers that a controller's log calls lost."""
+
+
+KLAMM = System(
+    name="Klamm",
+    storage=(str(Path(sys.executable).with_name("kafka-storage")),),
+    server=(sys.executable, "-m", "klamm.server"),
+    fencing=re.compile(r"fencing lost brokers brokers=(\S+)"),
+)
+
+
+def kafka(heap_gb: int) -> System:
+    """Apache Kafka from `make kafka-jars`, with a heap that grows on demand up to `heap_gb`."""
+    java = ("java", "-cp", f"{JARS}/*")
+    # Those of Kafka's own script, kafka-run-class.sh.
+    tuning = (
+        "-server",
+        "-XX:+UseG1GC",
+        "-XX:MaxGCPauseMillis=20",
+        "-XX:MaxInlineLevel=15",
+        "-XX:InitiatingHeapOccupancyPercent=35",
+        "-XX:+ExplicitGCInvokesConcurrent",
+    )
+    heap = (f"-Xmx{heap_gb}g", "-XX:+ExitOnOutOfMemoryError")
+    # The jars' simple logger is slower than Kafka's own, so it writes as little as possible.
+    logging = (
+        "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+        "-Dorg.slf4j.simpleLogger.log.org.apache.kafka.controller.ReplicationControlManager=info",
+    )
+    return System(
+        name="Kafka",
+        storage=(*java, "kafka.tools.StorageTool"),
+        server=(*java, *tuning, *heap, *logging, "kafka.Kafka"),
+        # Kafka logs the first line also for a broker that is fenced already.
+        fencing=re.compile(r"Fencing broker (\d+) .* timed out.*\n.*handleBrokerFenced: changing"),
+    )
+
+
+def chosen(only: str | None, kafka_heap_gb: int) -> list[System]:
+    """The systems that the option --only leaves: "klamm", "kafka", or None for both."""
+    both = (KLAMM, kafka(kafka_heap_gb))
+    return [system for system in both if only in (None, system.name.lower())]
+
+
+def kafka_version() -> str:
+    """The version of the jars, such as 4.4.0."""
+    (jar,) = JARS.glob("kafka-clients-*.jar")
+    return jar.stem.removeprefix("kafka-clients-")
+
+
+def prepare(
+    parser: argparse.ArgumentParser, *, with_kafka: bool, replicas_per_broker: int = 0
+) -> None:
+    """Prepare this process for starting nodes. Exits with a usage error if Kafka cannot run."""
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    # So that the nodes are stopped after SIGTERM, too.
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
+    # As pip does when it installs Klamm. Otherwise a start would include the compiler's time.
+    for package in ("klamm", "controller", "broker"):
+        compileall.compile_dir(ROOT / package, quiet=1)
+    if not with_kafka:
+        return
+    if not JARS.exists() or shutil.which("java") is None:
+        parser.error("Kafka needs Java and its jars: run `make kafka-jars`, or use --only klamm")
+    # For each replica, Kafka keeps the segment open and maps two indexes.
+    reserve = 2_000
+    if files_max < (files := replicas_per_broker + reserve):
+        parser.error(f"Kafka needs `ulimit -Hn` of at least {files}, got {files_max}")
+    maps_max = int(Path("/proc/sys/vm/max_map_count").read_text())
+    if maps_max < (maps := 2 * replicas_per_broker + reserve):
+        parser.error(f"Kafka needs vm.max_map_count of at least {maps}, got {maps_max}")
+
+
+def cpu_s(pid: int) -> float:
+    """The CPU time that a process has used since its start, in seconds."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def memory_mb(pid: int) -> float:
+    """The resident set size of a process."""
+    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
+    return pages * resource.getpagesize() / 2**20
