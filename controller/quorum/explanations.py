@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from controller.quorum.ports import Peer
 from controller.raft.state import RaftState
 from klamm.common.errors import NO_MAJORITY, NOT_A_VOTER
-from klamm.common.ids import NO_NODE, Epoch, NodeId
+from klamm.common.ids import LOG_START, NO_NODE, Epoch, NodeId
 
 _RECOVER = "see `klamm quorum recover --help`"
 
@@ -16,7 +16,16 @@ NOT_BEGUN = (
     "a controller with an empty log votes only when all other voters have responded, so start "
     "them all, and check that their host names resolve"
 )
-"""Recovery needs a log, so it is never advised by a controller that has none."""
+"""For a controller with an empty log that misses other voters, as while a new cluster starts."""
+
+LOGS_LOST = (
+    "this controller's log is empty, and it votes only if all voters began with empty logs "
+    "together. If this lasts although all of them run, disks were lost. If one of them still has "
+    f"its log, keep that disk, and {_RECOVER}. If none has, restore a backup with `klamm metadata "
+    "restore`, or restart all controllers to begin a new cluster without topics"
+)
+"""For a controller with an empty log that reaches all other voters. It takes a restart to begin
+anew, because until then each remembers the first disk that it has seen of every other voter."""
 
 
 def explain_no_leader(
@@ -57,12 +66,24 @@ def explain_no_leader(
             f"Start them or repair the network; {advice}"
         )
     if not has_log:
-        return f"the quorum has not elected a leader yet: {NOT_BEGUN}"
+        advice = NOT_BEGUN if unreachable else LOGS_LOST
+        return f"the quorum has not elected a leader yet: {advice}"
     return (
         f"the quorum has not elected a leader yet: {needed}. If this lasts, too many of them are "
         "paused or have no vote, which their /readyz shows; if their disks are lost permanently, "
         f"{_RECOVER}"
     )
+
+
+def advise_without_leader(state: RaftState) -> str:
+    """What to do about a quorum that has had no leader for a long time."""
+    if state.log.end_offset > LOG_START:
+        return (
+            "a majority of the voters must run, with the disks that the log names; if those are "
+            "lost for good, `klamm quorum recover` continues with one that is left"
+        )
+    responded = {disk.node_id for disk in state.disks}
+    return LOGS_LOST if state.others and responded.issuperset(state.others) else NOT_BEGUN
 
 
 def explain_no_vote(state: RaftState) -> str:

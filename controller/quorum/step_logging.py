@@ -1,6 +1,6 @@
 """Log messages and metrics about changes of the Raft state."""
 
-from controller.quorum.explanations import NOT_BEGUN, explain_other_voters
+from controller.quorum.explanations import advise_without_leader, explain_other_voters
 from controller.raft.state import Download, Follower, Leader, RaftState, SavedState
 from klamm.common.clock import Clock
 from klamm.common.errors import CorruptLogError, NoSpaceError
@@ -187,12 +187,8 @@ class StepLogger:
         if now_ms < self._next_leaderless_log_ms:
             return
         self._next_leaderless_log_ms = now_ms + LEADERLESS_LOG_INTERVAL_MS
-        advice = (
-            "a majority of the voters must run, with the disks that the log names; if those are "
-            "lost for good, `klamm quorum recover` continues with one that is left"
-        )
         _log.warning(
-            f"no leader for a long time: {advice if after.log.end_offset else NOT_BEGUN}",
+            f"no leader for a long time: {advise_without_leader(after)}",
             voters=", ".join(map(str, after.voters.ids)),
             epoch=after.epoch,
         )

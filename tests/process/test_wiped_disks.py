@@ -22,6 +22,9 @@ pytestmark = [pytest.mark.process, pytest.mark.kills]
 NOBODY_LEADS = "no active controller is known"
 NEW = "the disk is new"
 SAYS = "no leader for a long time: a majority of the voters must run"
+KEEP = "If one of them still has its log, keep that disk"
+RESTART = "restart all controllers to begin a new cluster"
+OTHER_DISK = "a node has a voter's id and another disk"
 TOPICS = [f"kept-{number}" for number in range(5)]
 
 
@@ -74,3 +77,34 @@ def test_two_of_three_disks_are_wiped_and_nothing_acknowledged_is_lost(cluster: 
     cluster.start_node(kept)
     assert {topic.name for topic in cluster.topics()} == set(TOPICS)
     cluster.fresh_topic("after", 1)
+
+
+def test_three_disks_that_were_wiped_one_by_one_get_advice_that_works(tmp_path: Path) -> None:
+    """The first two have met the third one's former disk, so they do not accept its new one."""
+    with running(tmp_path / "dir", prepare=unformat, brokers=1) as cluster:
+
+        def wipe(*names: str) -> None:
+            for name in names:
+                cluster.kill(name)
+            for name in names:
+                shutil.rmtree(cluster.directory / name / "data")
+                start(cluster, name)
+
+        def has_met_the_last(name: str) -> bool:
+            """Only the controller with a log can have told it an epoch."""
+            reasons = cluster.not_ready(name)
+            return KEEP in reasons and f"{NOBODY_LEADS} in epoch 0" not in reasons
+
+        *others, last = cluster.controllers
+        wipe(*others)
+        until(lambda: all(map(has_met_the_last, others)), "the advice to keep the last disk")
+        wipe(last)
+        until(lambda: RESTART in cluster.log(last), "the advice of the third")
+        assert all(RESTART in cluster.not_ready(name) for name in cluster.controllers)
+        # The third has asked for a leader all this time.
+        assert [cluster.log(name).count(OTHER_DISK) for name in others] == [1, 1]
+
+        for name in cluster.controllers:
+            cluster.stop(name)
+            start(cluster, name)
+        cluster.active_controller()
