@@ -75,7 +75,10 @@ async def use_initial_controllers(
     except OSError as error:
         raise _not_writable(path, error) from error
     if is_first_start and len(voters) == 1 and await _does_cluster_exist(config):
-        _log.warning("formatted to begin a cluster, but it exists already: starting as an observer")
+        _log.warning(
+            "formatted to start a new cluster, but the cluster already exists: starting as an "
+            "observer"
+        )
         directory.clear_initial_controllers()
         voters = ()
     # The node may have moved since it was formatted. But if it listens on all interfaces, the
@@ -104,7 +107,7 @@ async def _does_cluster_exist(config: ControllerConfig) -> bool:
 def _not_writable(path: Path, error: OSError) -> StartError:
     return StartError(
         f"The data directory {path} cannot be created or written: {error.strerror or error}. "
-        "Choose another, or let the user that runs the node write there."
+        "Choose another directory, or give the user running the node write access."
     )
 
 
@@ -118,10 +121,10 @@ def _refuse_second_cluster(config: ControllerConfig, path: Path) -> None:
     if not is_formatted(path) and not config.settings.flag("klamm.quorum.begin.alone"):
         raise StartError(
             f"{path} is empty, and node {config.node_id} is configured as the only voter: it "
-            "would begin a new cluster. If you want that, create the directory with "
-            "`kafka-storage format`, or set klamm.quorum.begin.alone=true for the first start. "
-            "If the node has lost its disk, let it join its cluster again: name the other "
-            "controllers in controller.quorum.bootstrap.servers instead of "
-            "controller.quorum.voters, format the directory with --no-initial-controllers, and "
-            "set controller.quorum.auto.join.enable=true."
+            "would start a new cluster. If that is intended, create the directory with "
+            "`kafka-storage format`, or set klamm.quorum.begin.alone=true for the first start. If "
+            "the node has lost its disk, rejoin it to its cluster: list the other controllers in "
+            "controller.quorum.bootstrap.servers instead of controller.quorum.voters, format the "
+            "directory with --no-initial-controllers, and set "
+            "controller.quorum.auto.join.enable=true."
         )

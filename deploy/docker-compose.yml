@@ -126,7 +126,7 @@ services:
       KAFKA_BROKER_RACK: rack-3
       KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://broker-6:19092,PLAINTEXT_HOST://localhost:4${KLAMM_COPY:-9}092
 
-  # A page that shows the cluster as it moves: docker-compose --profile console up
+  # The web console: docker-compose --profile console up
   console:
     image: klamm
     profiles: [console]

@@ -39,7 +39,7 @@ def values_schema() -> str:
         ),
         "localPortBase": {"type": "integer", "minimum": 1_024, "maximum": 65_000},
         "console": {"type": "boolean"},
-        "global": {"description": "Helm passes this to a chart that is part of another."},
+        "global": {"description": "Set by Helm when this chart is a subchart."},
         "settings": _some_of(**{name: _setting(ALL_KEYS[name]) for name in sorted(ALL_KEYS)}),
     }
     schema = {

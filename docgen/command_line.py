@@ -34,7 +34,8 @@ _HEAD = """\
 `klamm COMMAND --help` shows the same descriptions. Results go to standard output, and messages to
 standard error. This page is generated from `klamm/cli` by `make docs`.
 
-[Kafka's commands](kafka-commands.md) do the rest: groups, configs, ACLs, quotas, transactions.
+Use [Kafka's commands](kafka-commands.md) for everything else:
+groups, configs, ACLs, quotas, transactions.
 
 ## Selecting a cluster
 
@@ -43,28 +44,28 @@ another:
 
 | option | the cluster |
 |---|---|
-| `--dir DIR` | the local cluster of `klamm up` in this directory |
+| `--dir DIR` | the local cluster in this directory |
 | `--controller HOST:PORT,…` | the cluster of these controllers (gRPC) |
 | `--bootstrap-server HOST:PORT,…` | the cluster of these brokers (Kafka protocol) |
 
 If several local clusters are running, commands that stop or start nodes require `--dir`.
 
-`--command-config FILE` has the client configuration for a [secure](../how-to/secure-a-cluster.md)
-cluster, as for Kafka's tools. It is not needed for local clusters of `klamm up --secure`.
+`--command-config FILE` gives the client configuration for a [secure](../how-to/secure-a-cluster.md)
+cluster, as for Kafka's tools. It is not needed for local clusters started with `klamm up --secure`.
 `--timeout SECONDS` sets the timeout. `--output json` (`-o json`) prints JSON instead of a table.
 
 ## Exit status
 
 | status | `klamm` | a node (`kafka-server-start`) |
 |---|---|---|
-| 0 | success | stopped gracefully |
+| 0 | success | shut down gracefully |
 | 1 | failure; the reason is on standard error | did not start, or stopped because of an error |
-| 2 | wrong usage | wrong usage |
+| 2 | usage error | usage error |
 | 3 | no controller or broker can be reached, or there is no leader | |
-| 130 | interrupted by Ctrl-C | interrupted during the start |
+| 130 | interrupted by Ctrl-C | interrupted during startup |
 
 If a change was sent and its outcome is unknown, the status is 1, and the message says that it may
-have happened.
+have been applied.
 
 ## Commands
 """

@@ -13,16 +13,16 @@ from klamm.local_cluster.harness import Harness
 _HEAD = """\
 # The HTTP API
 
-`klamm up --http` serves this API, with a page that shows the cluster. [Test from any
+`klamm up --http` serves this API, together with the web console. [Test from any
 language](../how-to/test-from-any-language.md) has examples. A running cluster serves the OpenAPI
 specification at `/openapi.json`, from which clients can be generated.
 
-Bodies are JSON. Errors have a `detail`. Status 504 means that a change may have happened; any other
-error status means that it has not happened.
+Bodies are JSON. Errors have a `detail`. Status 504 means that a change may have been applied; any
+other error status means that it was not.
 
-The API accepts requests only from this machine, unless `--http-listen` has another address. Then
-`KLAMM_HTTP_TOKEN` must be set, and requests need the header `Authorization: Bearer TOKEN`. A
-browser opens `/?token=TOKEN`.
+The API accepts requests only from this machine, unless `--http-listen` specifies another address.
+Then `KLAMM_HTTP_TOKEN` must be set, and requests need the header `Authorization: Bearer TOKEN`. In
+a browser, open `/?token=TOKEN`.
 
 This page is generated from `klamm/http` by `make docs`.
 """

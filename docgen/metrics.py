@@ -5,7 +5,7 @@ from klamm.common.telemetry.metrics import TABLE, Row
 _HEAD = """\
 # Metrics
 
-Every node has these metrics on `/metrics`, in Prometheus' text format. The port is
+Every node exposes these metrics on `/metrics`, in Prometheus' text format. The port is
 `klamm.http.port`. [Monitor a cluster](../how-to/monitor-and-limit.md) explains the most important
 ones.
 
@@ -13,8 +13,8 @@ ones.
 here. A histogram has the series `_bucket`, `_sum` and `_count`, in seconds. Each node also has the
 metrics `process_*` and `python_gc_*` of prometheus_client.
 
-Most metrics also have the names that Strimzi's dashboards for Kafka use, such as
-`kafka_server_replicamanager_leadercount`. For these dashboards, brokers also have the traffic of
+Most metrics are also exposed under the names that Strimzi's dashboards for Kafka use, such as
+`kafka_server_replicamanager_leadercount`. For these dashboards, brokers also report the traffic of
 each topic (`kafka_server_brokertopicmetrics_bytesin_total` …) and the size of each partition
 (`kafka_log_log_size`).
 

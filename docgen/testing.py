@@ -9,21 +9,21 @@ from klamm.testing.cluster import Cluster
 from klamm.testing.faults import RequestFault
 
 _HEAD = """\
-# The fixture `kafka`
+# The `kafka` fixture
 
-Everything that the pytest fixture `kafka` can do, and `klamm.testing.Cluster` without pytest. [Test
+Everything that the `kafka` pytest fixture can do, and `klamm.testing.Cluster` without pytest. [Test
 your application with pytest](../how-to/test-with-pytest.md) has examples. `async_kafka` and
 `AsyncCluster` have the same methods for coroutines. `kafka_module` and `kafka_session` are
 the same as `kafka`, but their topics outlive a test.
 
-Nodes have the names `controller-1`, `controller-2`, …, `broker-1`, `broker-2`, …
+Nodes are named `controller-1`, `controller-2`, …, `broker-1`, `broker-2`, …
 
 Every method has a timeout, and can raise the following errors. Klamm's own error classes are in
 `klamm.common.errors`.
 
-- `CommandError`: There is no node of that name.
-- `UnreachableError`: No controller or no broker responds.
-- `TimeoutError`: A node does not do in time what it was asked to do.
+- `CommandError`: No node has that name.
+- `UnreachableError`: The controllers or the brokers are not responding.
+- `TimeoutError`: A node did not complete the operation in time.
 
 This page is generated from `klamm/testing` and `klamm/local_cluster` by `make docs`.
 """
@@ -31,28 +31,28 @@ This page is generated from `klamm/testing` and `klamm/local_cluster` by `make d
 _CLASSES = {"": Cluster, "fault": RequestFault, "application": Application}
 
 SECTIONS = {
-    "Faults of nodes": (
+    "Node faults": (
         *("kill", "stop", "start_node", "restart", "pause", "resume"),
         *("killed", "stopped", "paused"),
     ),
-    "Faults of requests": (
+    "Request faults": (
         *("fault", "fault.hits", "fault.wait", "fault.release", "fault.end"),
         *("refuse", "slow"),
     ),
-    "Faults of consumer groups": ("rebalance", "expel"),
+    "Consumer group faults": ("rebalance", "expel"),
     "Run the application as a process": (
         *("application", "application.kill", "application.stop", "application.start"),
         *("application.is_running", "application.output", "application.close"),
     ),
-    "Faults of the network": ("cut",),
-    "End all faults": ("heal", "reset"),
+    "Network faults": ("cut",),
+    "Clear all faults": ("heal", "reset"),
     "Topics and records": ("create_topic", "delete_topics", "topics", "produce", "records"),
     "Groups": ("configure_group", "group", "share_group"),
-    "Let time pass": ("advance",),
-    "Who leads": ("leader", "active_controller", "coordinator"),
+    "Advance time": ("advance",),
+    "Leaders": ("leader", "active_controller", "coordinator"),
     "Wait": ("until", "wait_for_group", "in_sync"),
     "Addresses": ("bootstrap_servers", "client_settings", "brokers", "controllers", "nodes"),
-    "What has happened": ("timeline", "state", "log"),
+    "Inspect what happened": ("timeline", "state", "log"),
     "Without pytest": ("start", "close", "attach"),
 }
 

@@ -58,7 +58,7 @@ BEGAN_S = pytest.StashKey[float]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     for kind in SIZES:
-        parser.addini(f"klamm_{kind}", f"How many {kind} the fixture `kafka` has.", default="3")
+        parser.addini(f"klamm_{kind}", f"The number of {kind} in the `kafka` fixture.", default="3")
     parser.addini(
         "klamm_config",
         "Configuration keys for every node of the cluster, as KEY=VALUE.",
@@ -70,7 +70,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "Topics that exist before each test: NAME:PARTITIONS:REPLICAS[:CLEANUP_POLICY],…",
         default="",
     )
-    port = "The port of the first broker, such as 9092. With 0, the cluster has any free ports."
+    port = "The port of the first broker, such as 9092; 0 picks free ports."
     parser.addini("klamm_port", port, default="0")
     parser.getgroup("klamm").addoption("--klamm-port", metavar="PORT", help=port)
 
@@ -79,8 +79,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.stash[HELD] = {}
     config.addinivalue_line(
         "markers",
-        "klamm(controllers=3, brokers=3, config={}, topics='', secure=False): a cluster for this "
-        "test or module alone. klamm(sweep=True): find the faults that break it",
+        "klamm(controllers=3, brokers=3, config={}, topics='', secure=False): a dedicated cluster "
+        "for this test or module. klamm(sweep=True): find the faults that break it",
     )
 
 
@@ -138,9 +138,9 @@ def pytest_runtest_call(item: pytest.Item) -> None:
     if held := _held_for(item.config, getattr(item, "fixturenames", ())):
         if _asked(item) not in ({}, held.asked):
             _fail(
-                "pytest.mark.klamm asks for another cluster than kafka_session or kafka_module "
-                "holds for this test. Configure kafka_session in pytest.ini, and kafka_module "
-                "there or with the module's `pytestmark`."
+                "pytest.mark.klamm asks for a different cluster than the one kafka_session or "
+                "kafka_module provides for this test. Configure kafka_session in pytest.ini, and "
+                "kafka_module there or with the module's `pytestmark`."
             )
         item.addfinalizer(lambda: _end_faults(held.cluster))
         of_fixtures = [*held.cluster.harness.applications]
@@ -151,8 +151,8 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
     has_workers = config.pluginmanager.has_plugin("dsession")  # Of pytest-xdist.
     if config.getoption("klamm_port") and HAS_STARTED not in config.stash and not has_workers:
         terminalreporter.write_line(
-            "--klamm-port had no effect, because no test uses a fixture of Klamm. "
-            "To start a cluster for all tests, add: -o usefixtures=kafka_session"
+            "--klamm-port had no effect because no test uses a Klamm fixture. To start a cluster "
+            "for all tests, add: -o usefixtures=kafka_session"
         )
 
 
@@ -232,8 +232,8 @@ def _borrowed(session: pytest.Session, asked: dict[str, Any]) -> Iterator["Clust
     if port := _port(config):
         if holder := next(iter(config.stash[HELD]), None):
             _fail(
-                f"Only one cluster can have port {port}, and {holder} holds it. "
-                f"Let this test use {holder}, too."
+                f"Only one cluster can use port {port}, and {holder} is using it. Make this test "
+                f"use {holder} too."
             )
         if asked and SHARED in stash:
             stash[SHARED].close()
@@ -258,11 +258,13 @@ def _port(config: pytest.Config) -> int:
     """The port of the first broker; 0 for any."""
     text = config.getoption("klamm_port") or str(config.getini("klamm_port"))
     if not text.isdecimal() or int(text) > PORT_MAX:
-        _fail(f"klamm_port and --klamm-port must be a number from 0 to {PORT_MAX}, not {text!r}.")
+        _fail(
+            f"klamm_port and --klamm-port must be a number between 0 and {PORT_MAX}, got {text!r}."
+        )
     if int(text) and getattr(config, "workerinput", {}).get("workercount", 1) > 1:
         _fail(
-            f"Each worker of pytest-xdist has its own cluster, and only one can have port {text}. "
-            "Run these tests with -n 0, or on free ports with --klamm-port 0."
+            f"Each pytest-xdist worker has its own cluster, and only one can use port {text}. Run "
+            "these tests with -n 0, or on free ports with --klamm-port 0."
         )
     return int(text)
 
@@ -273,7 +275,7 @@ def _start_cluster(pytest_config: pytest.Config, **asked: Any) -> "Cluster":
     from klamm.testing import Cluster
 
     if unknown := set(asked) - {*SIZES, "config", "topics", "secure"}:
-        raise pytest.UsageError(f"pytest.mark.klamm has no {', '.join(sorted(unknown))}")
+        raise pytest.UsageError(f"pytest.mark.klamm does not accept {', '.join(sorted(unknown))}")
     controllers, brokers = (
         int(asked.get(size, pytest_config.getini(f"klamm_{size}"))) for size in SIZES
     )

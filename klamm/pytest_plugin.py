@@ -13,4 +13,6 @@ else:
 
     @pytest.fixture
     def kafka() -> None:
-        pytest.fail(f"Klamm needs pytest 7.4 or newer, not {pytest.__version__}", pytrace=False)
+        pytest.fail(
+            f"Klamm requires pytest 7.4 or newer, found {pytest.__version__}", pytrace=False
+        )

@@ -140,8 +140,8 @@ def _overrides(config: BrokerConfig) -> dict[str, list[str]]:
     has_one_role = Path(base, META_PROPERTIES).exists() and not both_roles.is_marked(Path(base))
     if has_one_role and Path(base) not in map(Path, directories.values()):
         raise StartError(
-            f"{base} has the data of a node with one role. For both roles, move all its files into "
-            f"{base}/broker or {base}/controller, by the role that it had."
+            f"{base} holds the data of a node with a single role. To run both roles, move all its "
+            f"files into {base}/broker or {base}/controller, depending on the role it had."
         )
     has_data = any(Path(path, META_PROPERTIES).exists() for path in directories.values())
     keys = {

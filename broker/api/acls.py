@@ -196,7 +196,9 @@ def _number(kind: type[Number], number: int) -> Number:
     try:
         return kind(number)
     except ValueError:
-        raise ApiError(ErrorCode.INVALID_REQUEST, f"{number} is no {kind.__name__}") from None
+        raise ApiError(
+            ErrorCode.INVALID_REQUEST, f"{number} is not a valid {kind.__name__}"
+        ) from None
 
 
 APIS = (

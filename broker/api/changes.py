@@ -65,8 +65,8 @@ async def change(
         # The controller may have refused some items of the request, or all of them.
         raise ApiError(
             ErrorCode.REQUEST_TIMED_OUT,
-            "the change may have happened: the active controller has responded, but this broker "
-            f"has not caught up with it within {timeout_ms} ms",
+            "the change may have been applied: the active controller responded, but this broker "
+            f"did not catch up with it within {timeout_ms} ms",
         ) from None
     except KlammError as error:
         raise _as_api_error(error) from error
@@ -82,7 +82,7 @@ def check_count(
         ApiError: `count` exceeds the controllers' limit for one request.
     """
     if count > limit:
-        raise ApiError(code, f"{count} {what}, but at most {limit} are allowed")
+        raise ApiError(code, f"at most {limit} {what} are allowed, got {count}")
 
 
 def check_assignments(
@@ -111,7 +111,9 @@ def _as_api_error(error: KlammError) -> ApiError:
         case BadRequestError():
             return ApiError(ErrorCode.INVALID_REQUEST, str(error))
         case CommitUnknownError() | IndefiniteError():
-            return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"the change may have happened: {error}")
+            return ApiError(
+                ErrorCode.REQUEST_TIMED_OUT, f"the change may have been applied: {error}"
+            )
         case DefiniteError():
             # An error that clients retry after: another controller will be active soon.
             return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"{NOTHING_CHANGED}: {error}")

@@ -73,7 +73,7 @@ def _components(components: list[ComponentData]) -> dict[str, Matches]:
     for component in components:
         kind = component.entity_type
         if not kind:
-            raise ApiError(ErrorCode.INVALID_REQUEST, "the type of an entity is empty")
+            raise ApiError(ErrorCode.INVALID_REQUEST, "the entity type must not be empty")
         if kind in wanted:
             raise ApiError(ErrorCode.INVALID_REQUEST, f"duplicate {kind} in the filter")
         if kind not in (USER, CLIENT_ID, IP):
@@ -130,7 +130,7 @@ def _refusal(entry: RequestEntryData) -> str | None:
     messages the default has an empty name."""
     for entity in entry.entity:
         if entity.entity_name == "":
-            return f"the {entity.entity_type} must not be empty; the name of the default is null"
+            return f"the {entity.entity_type} must not be empty; use null for the default entity"
     return None
 
 

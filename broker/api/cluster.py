@@ -24,7 +24,10 @@ def handle(
     if request.endpoint_type == CONTROLLERS:
         return DescribeClusterResponse(
             error_code=ErrorCode.MISMATCHED_ENDPOINT_TYPE,
-            error_message="controllers have no Kafka listener in this cluster; ask for brokers",
+            error_message=(
+                "controllers have no Kafka listener in this cluster; request the broker endpoints "
+                "instead"
+            ),
         )
     if request.endpoint_type != BROKERS:
         return DescribeClusterResponse(

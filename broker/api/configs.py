@@ -178,7 +178,9 @@ def _described(services: BrokerServices, resource: DescribeConfigsResource) -> E
             if (why := topic_names.violation(name)) is not None:
                 raise ApiError(ErrorCode.INVALID_TOPIC_EXCEPTION, why)
             if services.image.topics.named(name) is None:
-                raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"no topic {name!r}")
+                raise ApiError(
+                    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"topic {name!r} does not exist"
+                )
             own = services.image.config(ResourceType.TOPIC, name)
             return config_entries.of_topic(services, own, keys)
         case ResourceType.GROUP:
@@ -255,8 +257,8 @@ def _check_change(services: BrokerServices, resource: AlterConfigsResource) -> N
             ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             if kind == ResourceType.TOPIC
             else ErrorCode.INVALID_REQUEST,
-            f"the name has {len(name)} characters; at most {topic_names.NAME_CHARACTERS_MAX} are "
-            "allowed",
+            f"the name must be at most {topic_names.NAME_CHARACTERS_MAX} characters, got "
+            f"{len(name)}",
         )
     if kind == ResourceType.BROKER and name:
         _check_is_me(services, name, "Node id")

@@ -80,7 +80,9 @@ def _coordinator(
     broker = image.brokers.get(leader)
     endpoint = None if broker is None else broker.endpoint(context.listener)
     if broker is None or endpoint is None or broker.fenced:
-        return _none(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "its partition has no leader")
+        return _none(
+            key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "the coordinator's partition has no leader"
+        )
     return Coordinator(key=key, node_id=leader, host=endpoint.host, port=endpoint.port)
 
 

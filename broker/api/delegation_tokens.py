@@ -13,7 +13,9 @@ from klamm.common.protocol.api import ApiKey
 
 def refuse(services: BrokerServices, context: RequestContext, request: object) -> None:
     """Raise an ApiError with DELEGATION_TOKEN_AUTH_DISABLED."""
-    raise ApiError(ErrorCode.DELEGATION_TOKEN_AUTH_DISABLED, "Klamm has no delegation tokens")
+    raise ApiError(
+        ErrorCode.DELEGATION_TOKEN_AUTH_DISABLED, "Klamm does not support delegation tokens"
+    )
 
 
 APIS = (

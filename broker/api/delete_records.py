@@ -77,7 +77,7 @@ async def _delete(partition: Partition, before: int, deadline_s: float) -> Offse
         raise ApiError(ErrorCode.POLICY_VIOLATION, "the topic's cleanup.policy is not delete")
     offset = partition.high_watermark if before == TO_HIGH_WATERMARK else Offset(before)
     if not 0 <= offset <= partition.high_watermark:
-        why = f"{before} is beyond the high watermark, {partition.high_watermark}"
+        why = f"offset {before} is beyond the high watermark {partition.high_watermark}"
         raise ApiError(ErrorCode.OFFSET_OUT_OF_RANGE, why)
     partition.delete_before(offset)
     try:

@@ -56,7 +56,7 @@ def _request(request: ElectLeadersRequest, rows: list[tuple[str, int]]) -> pb.El
     if request.election_type not in _TYPES:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"unknown election type {request.election_type}")
     if any(number < 0 for _, number in rows):
-        raise ApiError(ErrorCode.INVALID_REQUEST, "a partition must not be negative")
+        raise ApiError(ErrorCode.INVALID_REQUEST, "the partition index must not be negative")
     return pb.ElectLeadersRequest(
         election_type=_TYPES[request.election_type],
         partitions=[pb.PartitionReference(topic=topic, partition=number) for topic, number in rows],

@@ -63,7 +63,9 @@ def _update(asked: FeatureUpdateKey, version: int) -> pb.FeatureUpdate:
     if kind not in _TYPES:
         raise ApiError(ErrorCode.INVALID_UPDATE_VERSION, f"{name}: unknown upgrade type {kind}")
     if level < 0:
-        raise ApiError(ErrorCode.INVALID_UPDATE_VERSION, f"{name}: level {level} is negative")
+        raise ApiError(
+            ErrorCode.INVALID_UPDATE_VERSION, f"{name}: the level must not be negative, got {level}"
+        )
     return pb.FeatureUpdate(feature=name, level=level, upgrade_type=_TYPES[kind])
 
 

@@ -313,7 +313,7 @@ def _hide_members(
                 names.update(topic.topic_name for topic in (has.topic_partitions if has else ()))
         if code := next(filter(None, (caller.check(DESCRIBE, TOPIC, name) for name in names)), 0):
             group.error_code, group.members = code, []
-            group.error_message = "the client is not authorized to describe topics of this group"
+            group.error_message = "the client is not authorized to describe this group's topics"
 
 
 APIS = (

@@ -140,7 +140,7 @@ def check_commit(
     if entry is None:
         if epoch >= 0:
             code = ErrorCode.ILLEGAL_GENERATION if is_old else ErrorCode.GROUP_ID_NOT_FOUND
-            raise ApiError(code, f"no group {request.group_id!r}")
+            raise ApiError(code, f"group {request.group_id!r} does not exist")
         entry = GroupEntry(group=ClassicGroup(request.group_id))
     entry.group.check_commit(
         request.member_id,
@@ -366,7 +366,9 @@ async def delete_offsets(
         partition = services.groups.partitions.of(request.group_id)
         entry = partition.groups.get(request.group_id)
         if entry is None or isinstance(entry.group, ShareGroup):
-            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"no group {request.group_id!r}")
+            raise ApiError(
+                ErrorCode.GROUP_ID_NOT_FOUND, f"group {request.group_id!r} does not exist"
+            )
         for topic in request.topics:
             image, reads = services.image.topics.named(topic.name), entry.group.reads(topic.name)
             answer = OffsetDeleteResponseTopic(name=topic.name)

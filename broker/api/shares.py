@@ -243,7 +243,7 @@ def _check_order(given: Iterable[Acknowledgement], highest: int, *, renews: bool
             and (renews or Answer.RENEW not in answers)
         )
         if not is_valid:
-            why = f"the acknowledgement of {first} to {last} is invalid"
+            why = f"the acknowledgement of offsets {first} to {last} is invalid"
             raise ApiError(ErrorCode.INVALID_REQUEST, why)
         end = last
 
@@ -252,9 +252,11 @@ def _check_readable(services: BrokerServices, context: RequestContext, place: Pa
     """Raises: ApiError: The topic does not exist, or the client may not read it."""
     topic = services.image.topics.by_id.get(TopicId(place[0]))
     if topic is None:
-        raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "no topic has this id")
+        raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "unknown topic id")
     if not may(services, context, READ, TOPIC, topic.name):
-        raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, f"{topic.name} may not be read")
+        raise ApiError(
+            ErrorCode.TOPIC_AUTHORIZATION_FAILED, f"not authorized to read topic {topic.name}"
+        )
 
 
 def _by_topic(

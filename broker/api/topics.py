@@ -94,17 +94,21 @@ async def create(
 def _create_refusal(topic: CreatableTopic) -> ApiError | None:
     """What a request to the controllers cannot say."""
     if len(topic.name) > topic_names.NAME_CHARACTERS_MAX:
-        why = f"the name has {len(topic.name)} characters"
+        why = f"the topic name is too long: {len(topic.name)} characters"
         return ApiError(ErrorCode.INVALID_TOPIC_EXCEPTION, why)
     if topic.num_partitions == 0:
-        return ApiError(ErrorCode.INVALID_PARTITIONS, "partitions must be 1 or more, or -1")
+        return ApiError(
+            ErrorCode.INVALID_PARTITIONS, "the number of partitions must be positive or -1"
+        )
     if topic.replication_factor == 0:
-        why = "the replication factor must be 1 or more, or -1"
+        why = "the replication factor must be positive or -1"
         return ApiError(ErrorCode.INVALID_REPLICATION_FACTOR, why)
     if null := [config.name for config in topic.configs if config.value is None]:
         return ApiError(ErrorCode.INVALID_CONFIG, f"{null[0]} has no value")
     if any(assignment.partition_index < 0 for assignment in topic.assignments):
-        return ApiError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, "a partition must not be negative")
+        return ApiError(
+            ErrorCode.INVALID_REPLICA_ASSIGNMENT, "the partition index must not be negative"
+        )
     return None
 
 
@@ -193,9 +197,11 @@ async def delete(
 
 def _delete_refusal(topic: DeleteTopicState) -> ApiError | None:
     if (topic.name is None) == (topic.topic_id == ZERO_UUID):
-        return ApiError(ErrorCode.INVALID_REQUEST, "a topic needs either a name or an id")
+        return ApiError(
+            ErrorCode.INVALID_REQUEST, "a topic must be identified by either a name or an id"
+        )
     if len(topic.name or "") > topic_names.NAME_CHARACTERS_MAX:
-        return ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "no topic has such a long name")
+        return ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "the topic name is too long")
     return None
 
 

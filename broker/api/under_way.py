@@ -81,7 +81,7 @@ class UnderWay:
         for topic in request.topic_data:
             for row in topic.partition_data:
                 if self._is_refused(place := (topic.name, row.index), row.records):
-                    why = "a test has injected this error for an earlier request"
+                    why = "a test injected this error into an earlier request"
                     errors[place] = ApiError(self.refusals[place].code, why)
         return errors
 

@@ -73,9 +73,10 @@ class DirectoryGuard:
             # Its partitions go on without the records here, which this process would delete or
             # truncate as it follows them. A start keeps them as strays.
             raise StartError(
-                f"another process has registered as broker {self._directory.node_id}, with another "
-                f"log directory. This one stops, and keeps its data in {self._directory.path}. To "
-                "go on with that directory, stop the other process, and start this one again."
+                f"another process has registered as broker {self._directory.node_id} with a "
+                "different log directory. This broker is shutting down and keeps its data in "
+                f"{self._directory.path}. To continue with that directory, stop the other process "
+                "and restart this one."
             )
 
     def _is_replaced(self, image: MetadataImage) -> bool:
@@ -119,8 +120,9 @@ class DirectoryGuard:
     def _refusal(self) -> StartError:
         topics = summarize_by_topic(name for name, _ in self._disk.stored())
         return StartError(
-            f"broker {self._directory.node_id} stops, and keeps its data: the controllers do not "
-            f"know its directory {self._directory.path}, or any of its topics: {topics}. If the "
-            "controllers have lost their data, restore them from their disks or a backup. To join "
-            "them without these topics, move the partitions out of this directory."
+            f"broker {self._directory.node_id} is shutting down and keeps its data: the "
+            f"controllers do not recognize its directory {self._directory.path} or any of its "
+            f"topics: {topics}. If the controllers have lost their data, restore them from their "
+            "disks or from a backup. To join the cluster without these topics, move the "
+            "partitions out of this directory."
         )

@@ -26,6 +26,6 @@ class DynamicConfigPublisher:
         invalid = self._dynamic.update(*own)
         _log.info("dynamic configs", keys=", ".join(names))
         if invalid:
-            _log.warning("invalid values of dynamic configs are ignored", keys=", ".join(invalid))
+            _log.warning("ignoring dynamic configs with invalid values", keys=", ".join(invalid))
         if ineffective := [name for name in names if not has_effect(name)]:
             _log.warning("some dynamic configs have no effect", keys=", ".join(ineffective))

@@ -101,4 +101,4 @@ class LossReports:
 
 def _log_retry(attempt: RetryCallState) -> None:
     error = attempt.outcome.exception() if attempt.outcome is not None else None
-    _log.warning("lost replicas could not be reported, retrying", reason=error)
+    _log.warning("failed to report lost replicas, retrying", reason=error)

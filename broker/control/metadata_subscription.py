@@ -133,7 +133,7 @@ class MetadataFollower:
                 raise
             except KlammError as error:
                 if self._failures < FAILURES_A_STEP:
-                    _log.info("fetching the metadata failed, trying again", reason=error)
+                    _log.info("failed to fetch metadata, retrying", reason=error)
                 self._failures += 1
                 factor = min(1 + self._failures // FAILURES_A_STEP, PAUSE_FACTOR_MAX)
                 await asyncio.sleep(factor * random.uniform(*PAUSE_MS) / 1_000)
@@ -199,7 +199,7 @@ class MetadataFollower:
 
     def _search_if_stalled(self, leader: Leader) -> asyncio.Task[None]:
         search = self._controllers.wait_successor(leader, after_ms=STALLED_MS)
-        return asyncio.create_task(search, name="search a later leader")
+        return asyncio.create_task(search, name="search for a newer leader")
 
     async def _exchange(self, stream: FetchStream, *, max_wait_ms: int) -> pb.FetchResponse:
         end = self._loader.end
@@ -217,7 +217,7 @@ class MetadataFollower:
                 await stream.send(request)
                 return await stream.receive()
         except TimeoutError:
-            raise ConnectionLostError(f"{stream.address} does not respond") from None
+            raise ConnectionLostError(f"{stream.address} is not responding") from None
 
     def _caller(self, address: str) -> pb.Caller:
         return pb.Caller(
@@ -249,7 +249,9 @@ class MetadataFollower:
         )
         if response.HasField("diverging") or has_older_snapshot:
             self._mark_diverged(address)
-            raise ConnectionLostError(f"the log of {address} does not continue this broker's image")
+            raise ConnectionLostError(
+                f"the log at {address} does not continue this broker's metadata"
+            )
 
     def _on_foreign(self, address: str) -> NoReturn:
         self._foreign.add(address)
@@ -261,7 +263,7 @@ class MetadataFollower:
             f"the controller at {address} belongs to a different cluster than "
             f"{self._cluster_id!r}, which this broker's data belongs to. Check "
             "controller.quorum.voters; if the controllers have lost their data, restore it, or "
-            "empty this broker's directory to begin anew."
+            "empty this broker's directory to start over."
         )
 
     def _load_batches(self, response: pb.FetchResponse) -> None:
@@ -292,7 +294,6 @@ class MetadataFollower:
         if not self.divergence:
             _log.error("this broker's metadata differs from the controllers'", controller=address)
         self.divergence = (
-            f"the controllers' metadata log differs from the one that this broker has followed up "
-            f"to offset {self._loader.end.offset}: if it was restored or recovered, restart the "
-            f"broker"
+            "the controllers' metadata log differs from the one this broker followed up to offset "
+            f"{self._loader.end.offset}: if it was restored or recovered, restart the broker"
         )

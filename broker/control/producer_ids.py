@@ -72,7 +72,9 @@ class ProducerIds:
                 while not self._block and not self._ahead:
                     await asyncio.shield(self._begin_fetch())
         except (TimeoutError, KlammError) as error:
-            raise UnreachableError(f"no producer ids within {timeout_ms} ms: {error}") from error
+            raise UnreachableError(
+                f"failed to allocate producer ids within {timeout_ms} ms: {error}"
+            ) from error
 
     def _begin_fetch(self) -> asyncio.Task[None]:
         if self._fetch is None or self._fetch.done():

@@ -83,7 +83,7 @@ async def download(
         stream.close()
     if rest:
         raise CorruptSnapshotError(
-            f"{format_name(snapshot_id)}: {len(rest)} bytes after the last batch"
+            f"{format_name(snapshot_id)}: {len(rest)} trailing bytes after the last batch"
         )
     return reader
 
@@ -100,7 +100,9 @@ def raise_if_refused(error: pb.QuorumError.ValueType, address: str) -> None:
     if error != pb.QUORUM_ERROR_UNSPECIFIED:
         # A newer controller may send a code without a name.
         known = pb.QuorumError.DESCRIPTOR.values_by_number.get(error)
-        raise ConnectionLostError(f"{address} refused: {error if known is None else known.name}")
+        raise ConnectionLostError(
+            f"{address} rejected the request: {error if known is None else known.name}"
+        )
 
 
 async def _chunk(stream: SnapshotStream, position: int) -> pb.FetchSnapshotResponse:
@@ -108,7 +110,7 @@ async def _chunk(stream: SnapshotStream, position: int) -> pb.FetchSnapshotRespo
         async with asyncio.timeout(CHUNK_MS_MAX / 1_000):
             answer = await stream.receive()
     except TimeoutError:
-        raise ConnectionLostError(f"no chunk in {CHUNK_MS_MAX} ms") from None
+        raise ConnectionLostError(f"no chunk received within {CHUNK_MS_MAX} ms") from None
     raise_if_refused(answer.error, stream.address)
     if answer.position != position or not answer.chunk:
         raise ConnectionLostError(f"sent no chunk at position {position}")
@@ -134,7 +136,9 @@ async def _read(reader: SnapshotReader, rest: bytearray, snapshot_id: OffsetAndE
         except CorruptBatchError as error:
             raise CorruptSnapshotError(f"{format_name(snapshot_id)}: {error}") from error
         if size > BATCH_BYTES_MAX:
-            raise CorruptSnapshotError(f"{format_name(snapshot_id)}: a batch of {size} bytes")
+            raise CorruptSnapshotError(
+                f"{format_name(snapshot_id)}: invalid batch size of {size} bytes"
+            )
         if len(data) - at < size:
             break
         reader.take(memoryview(data)[at : at + size])

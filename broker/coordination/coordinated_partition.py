@@ -97,7 +97,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
         self._tasks.pop(task, None)
         error = None if task.cancelled() else task.exception()
         if error is not None and not isinstance(error, ApiError):
-            _log.error("a coordinator's work failed", partition=self.partition.name, error=error)
+            _log.error("a coordinator task failed", partition=self.partition.name, error=error)
 
     # Decisions.
 
@@ -131,7 +131,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
                 async with asyncio.timeout(self._timeout_ms / 1_000):
                     await self._log.wait_until_committed(entry.end)
             except TimeoutError:
-                why = "not known to be committed"
+                why = "the write may not have been committed"
                 raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why) from None
         return response
 
@@ -202,7 +202,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
             try:
                 change = cls.read(record.key, record.value)
             except ValueError as error:
-                _log.warning("invalid record skipped", offset=record.offset, error=error)
+                _log.warning("skipping an invalid record", offset=record.offset, error=error)
                 continue
             if change is not None:
                 yield change

@@ -86,7 +86,7 @@ class LedPartitions(Generic[Led]):
         COORDINATOR_LOAD_IN_PROGRESS."""
         topic = self._replicas.image.topics.named(self._topic)
         if topic is None:
-            raise ApiError(ErrorCode.NOT_COORDINATOR, f"there is no {self._topic} yet")
+            raise ApiError(ErrorCode.NOT_COORDINATOR, f"{self._topic} does not exist yet")
         return self.at(partition_of(key, len(topic.partitions)))
 
     def at(self, index: int) -> Led:
@@ -96,7 +96,7 @@ class LedPartitions(Generic[Led]):
             why = f"another broker leads partition {index} of {self._topic}"
             raise ApiError(ErrorCode.NOT_COORDINATOR, why)
         if not found.loaded:
-            why = f"partition {index} of {self._topic} is being read"
+            why = f"partition {index} of {self._topic} is still loading"
             raise ApiError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, why)
         return found
 

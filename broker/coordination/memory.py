@@ -61,7 +61,7 @@ class CoordinatorMemory:
             if self._counted_ms is None or now_ms - self._counted_ms >= COUNT_AGAIN_MS:
                 self._used_bytes, self._counted_ms = self._count(), now_ms
             if self._used_bytes + size_bytes > limit_bytes:
-                why = f"{self._what} take {self._used_bytes} bytes, {limit_bytes} are allowed"
-                self._refusals.warning("a coordinator has no memory left", reason=why)
+                why = f"{self._what} use {self._used_bytes} bytes, and the limit is {limit_bytes}"
+                self._refusals.warning("a coordinator has reached its memory limit", reason=why)
                 raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why)
         self._used_bytes += size_bytes

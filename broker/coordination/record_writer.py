@@ -138,7 +138,7 @@ class RecordWriter:
         )
         try:
             if not self._leads():
-                raise ApiError(ErrorCode.NOT_COORDINATOR, "another broker leads")
+                raise ApiError(ErrorCode.NOT_COORDINATOR, "another broker is the leader")
             appended = self._partition.append_own(memoryview(bytearray(batch)), verified_at)
             return appended.end_offset
         except ApiError as error:
@@ -150,7 +150,7 @@ class RecordWriter:
         known: asyncio.Future[ErrorCode] = self._loop.create_future()
         self.on_committed(end_offset, partial(resolve, known))
         if (code := await known) is not ErrorCode.NONE:
-            raise ApiError(code, "not known to be committed")
+            raise ApiError(code, "the write may not have been committed")
 
     def on_committed(self, end_offset: Offset, outcome: Outcome) -> bool:
         """Call `outcome` when everything before this offset is committed. Callbacks are called in

@@ -77,7 +77,7 @@ class Faults:
         try:
             await self._link.connect(socket, node, advance, look)
         except OSError as error:
-            log.warning("no faults can be injected", socket=socket, reason=str(error))
+            log.warning("fault injection is unavailable", socket=socket, reason=str(error))
 
     def apply(self, wanted: SetFaults) -> None:
         """Replace the faults in force: wrap the handlers that need it, and restore the others."""
@@ -305,7 +305,7 @@ class _FaultyApi:
         """The response to a request, or a part of one, with the fault's error."""
         key, version, code = context.api_key, context.api_version, fault.error
         assert code is not None, "it has one"
-        response = error_response(key, version, request, code, "a test has injected this error")
+        response = error_response(key, version, request, code, "a test injected this error")
         if response is None:  # Produce with acks=0
             raise self._lost(fault)
         if self._api.role in (Role.LEADER, Role.REPLICA) or (fault.topic, fault.partition) != (
@@ -316,7 +316,7 @@ class _FaultyApi:
         return response
 
     def _lost(self, fault: Fault) -> ConnectionFault:
-        return ConnectionFault("fault", self._api.key.title, f"a test has injected {fault}")
+        return ConnectionFault("fault", self._api.key.title, f"a test injected {fault}")
 
 
 def _refuse_what_is_under_way(

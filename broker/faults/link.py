@@ -98,7 +98,7 @@ class FaultLink:
             OSError: The connection has ended.
         """
         if not (line := await reader.readline()):
-            raise ConnectionResetError("the fault service has closed the connection")
+            raise ConnectionResetError("the fault service closed the connection")
         message: messages.ToBroker = messages.decode(line)
         match message:
             case Decision():

@@ -231,7 +231,7 @@ class ClassicGroup(Group[Member]):
         self._check_generation(request.generation_id)
         self._check_protocol(request)
         if self.state is GroupState.PREPARING:
-            raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "members are joining")
+            raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the group is preparing to rebalance")
         self._extend_session(member, now)
         self._give_up_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
         member.syncing, member.must_sync = ticket, False
@@ -273,7 +273,7 @@ class ClassicGroup(Group[Member]):
         self._check_generation(generation)
         self._extend_session(member, now)
         if self.state is GroupState.PREPARING:
-            raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "members are joining")
+            raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the group is preparing to rebalance")
 
     def _check_member(
         self,
@@ -287,7 +287,7 @@ class ClassicGroup(Group[Member]):
         member = self.member(member_id, instance_id)
         self._check_generation(epoch)
         if self.state is GroupState.COMPLETING:
-            raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "partitions are being assigned")
+            raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the group is completing a rebalance")
         self._extend_session(member, now)
 
     def leave(self, member_id: str, instance_id: str | None, now: Now) -> Decision[None]:
@@ -440,7 +440,8 @@ class ClassicGroup(Group[Member]):
         others = len(self.members) + len(self._pending) - (member_id in self._pending)
         if others >= now.limits.size_max:
             raise ApiError(
-                ErrorCode.GROUP_MAX_SIZE_REACHED, f"group.max.size is {now.limits.size_max}"
+                ErrorCode.GROUP_MAX_SIZE_REACHED,
+                f"the group is full: group.max.size is {now.limits.size_max}",
             )
 
     def _check_protocols(self, request: JoinGroupRequest) -> None:
@@ -458,7 +459,9 @@ class ClassicGroup(Group[Member]):
 
     def _check_generation(self, generation: int) -> None:
         if generation != self.generation:
-            raise ApiError(ErrorCode.ILLEGAL_GENERATION, f"generation {self.generation} is current")
+            raise ApiError(
+                ErrorCode.ILLEGAL_GENERATION, f"the current generation is {self.generation}"
+            )
 
     def _check_protocol(self, request: SyncGroupRequest) -> None:
         for sent, current in (
@@ -467,7 +470,7 @@ class ClassicGroup(Group[Member]):
         ):
             if sent is not None and sent != current:
                 raise ApiError(
-                    ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"it is {current}, not {sent}"
+                    ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"expected {current}, got {sent}"
                 )
 
     def _extend_session(self, member: Member, now: Now) -> None:

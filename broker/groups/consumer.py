@@ -269,7 +269,7 @@ class ConsumerGroup(Group[MemberValue]):
         member, current = self.member(member_id, None), self._current(member_id)
         is_classic = member.classic_member_metadata is not None
         if is_old and not is_classic:
-            why = "members of the consumer protocol need a later version of OffsetCommit"
+            why = "members using the consumer protocol require a newer version of OffsetCommit"
             raise ApiError(ErrorCode.UNSUPPORTED_VERSION, why)
         if epoch == current.epoch:
             return
@@ -344,7 +344,7 @@ class ConsumerGroup(Group[MemberValue]):
             member_id, request.group_instance_id, request.generation_id, now
         )
         if self.epoch > current.epoch and current.state is not MemberState.UNREVOKED:
-            raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "its assignment has changed")
+            raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the member's assignment has changed")
         name = next((protocol.name for protocol in _protocols(member)), "")
         if request.protocol_type not in (None, self.protocol_type) or (
             request.protocol_name not in (None, name)
@@ -366,7 +366,7 @@ class ConsumerGroup(Group[MemberValue]):
             for partition in self.targets.get(member_id, NOTHING) - current.assigned
         )
         if current.epoch < self.epoch or current.state is MemberState.UNREVOKED or has_more:
-            raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "its assignment has changed")
+            raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the member's assignment has changed")
 
     def leave(self, member_id: str, instance_id: str | None, now: Now) -> Decision[None]:
         if instance_id is not None and not member_id:
@@ -381,7 +381,9 @@ class ConsumerGroup(Group[MemberValue]):
         if member.classic_member_metadata is None:
             raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"{member_id} uses the consumer protocol")
         if generation != current.epoch:
-            raise ApiError(ErrorCode.ILLEGAL_GENERATION, f"generation {current.epoch} is current")
+            raise ApiError(
+                ErrorCode.ILLEGAL_GENERATION, f"the current generation is {current.epoch}"
+            )
         self._begin_session(member_id, member, now)
         return member, current
 
@@ -443,7 +445,10 @@ class ConsumerGroup(Group[MemberValue]):
             others = {member.subscribed_topic_regex for member in self.members.values()}
             others -= {pattern, None}
             if len(others) >= topic_patterns.PATTERNS_MAX:
-                why = f"the group has {len(others)} other expressions, which is the maximum"
+                why = (
+                    f"the group already has {len(others)} other regular expressions, which is the "
+                    "maximum"
+                )
                 raise ApiError(ErrorCode.INVALID_REGULAR_EXPRESSION, why)
 
     def _joining(
@@ -468,14 +473,16 @@ class ConsumerGroup(Group[MemberValue]):
         member = self.members.get(known_id)
         if member is None:
             if len(self.members) >= now.limits.consumer_size_max:
-                size = f"group.consumer.max.size is {now.limits.consumer_size_max}"
+                size = (
+                    f"the group is full: group.consumer.max.size is {now.limits.consumer_size_max}"
+                )
                 raise ApiError(ErrorCode.GROUP_MAX_SIZE_REACHED, size)
             member = MemberValue(instance_id=instance_id)
         has_left = is_back or self._current(known_id).epoch == STATIC_LEAVE_EPOCH
         if known_id != member_id and not has_left:
             raise ApiError(
                 ErrorCode.UNRELEASED_INSTANCE_ID,
-                f"the instance id {instance_id} still belongs to the member {known_id}",
+                f"instance id {instance_id} still belongs to member {known_id}",
             )
         return known_id, replace(
             member,
@@ -735,7 +742,7 @@ def _check_epoch(member: Current, epoch: int, owned: Partitions | None) -> None:
     if epoch != member.epoch and not is_late:
         raise ApiError(
             ErrorCode.FENCED_MEMBER_EPOCH,
-            f"the member's epoch is {member.epoch}, not {epoch}: it must join again",
+            f"the member epoch is {member.epoch}, not {epoch}: the member must rejoin",
         )
 
 

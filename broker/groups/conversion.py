@@ -37,7 +37,7 @@ def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
     for member_id, member in group.members.items():
         subscribed = subscription(member.protocols[0][1]) if member.protocols else None
         if subscribed is None or group.protocol_type != PROTOCOL_TYPE:
-            why = f"{group.group_id} is not a group of consumers"
+            why = f"{group.group_id} is not a consumer group"
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, why)
         # Their leader may have assigned a partition twice.
         assigned = by_name(assignment(member.assignment), now.topics) - taken

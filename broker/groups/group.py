@@ -194,13 +194,13 @@ class Group(ABC, Generic[Member]):
         if instance_id is not None:
             current = self.static.get(instance_id)
             if current is None:
-                raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"no instance {instance_id}")
+                raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"unknown instance id {instance_id}")
             if current != member_id:
                 raise ApiError(
                     ErrorCode.FENCED_INSTANCE_ID,
-                    f"the instance id {instance_id} now belongs to the member {current}",
+                    f"instance id {instance_id} now belongs to member {current}",
                 )
         member = self.members.get(member_id)
         if member is None:
-            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"no member {member_id!r}")
+            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"unknown member {member_id!r}")
         return member

@@ -170,7 +170,7 @@ class _Reader:
         size = max(0, self.number(">h"))
         data = self._data[self._at : self._at + size]
         if len(data) != size:
-            raise struct.error(f"{size} bytes expected, {len(data)} left")
+            raise struct.error(f"expected {size} bytes, but only {len(data)} remain")
         self._at += size
         return data.decode()
 
@@ -178,7 +178,7 @@ class _Reader:
 def _committed(value: _Reader) -> Committed:
     version = value.number(">h")
     if not 0 <= version <= VALUE_VERSION:
-        raise UnknownVersionError(f"version {version} is not known")
+        raise UnknownVersionError(f"unknown version {version}")
     offset = value.number(">q")
     leader_epoch = value.number(">i") if version >= 3 else -1
     metadata, commit_ms = value.text(), value.number(">q")

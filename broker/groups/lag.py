@@ -75,7 +75,7 @@ class LagGauges:
         if len(now) > ROWS_MAX:
             now = dict(sorted(now.items())[:ROWS_MAX])
             if not self._is_cut:
-                _log.warning("too many groups to show the lag of all", shown=ROWS_MAX)
+                _log.warning("too many groups to report the lag of all of them", shown=ROWS_MAX)
             self._is_cut = True
         for labels in self._shown.keys() - now.keys():
             metrics.GROUP_LAG.remove(*labels)
@@ -119,7 +119,7 @@ async def _ask(
         finally:
             link.close()
     except OSError as error:
-        _log.warning("lag not known", leader=leader, error=error)
+        _log.warning("failed to compute lag", leader=leader, error=error)
         return {}
     return {place: Log(starts[place], ends[place]) for place in starts.keys() & ends.keys()}
 

@@ -136,7 +136,7 @@ class ShareGroup(Group[ShareMemberValue]):
         if known is None:
             self._check_join(member_id, epoch, now)
         if epoch > self.epoch:
-            why = f"the group's epoch is {self.epoch}, not {epoch}: the member must join again"
+            why = f"the group epoch is {self.epoch}, not {epoch}: the member must rejoin"
             raise ApiError(ErrorCode.FENCED_MEMBER_EPOCH, why)
         before = known or ShareMemberValue()
         names = request.subscribed_topic_names
@@ -232,10 +232,10 @@ class ShareGroup(Group[ShareMemberValue]):
     def _deliveries(self, partition: Partition, leader_epoch: int) -> DeliveriesValue:
         value = self.deliveries.get(partition)
         if value is None:
-            why = f"the group {self.group_id} does not read this partition"
+            why = f"group {self.group_id} does not consume this partition"
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, why)
         if leader_epoch < value.leader_epoch:
-            why = f"a leader of epoch {value.leader_epoch} serves the group"
+            why = f"the group is served by the leader of epoch {value.leader_epoch}"
             raise ApiError(ErrorCode.FENCED_LEADER_EPOCH, why)
         return value
 

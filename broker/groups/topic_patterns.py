@@ -86,7 +86,7 @@ def compiled(pattern: str) -> "re2._Regexp":
     if len(pattern) > PATTERN_CHARACTERS_MAX:
         raise ApiError(
             ErrorCode.INVALID_REGULAR_EXPRESSION,
-            f"{len(pattern)} characters, {PATTERN_CHARACTERS_MAX} are allowed",
+            f"the pattern must be at most {PATTERN_CHARACTERS_MAX} characters, got {len(pattern)}",
         )
     options = re2.Options()
     options.max_mem = PATTERN_MEMORY_MAX

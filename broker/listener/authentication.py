@@ -131,11 +131,11 @@ class Authentication:
     def refusal(self, api_key: int) -> str:
         """Why a request that has arrived is not to be answered; empty if it is."""
         if self.has_failed:
-            return "the client has failed to authenticate"
+            return "the client failed to authenticate"
         if not self.principal:
             self._requests += 1
             if self._requests > REQUESTS_MAX:
-                return f"the client has sent {REQUESTS_MAX} requests, and not authenticated"
+                return f"the client sent {REQUESTS_MAX} requests without authenticating"
         if api_key in OPEN_APIS:
             return ""
         if not self.principal:
@@ -156,15 +156,18 @@ class Authentication:
             if self._ends_ms is None or age_ms < REAUTHENTICATE_AFTER_MS:
                 raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, "the client is already authenticated")
         if self._mechanism:
-            raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, f"{self._mechanism} has already begun")
+            raise ApiError(
+                ErrorCode.ILLEGAL_SASL_STATE,
+                f"{self._mechanism} authentication has already started",
+            )
         if mechanism not in self._sasl.mechanisms:
             raise ApiError(
                 ErrorCode.UNSUPPORTED_SASL_MECHANISM,
-                "the mechanism is not one of the enabled mechanisms that the response lists",
+                "the mechanism is not enabled; the response lists the enabled mechanisms",
             )
         if self.principal and mechanism != self._authenticated_by:
             raise AuthenticationError(
-                f"{self.principal} has authenticated by {self._authenticated_by} before"
+                f"{self.principal} previously authenticated with {self._authenticated_by}"
             )
         self._mechanism, self._scram, self._token_refusal = mechanism, None, ""
 
@@ -177,7 +180,7 @@ class Authentication:
             AuthenticationError: Authentication failed; the connection is to be closed.
         """
         if not self._mechanism:
-            raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, "SaslHandshake has to come first")
+            raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, "SaslHandshake must be sent first")
         try:
             step = await self._step(message)
         except (ScramError, TokenError) as error:
@@ -186,7 +189,7 @@ class Authentication:
             return step, 0
         principal = USER + step.user
         if self.principal not in ("", principal):
-            raise AuthenticationError(f"{self.principal} tries to re-authenticate as {principal}")
+            raise AuthenticationError(f"{self.principal} tried to re-authenticate as {principal}")
         now_ms = self._of.clock.monotonic_ms()
         lifetimes = [self._sasl.max_reauth_ms.get(self._mechanism, 0) or None]
         if step.expires_ms is not None:
@@ -219,12 +222,12 @@ class Authentication:
         authorized, user, password = (part.decode(errors="replace") for part in parts)
         if authorized not in ("", user):
             raise AuthenticationError(
-                f"PLAIN: {user} requests to act as {authorized}, which is not supported"
+                f"PLAIN: {user} asked to act as {authorized}, which is not supported"
             )
         expected = self._sasl.plain_users.get(user)
         is_right = hmac.compare_digest(password.encode(), (expected or "").encode())
         if not expected or not is_right:
-            raise AuthenticationError(f"PLAIN: unknown user {user}, or wrong password")
+            raise AuthenticationError(f"PLAIN: unknown user {user} or wrong password")
         return AuthenticatedUser(user)
 
     def _challenge(self, message: bytes) -> bytes | AuthenticatedUser:

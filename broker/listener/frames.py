@@ -199,8 +199,9 @@ class FrameSizeError(MalformedFrameError):
     """The size of a frame is not allowed. `frames` are the complete frames before it."""
 
     def __init__(self, size: int, frame_bytes_max: int, frames: list[bytearray]) -> None:
-        allowed = f"0 to {frame_bytes_max} (socket.request.max.bytes)"
-        why = f"a frame of {size} bytes; allowed are {allowed}"
+        why = f"frame of {size} bytes exceeds socket.request.max.bytes={frame_bytes_max}"
+        if size < 0:
+            why = f"invalid frame size of {size} bytes"
         if size >> 16 == TLS_HANDSHAKE:
             why = "the client uses TLS, but this listener does not"
         super().__init__(why)

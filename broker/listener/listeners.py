@@ -164,7 +164,7 @@ class Listeners:
                     self._empty.clear()
                     await self._empty.wait()
         except TimeoutError:
-            log.warning("connections cut off", count=len(self._connections))
+            log.warning("connections aborted", count=len(self._connections))
             for connection in list(self._connections):
                 connection.abort()
             await asyncio.sleep(0)  # `connection_lost` is called in the next iteration.
@@ -178,12 +178,17 @@ class Listeners:
     def admit(self, connection: Connection, host: str) -> str | None:
         limits = self._config.dynamic
         if len(self._connections) >= limits.max_connections and not self._is_brokers(connection):
-            return f"there are {len(self._connections)} connections already (max.connections)"
+            return (
+                f"too many connections: {len(self._connections)} are already open (max.connections)"
+            )
         most = limits.max_connections_per_ip
         if limits.max_connections_per_ip_overrides:
             most = limits.max_connections_per_ip_overrides.get(host, most)
         if self._by_host[host] >= most:
-            return f"{host} has {self._by_host[host]} connections already (max.connections.per.ip)"
+            return (
+                f"too many connections from {host}: {self._by_host[host]} are already open "
+                "(max.connections.per.ip)"
+            )
         self._connections[connection] = None
         self._by_host[host] += 1
         BROKER_CONNECTIONS.labels(connection.listener).inc()
@@ -275,7 +280,11 @@ class Listeners:
         if descriptors.are_few():
             self._close_for_room(loop.time())
         if given_up:
-            log.warning("slow requests aborted", reason="others wait for memory", count=given_up)
+            log.warning(
+                "slow requests aborted",
+                reason="other requests are waiting for memory",
+                count=given_up,
+            )
         self._sweep_later(loop)
 
     def _close_for_room(self, now_s: float) -> None:

@@ -52,7 +52,7 @@ class _ListeningSocket(descriptors.ListeningSocket):
             gc.collect()
         if descriptors.is_reserved(taken.fileno()):
             taken.close()
-            raise ConnectionAbortedError("no more open files")  # asyncio continues to accept.
+            raise ConnectionAbortedError("too many open files")  # asyncio continues to accept.
         _accepted.set((taken, str(address[0])))
         return taken, address
 

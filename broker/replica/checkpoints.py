@@ -96,7 +96,7 @@ class Checkpoints:
         """Log start offsets that are larger than the first offset on the disk, because of
         DeleteRecords."""
         self._written: tuple[Offsets, Offsets] | None = None
-        self._failures = RepeatedFailures(_log, "checkpoint failed, to be tried again")
+        self._failures = RepeatedFailures(_log, "checkpoint failed, will retry")
         self._registered = asyncio.Event()
         self._losses_reported = asyncio.Event()
         self._writing = asyncio.Lock()
@@ -126,7 +126,7 @@ class Checkpoints:
             if self._boot_id_written == self._boot_id != boot_id:
                 self._storage.write_boot_id(self._boot_id)
         except OSError as error:
-            _log.warning("checkpoint failed, to be tried again", error=error)
+            _log.warning("checkpoint failed, will retry", error=error)
 
     def take(self, name: TopicPartition, default: Offset) -> Offset:
         """Returns the partition's high watermark before the start, or `default`, and removes it
@@ -166,8 +166,9 @@ class Checkpoints:
                     replaced.append(name)
         if replaced:
             _log.warning(
-                "this broker has another log directory than before. Partitions without another "
-                "replica go on with the records in it, if any: those in the former one are lost",
+                "this broker's log directory has changed. Partitions with no other replica "
+                "continue with whatever records the new directory holds; those in the old "
+                "directory are lost",
                 topics=summarize_by_topic(replaced),
             )
         self._registered.set()
@@ -207,7 +208,7 @@ class Checkpoints:
         may_lack = former & PERHAPS_LOST or self._boot_id_written != self._boot_id
         if name in self._storage.damaged or is_lost:
             _log.error(
-                "committed records are lost: this replica has to fetch them again",
+                "committed records were lost: this replica must fetch them again",
                 partition=name,
                 end_offset=end,
             )
@@ -271,7 +272,7 @@ class Checkpoints:
                 self._storage.end_checkpoint(begun)
             except OSError as error:
                 _log.error(
-                    "checkpoint failed, the next start will check the logs as after a crash",
+                    "checkpoint failed; the next start will run log recovery",
                     error=error,
                 )
                 return False

@@ -47,7 +47,7 @@ def decode(data: bytes) -> dict[str, tuple[FlushedPartition, bytes]]:
     """
     read: dict[str, Any] = decode_json(data)
     if not data.startswith(_HEAD):
-        raise ValueError("it has another version")
+        raise ValueError("unsupported version")
     lines = data.splitlines(keepends=True)[1:-1]
     return {
         name: (

@@ -81,7 +81,7 @@ def by_topic(rows: Iterable[Row]) -> Iterator[Metric]:
     yield replicas
     for index, name in enumerate(_BY_TOPIC):
         family = CounterMetricFamily(
-            f"kafka_server_brokertopicmetrics_{name}", "As in Kafka.", labels=("topic",)
+            f"kafka_server_brokertopicmetrics_{name}", "Same as in Kafka.", labels=("topic",)
         )
         for topic, totals in sums.items():
             family.add_metric((topic,), totals[index])

@@ -34,7 +34,7 @@ from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 
-_UNPROVEN = "the metadata do not assign it to this broker, but it may never have been deleted"
+_UNPROVEN = "it is not assigned to this broker, but there is no record of its deletion"
 
 
 class LocalPartitions:
@@ -103,11 +103,11 @@ class LocalPartitions:
             self._checkpoints.load(self.loaded)
         except (OSError, NoSpaceError) as error:
             if lacks_descriptor(error):
-                why = "The partitions on this broker need more open files than it may have."
+                why = "The partitions on this broker need more open files than the limit allows."
                 raise StartError(f"{why} {RAISE_LIMIT}.") from error
             raise StartError(
                 f"The broker's directory cannot be loaded: {error}. Check the disk, and that the "
-                "user that runs the broker may read and write all files in it."
+                "user running the broker can read and write all files in it."
             ) from error
 
     async def close(self, broker_epoch: int) -> None:
@@ -133,10 +133,12 @@ class LocalPartitions:
         if name in self.loaded and self.loaded[name].topic_id != topic.topic_id:
             self._discard(name, self.loaded.pop(name))
         if name in self.loaded and self._would_be_truncated(self.loaded[name], image):
-            reason = "the partition has gone on without these records, after an unclean election"
+            reason = "the partition continued without these records after an unclean election"
             self._keep_open_log_as_stray(name, self.loaded.pop(name), reason)
         if name in self._storage.unidentified and self._can_copy(image):
-            self._keep_as_stray(name, "its topic id cannot be read; the leader's log replaces it")
+            self._keep_as_stray(
+                name, "its topic id cannot be read; it will be replaced by the leader's log"
+            )
         if name in self._storage.failed:
             self._offline.add(name)
             return None
@@ -200,7 +202,7 @@ class LocalPartitions:
             self._on_unusable(name, error)
             return name not in self._storage.waiting
         self._storage.on_reopened(name)
-        _log.info("log opened, as there is room again", partition=name)
+        _log.info("log opened now that disk space is available", partition=name)
         if stored is not None:
             self.loaded[name] = stored
         return True
@@ -253,7 +255,7 @@ class LocalPartitions:
         names = storage.damaged if storage.history.proves_deletion else storage.failed
         unassigned = [name for name in sorted(names) if not self._is_assigned(name, image)]
         for name in unassigned:
-            self._keep_as_stray(name, "it cannot be opened, and is not assigned to this broker")
+            self._keep_as_stray(name, "it cannot be opened and is not assigned to this broker")
         return storage.failed.isdisjoint(unassigned)
 
     def _is_assigned(self, name: TopicPartition, image: MetadataImage) -> bool:

@@ -279,10 +279,10 @@ def _whole_batches(
             break
         if not verify_checksum(batch):
             raise CorruptBatchError(
-                f"the batch at offset {header.base_offset} has a wrong checksum"
+                f"the batch at offset {header.base_offset} has an invalid checksum"
             )
         if header.base_offset != at:
-            raise CorruptBatchError(f"a batch begins at offset {header.base_offset}, expected {at}")
+            raise CorruptBatchError(f"a batch starts at offset {header.base_offset}, expected {at}")
         at = header.next_offset
         batches.append((header, batch))
         end += len(batch)

@@ -378,7 +378,7 @@ def _batches(
     try:
         for header, batch in iter_batches(data):
             if header.next_offset <= at:
-                raise CorruptBatchError(f"a batch that ends at {header.next_offset}")
+                raise CorruptBatchError(f"unexpected batch ending at offset {header.next_offset}")
             batches.append((header, batch))
             at = header.next_offset
     except CorruptBatchError as error:

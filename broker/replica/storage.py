@@ -82,7 +82,7 @@ CLOSES_AT_ONCE = 16
 one after the other."""
 
 _DAMAGED_CHECKPOINT = (
-    "checkpoint damaged: the broker does without it, and will write it anew. Check the disk"
+    "checkpoint is damaged: the broker will ignore it and write a new one. Check the disk"
 )
 
 _UNREADABLE = "'A partition whose files cannot be read' in docs/how-to/manage-partitions.md"
@@ -206,7 +206,7 @@ class PartitionStorage:
             except (OSError, StorageError) as error:
                 if lacks_descriptor(error):
                     raise  # With some logs missing, the broker would report them as lost.
-                _log.error("log cannot be opened", partition=name, error=error, help=_UNREADABLE)
+                _log.error("failed to open log", partition=name, error=error, help=_UNREADABLE)
                 self.on_failed(name, error)
             else:
                 if stored is not None:
@@ -249,8 +249,8 @@ class PartitionStorage:
         if topic_id is None:
             if self._has_records(path):
                 raise UnknownTopicIdError(
-                    f"{path / PARTITION_METADATA} is missing, damaged, or in another format, so "
-                    "the topic of the records beside it is unknown. They are kept"
+                    f"{path / PARTITION_METADATA} is missing, damaged or in an unknown format, so "
+                    "the topic of the records next to it is unknown. The records are kept"
                 )
             return None
         self.topic_ids[name] = topic_id
@@ -307,10 +307,10 @@ class PartitionStorage:
         if self._files.exists(path):
             if path.name not in self._files.list(self._directory):
                 raise StorageError(
-                    f"{self._directory} does not distinguish capital letters, and another topic's "
-                    "name differs only in them"
+                    f"{self._directory} is case-insensitive, and another topic's name differs "
+                    "only in case"
                 )
-            self.strays.add(path, _short_name(name), "a new partition needs its name")
+            self.strays.add(path, _short_name(name), "a new partition requires a name")
         try:
             self._files.make_directory(path)
             file = self._files.open(path / PARTITION_METADATA)
@@ -542,7 +542,7 @@ class PartitionStorage:
             if in_order and all(closed) and not self.failed:
                 self._write(self._directory, checkpoint.CLEAN_SHUTDOWN, _epoch_file(broker_epoch))
         except OSError as error:
-            _log.error("no clean shutdown: logs will be checked at the next start", error=error)
+            _log.error("unclean shutdown: logs will be checked at the next start", error=error)
 
     def _close(self, name: TopicPartition, stored: Stored) -> bool:
         data = stored.log
@@ -561,7 +561,7 @@ class PartitionStorage:
                 )
             data.close(durably=False)
         except (OSError, StorageError) as error:
-            _log.error("log not closed", partition=name, error=error)
+            _log.error("failed to close log", partition=name, error=error)
             return False
         return True
 
@@ -605,7 +605,7 @@ class PartitionStorage:
                 reason=cut.reason,
             )
         for damage in data.recovery.damaged:
-            _log.error("damage in the log", partition=name, error=damage)
+            _log.error("the log is damaged", partition=name, error=damage)
         try:
             return Stored(topic_id, data, self._producers(path, data))
         except CorruptLogError:

@@ -57,7 +57,8 @@ class FollowedHistory:
                 self._id = parse_uuid(decode_lines(data).decode().strip())
         except (checkpoint.CorruptCheckpointError, ValueError) as error:
             _log.warning(
-                "a file cannot be read, so this start deletes no partition. It will be replaced",
+                "a file cannot be read and will be replaced; no partition is deleted during this "
+                "startup",
                 file=self._path,
                 error=error,
             )
@@ -68,8 +69,8 @@ class FollowedHistory:
         if self._id in (None, history_id):
             return
         _log.warning(
-            "the controllers do not continue the metadata that this broker has followed. "
-            "Partitions that they do not assign to it are kept as strays"
+            "the controllers' log does not continue the metadata this broker has followed. "
+            "Partitions that are no longer assigned to it are kept as strays"
         )
         self._id = None
         try:
@@ -91,7 +92,7 @@ class FollowedHistory:
             checkpoint.write_atomically(self._files, self._path, data)
         except OSError as error:
             if not self._has_write_failed:
-                _log.warning("not written, to be tried again", path=self._path, error=error)
+                _log.warning("write failed, will retry", path=self._path, error=error)
             self._has_write_failed = True
         else:
             self._has_write_failed = False

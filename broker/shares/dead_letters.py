@@ -91,7 +91,11 @@ class DeadLetters:
             if attempts == ATTEMPTS_MAX:
                 name, offsets = partition.name, f"{next_offset} to {run.last}"
                 _log.error(
-                    "no dead letters", group=group_id, partition=name, offsets=offsets, error=reason
+                    "failed to write dead letters",
+                    group=group_id,
+                    partition=name,
+                    offsets=offsets,
+                    error=reason,
                 )
                 return
             await asyncio.sleep(pause_s)
@@ -144,15 +148,15 @@ class DeadLetters:
         config, image = self._config, self._replicas.image
         prefix = config.dynamic.errors_deadletterqueue_topic_name_prefix
         if not name or name.startswith("__") or not name.startswith(prefix):
-            rule = f"it must begin with {prefix!r}" if prefix else "it must not begin with __"
+            rule = f"it must start with {prefix!r}" if prefix else "it must not start with __"
             raise _ImpossibleError(f"errors.deadletterqueue.topic.name is {name!r}, but {rule}")
         if image.topics.named(name) is not None:
             if not self._replicas.topic_config(name).errors_deadletterqueue_group_enable:
-                raise _ImpossibleError(f"the topic {name} does not have {ENABLED}=true")
+                raise _ImpossibleError(f"topic {name} does not have {ENABLED}=true")
             return name
         if not config.dynamic.errors_deadletterqueue_auto_create_topics_enable:
             key = "errors.deadletterqueue.auto.create.topics.enable"
-            raise _ImpossibleError(f"there is no topic {name}, and {key} is false")
+            raise _ImpossibleError(f"topic {name} does not exist, and {key} is false")
         configs = {ENABLED: "true", "message.timestamp.type": "CreateTime"}
         topic = CreatableTopic(
             name=name,
@@ -180,7 +184,9 @@ class DeadLetters:
             return await records_thread.run(_records_between, data, first, last)
         except (ApiError, OSError, CorruptBatchError, StorageError) as error:
             _log.warning(
-                "dead letters without their records", partition=partition.name, error=error
+                "writing dead letters without the original records",
+                partition=partition.name,
+                error=error,
             )
             return {}
 

@@ -91,7 +91,7 @@ class SharePartitions:
         topic_id, index = place
         topic = self._replicas.image.topics.by_id.get(TopicId(topic_id))
         if topic is None:
-            raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "no topic has this id")
+            raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "unknown topic id")
         partition = self._replicas.partition(topic.name, index)
         if partition is None or partition.topic_id != topic_id:
             raise self._replicas.absence(TopicPartition(topic.name, index))
@@ -182,13 +182,13 @@ class SharePartitions:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, str(error)) from error
         result = response.topics[0].partitions[0]
         if result.error_code:
-            raise ApiError(ErrorCode(result.error_code), "the first offset is not known")
+            raise ApiError(ErrorCode(result.error_code), "the start offset is not known")
         # -1: all records are older.
         return Offset(result.offset if result.offset >= 0 else partition.high_watermark)
 
     def close(self) -> None:
         for partition in list(self._of.values()):
-            why = "the broker is stopping"
+            why = "the broker is shutting down"
             partition.end(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why))
         self._peers.close()
         self._letter_peers.close()

@@ -48,7 +48,7 @@ class ShareSessions:
     ) -> ShareSession:
         """Begin a session. Raises: ApiError: SHARE_SESSION_LIMIT_REACHED."""
         if len(self._of) >= sessions_max:
-            why = f"group.share.max.share.sessions is {sessions_max}"
+            why = f"too many share sessions: group.share.max.share.sessions is {sessions_max}"
             raise ApiError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, why)
         session = ShareSession(member, client_id)
         self.add(session, partitions)
@@ -59,7 +59,10 @@ class ShareSessions:
         """Add partitions to a session. Raises: ApiError: INVALID_REQUEST: There are too many."""
         added = session.partitions | dict.fromkeys(partitions)
         if len(added) > PARTITIONS_MAX:
-            why = f"a member can read {PARTITIONS_MAX:,} partitions of a broker, not {len(added):,}"
+            why = (
+                f"a member can read at most {PARTITIONS_MAX:,} partitions from one broker, got "
+                f"{len(added):,}"
+            )
             raise ApiError(ErrorCode.INVALID_REQUEST, why)
         session.partitions = added
 

@@ -148,7 +148,7 @@ class SharePartition:
         self._tasks.pop(task, None)
         error = None if task.cancelled() else task.exception()
         if error is not None:
-            _log.error("a share group's work failed", partition=self.partition.name, error=error)
+            _log.error("a share group task failed", partition=self.partition.name, error=error)
             self.end(ApiError(ErrorCode.UNKNOWN_SERVER_ERROR, "see the broker's log"))
 
     def wake(self, partition: WatchedPartition) -> None:
@@ -164,7 +164,7 @@ class SharePartition:
         """End if this broker does not lead the partition in the same epoch any more."""
         partition = self.partition
         if partition.leader is None or partition.leader_epoch != self.leader_epoch:
-            why = "this broker does not lead the partition any more"
+            why = "this broker is no longer the leader of the partition"
             self.end(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why))
 
     def end(self, error: ApiError) -> None:
@@ -188,7 +188,7 @@ class SharePartition:
         is stored."""
         is_busy = self._change != self._stored_change or self._dead or self._has_locks
         if not is_busy and not self._services.is_read(self.group_id, self.partition):
-            why = "no member of the group reads the partition"
+            why = "no member of the group is consuming the partition"
             self.end(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why))
 
     @property
@@ -206,7 +206,7 @@ class SharePartition:
                     start = await self._services.first_offset(self.group_id, self.partition)
                 break
             except ApiError as error:
-                _log.warning("no first offset yet", group=self.group_id, error=error)
+                _log.warning("the start offset is not known yet", group=self.group_id, error=error)
             await asyncio.sleep(TRY_AGAIN_S)
         self._state_epoch = stored.state_epoch
         self._deliveries = Deliveries(start, with_reasons(stored.runs, self.limits))
@@ -278,7 +278,7 @@ class SharePartition:
             return None
         if headers[-1].next_offset > self.partition.high_watermark:
             # A bit on the disk has flipped. The group would skip everything up to there.
-            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, "a batch has an impossible offset")
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, "a batch has an invalid offset")
         aborted = [
             (transaction.producer_id, transaction.first_offset, transaction.marker_offset)
             for transaction in fetched.aborted
@@ -335,7 +335,7 @@ class SharePartition:
         if self.error is not None:
             raise self.error
         if self._deliveries is None:
-            why = "the group's deliveries are being loaded"
+            why = "the group's delivery state is still loading"
             raise ApiError(ErrorCode.INVALID_RECORD_STATE, why)
         limits = self.limits
         before = self._deliveries.next_offset(limits.locks_max)
@@ -357,7 +357,7 @@ class SharePartition:
             async with asyncio.timeout(self._services.timeout_ms / 1_000):
                 error = await confirmation
         except TimeoutError:
-            why = "not known to be stored"
+            why = "the state may not have been stored"
             error = ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why)
         if error is not None:
             raise error
@@ -416,7 +416,7 @@ class SharePartition:
                 if self._is_refused(error):
                     return
                 if not is_late:  # Once, however long it takes.
-                    _log.warning("deliveries not stored yet", group=self.group_id, error=error)
+                    _log.warning("delivery state not stored yet", group=self.group_id, error=error)
                 is_late = True
                 await asyncio.sleep(TRY_AGAIN_S)
                 if not await self._reads_the_same(stored):

@@ -96,8 +96,8 @@ class TransactionCoordinator:
         if not 0 < timeout_ms <= self._config.transaction_max_timeout_ms:
             raise ApiError(
                 ErrorCode.INVALID_TRANSACTION_TIMEOUT,
-                f"transaction.timeout.ms is {timeout_ms}, "
-                f"transaction.max.timeout.ms is {self._config.transaction_max_timeout_ms}",
+                f"transaction.timeout.ms={timeout_ms} exceeds "
+                f"transaction.max.timeout.ms={self._config.transaction_max_timeout_ms}",
             )
         partition = self.partitions.of(transactional_id)
         if transactional_id not in partition.transactions:
@@ -140,7 +140,7 @@ class TransactionCoordinator:
         entry = await partition.wait_for_committed_entry(transactional_id)
         if partition.partition.may_be_replaced:
             # The next coordinator may have added partitions that are not known here.
-            why = f"another broker may coordinate {transactional_id!r} by now"
+            why = f"another broker may now be the coordinator for {transactional_id!r}"
             raise ApiError(ErrorCode.NOT_COORDINATOR, why)
         return {name: state.check_partition(entry.known, producer, name) for name in partitions}
 
@@ -166,7 +166,7 @@ class TransactionCoordinator:
         try:
             new_id = await self._producer_ids.next_id(PRODUCER_ID_TIMEOUT_MS)
         except KlammError as error:
-            why = f"no producer ids: {error}"
+            why = f"failed to allocate producer ids: {error}"
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why) from error
         return await partition.wait_until_changeable(transactional_id), new_id
 
@@ -176,8 +176,8 @@ class TransactionCoordinator:
         """Abort transactions that have timed out, and delete transactional ids that have expired,
         until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._abort_timed_out(), name="transactions that take too long")
-            tasks.create_task(self._expire_ids(), name="expiry of transactional ids")
+            tasks.create_task(self._abort_timed_out(), name="transaction timeouts")
+            tasks.create_task(self._expire_ids(), name="transactional id expiration")
 
     async def _abort_timed_out(self) -> None:
         interval_ms = self._config.transaction_abort_timed_out_transaction_cleanup_interval_ms
@@ -211,7 +211,7 @@ class TransactionCoordinator:
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         if entry.known is not None and self._is_late(entry.known):
             _log.info(
-                "transaction aborted: it took too long",
+                "transaction aborted: it timed out",
                 transactional_id=transactional_id,
                 timeout_ms=entry.known.timeout_ms,
             )

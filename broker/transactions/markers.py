@@ -115,7 +115,9 @@ class MarkerSender:
                 )
                 answers = {marker.producer_id: _outcomes(marker) for marker in response.markers}
             except OSError as error:
-                _log.info("markers not sent, to be tried again", leader=leader, error=error)
+                _log.info(
+                    "failed to send transaction markers, will retry", leader=leader, error=error
+                )
                 answers = {}
             for marker in waiting:
                 lost = dict.fromkeys(marker.partitions, ErrorCode.REQUEST_TIMED_OUT)

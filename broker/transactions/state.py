@@ -188,7 +188,7 @@ def check_partition(
     """
     known = _checked(known, producer)
     if known.status in PREPARED:
-        raise ApiError(ErrorCode.CONCURRENT_TRANSACTIONS, "the transaction is about to end")
+        raise ApiError(ErrorCode.CONCURRENT_TRANSACTIONS, "the transaction is being completed")
     is_in = known.status is Status.ONGOING and partition in known.partitions
     return ErrorCode.NONE if is_in else ErrorCode.TRANSACTION_ABORTABLE
 

@@ -105,7 +105,7 @@ class TransactionPartition(CoordinatedPartition[Change]):
                     entry = await self.wait_for_committed_entry(transactional_id)
                 if not entry.is_ending:
                     return entry
-        why = f"the last transaction of {transactional_id!r} is being completed"
+        why = f"the previous transaction of {transactional_id!r} is still being completed"
         raise ApiError(ErrorCode.CONCURRENT_TRANSACTIONS, why)
 
     async def execute(self, entry: TransactionEntry, decision: Decision[Response]) -> Response:

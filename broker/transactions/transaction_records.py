@@ -87,7 +87,7 @@ def read(key: bytes | None, value: bytes | None) -> tuple[str, Transaction | Non
         if version != 0:
             return None
         if len(data) != _KEY.size + size:
-            raise CorruptTransactionRecordError(f"a name of {size} bytes in {len(data)}")
+            raise CorruptTransactionRecordError(f"invalid name length {size} in {len(data)} bytes")
         return name, None if value is None else _transaction(value)
     except (struct.error, UnicodeDecodeError, MalformedFrameError, ValueError) as error:
         raise CorruptTransactionRecordError(str(error)) from error

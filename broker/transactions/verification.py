@@ -166,9 +166,7 @@ class Verification:
             coordinator, ApiKey.ADD_PARTITIONS_TO_TXN, ADD_PARTITIONS_VERSION, request
         )
         if response.error_code:
-            raise ApiError(
-                ErrorCode(response.error_code), "the coordinator has refused the request"
-            )
+            raise ApiError(ErrorCode(response.error_code), "the coordinator rejected the request")
         return {
             TopicPartition(topic.name, result.partition_index): ErrorCode(
                 result.partition_error_code

@@ -70,7 +70,7 @@ class AutoJoin:
         except KlammError as error:
             obstacle = str(error)
         if obstacle and obstacle != self.obstacle:
-            _log.warning("cannot join the voters yet", reason=obstacle)
+            _log.warning("cannot join the voter set yet", reason=obstacle)
         self.obstacle = obstacle
 
     async def _join(self) -> str:
@@ -82,7 +82,7 @@ class AutoJoin:
         raft = self._config.raft
         described = await self._quorum.describe(self._config.request_timeout_ms)
         if described.responder_id != described.leader_id:
-            return "the leader does not respond"
+            return "the leader is not responding"
         me = voter_to_wire(
             Voter(node_id=raft.me, directory_id=raft.directory_id, endpoint=raft.endpoint)
         )
@@ -92,7 +92,7 @@ class AutoJoin:
         request = ChangeVotersRequest(add=me, timeout_ms=CHANGE_TIMEOUT_MS)
         if raft.me in disks:
             if not self._is_former_disk_gone(described):
-                return f"voter {raft.me} has another disk, which may still be in use"
+                return f"voter {raft.me} has a different disk, which may still be in use"
             request.replace.CopyFrom(me)
         addresses = [voter.address for voter in self._quorum.peers if voter.node_id != raft.me]
         client = ControllerClient([*addresses, *self._config.bootstrap], transport=self._transport)
@@ -100,7 +100,7 @@ class AutoJoin:
             await client.change_voters(request, CHANGE_TIMEOUT_MS + RESPONSE_MARGIN_MS)
         finally:
             await client.close()
-        _log.info("joined the voters", replaced_a_disk=raft.me in disks)
+        _log.info("joined the voter set", replaced_a_disk=raft.me in disks)
         return ""
 
     def _is_former_disk_gone(self, described: DescribeQuorumResponse) -> bool:

@@ -70,7 +70,7 @@ class FeatureUpdates:
         changes, end = await self._log.decide(decide, cause, left_ms)
         for change in changes:
             if change.level != change.level_before and not validate_only:
-                _log.info("a feature's level changed", feature=change.feature, level=change.level)
+                _log.info("feature level changed", feature=change.feature, level=change.level)
         return changes, end
 
     async def _ask_voters(self, timeout_ms: int) -> dict[NodeId, Supported | None]:

@@ -95,7 +95,7 @@ class MutationQuota:
             self.throttle_time_ms = wait_ms
             raise ApiError(
                 ErrorCode.THROTTLING_QUOTA_EXCEEDED,
-                f"the client may create or delete {self._limit.value:g} partitions a second "
+                f"the client may create or delete {self._limit.value:g} partitions per second "
                 f"({CONTROLLER_MUTATION_RATE}); retry in {wait_ms} ms",
             )
         self._quotas.take(self._limit, partitions)

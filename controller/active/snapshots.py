@@ -88,7 +88,7 @@ class Snapshots:
         self._last_loaded = 0
         self._retry_ms = 0
         self._clean_ms = 0
-        self._failures = RepeatedFailures(_log, "a snapshot was not written")
+        self._failures = RepeatedFailures(_log, "failed to write snapshot")
         self._no_room = False
         """Whether the disk was full for the last snapshot, and `clean` has not run since."""
         self._timestamps: dict[OffsetAndEpoch, int] = {}
@@ -118,7 +118,7 @@ class Snapshots:
                 self._clean_ms = now_ms + CLEAN_INTERVAL_MS
                 await self.clean()
         except (KlammError, OSError) as error:
-            _log.warning("old snapshots were not deleted", reason=str(error))
+            _log.warning("failed to delete old snapshots", reason=str(error))
         if now_ms >= self._retry_ms and self._due(now_ms):
             try:
                 await self.write()
@@ -168,7 +168,7 @@ class Snapshots:
         self._timestamps[point.snapshot_id] = timestamp_ms
         self._quorum.snapshot_written(point.snapshot_id, size_bytes)
         _log.info(
-            "a snapshot was written",
+            "snapshot written",
             file=format_name(point.snapshot_id),
             size_bytes=size_bytes,
             took_ms=self._clock.monotonic_ms() - began_ms,
@@ -211,9 +211,11 @@ class Snapshots:
         if begin is None or begin.offset <= self._quorum.log_start_offset:
             return
         if self._quorum.trim(begin):
-            _log.info("the metadata log begins at a later snapshot", offset=begin.offset, full=full)
+            _log.info(
+                "the metadata log now starts at a later snapshot", offset=begin.offset, full=full
+            )
         else:
-            _log.info("a snapshot is not deleted yet, because it is being downloaded")
+            _log.info("keeping a snapshot that is being downloaded")
 
     def _due(self, now_ms: int) -> bool:
         loader = self._log.loader

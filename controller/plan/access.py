@@ -115,8 +115,8 @@ def _matching(
         if found and comparisons > COMPARISONS_MAX:
             raise ApiError(
                 ErrorCode.INVALID_REQUEST,
-                f"{len(filters)} filters and {len(every)} ACLs are too many for one request: send "
-                "fewer filters, or name a resource in each",
+                f"matching {len(filters)} filters against {len(every)} ACLs is too much for one "
+                "request: send fewer filters, or name a resource in each",
             )
         found.append(
             DeletedAcls(tuple(sorted(e for e in candidates if matches_filter(e, acl_filter))))

@@ -90,7 +90,7 @@ def refuse_unsupported(view: View, broker_id: NodeId, features: Supported) -> No
         if why := lacking(features, name, level):
             raise ApiError(
                 ErrorCode.UNSUPPORTED_VERSION,
-                f"{name} {level} is in force, and broker {broker_id} {why}; start a version that "
+                f"{name} {level} is finalized, but broker {broker_id} {why}; run a version that "
                 "supports it",
             )
 
@@ -101,7 +101,7 @@ def _keep_on(asked: FeatureUpdate) -> FeatureChange:
     name, level, kind = asked
     own = ALWAYS_ON[name]
     if level != own and not (kind is UpgradeType.UPGRADE and 0 < level < own):
-        raise _invalid(f"{name} is always at {own} in Klamm, and cannot be set to {level}")
+        raise _invalid(f"{name} is always {own} in Klamm and cannot be set to {level}")
     return FeatureChange(name, own, own)
 
 
@@ -116,7 +116,7 @@ def _check_direction(asked: FeatureUpdate, before: int) -> None:
             f"{name} is at {before}: {level} would be a downgrade, but an upgrade was requested"
         )
     if name == METADATA_VERSION:
-        raise _invalid(f"{name} stays at {before}: Klamm does not support its downgrade")
+        raise _invalid(f"{name} remains at {before}: Klamm does not support downgrading it")
 
 
 def _check_supported(view: View, asked: FeatureUpdate, support: Support) -> None:
@@ -129,8 +129,8 @@ def _check_supported(view: View, asked: FeatureUpdate, support: Support) -> None
         if features is None:
             raise ApiError(
                 ErrorCode.FEATURE_UPDATE_FAILED,
-                f"{name} {level}: controller {voter} does not respond, so it is unknown what it "
-                "supports; start it",
+                f"{name} {level}: controller {voter} is not responding, so its supported levels "
+                "are unknown; start it",
             )
         _check_node(f"controller {voter}", features, name, level)
     for broker_id, broker in sorted(view.image.brokers.items()):

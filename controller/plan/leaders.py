@@ -124,8 +124,8 @@ def _all_in_need(view: View, kind: ElectionType) -> list[tuple[str, int]]:
     if len(found) > PARTITIONS_MAX:
         raise ApiError(
             ErrorCode.POLICY_VIOLATION,
-            f"more than {PARTITIONS_MAX} partitions need an election, which is the limit for one "
-            "request: name some of them",
+            f"more than {PARTITIONS_MAX} partitions need an election, which exceeds the limit per "
+            "request: list specific partitions",
         )
     return sorted(found)
 
@@ -135,9 +135,9 @@ def _preferred_leader(partition: PartitionImage, active: frozenset[NodeId]) -> f
     ISR."""
     preferred = partition.replicas[0]
     if partition.leader == preferred:
-        raise ApiError(ErrorCode.ELECTION_NOT_NEEDED, f"broker {preferred} leads already")
+        raise ApiError(ErrorCode.ELECTION_NOT_NEEDED, f"broker {preferred} is already the leader")
     if preferred not in active or preferred not in partition.isr:
-        why = f"broker {preferred} is not active, or not in sync"
+        why = f"broker {preferred} is not active or not in sync"
         raise ApiError(ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE, why)
     return frozenset({preferred})
 
@@ -146,7 +146,7 @@ def _any(partition: PartitionImage, active: frozenset[NodeId]) -> frozenset[Node
     """The brokers that may be elected. Raises: ApiError: The partition has a leader, or no replica
     is on an active broker."""
     if partition.leader != NO_NODE:
-        raise ApiError(ErrorCode.ELECTION_NOT_NEEDED, f"broker {partition.leader} leads")
+        raise ApiError(ErrorCode.ELECTION_NOT_NEEDED, f"broker {partition.leader} is the leader")
     if not active & set(partition.replicas):
         why = f"no replica is on an active broker: start one of {list(partition.replicas)}"
         raise ApiError(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, why)

@@ -57,10 +57,14 @@ def grow(
     for request in asked:
         try:
             if times[request.name] > 1:
-                raise ApiError(ErrorCode.INVALID_REQUEST, f"{request.name!r} is given twice")
+                raise ApiError(
+                    ErrorCode.INVALID_REQUEST, f"duplicate topic {request.name!r} in the request"
+                )
             topic = view.image.topics.named(request.name)
             if topic is None:
-                raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"no topic {request.name!r}")
+                raise ApiError(
+                    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"topic {request.name!r} does not exist"
+                )
             replicas = _replicas(view, topic, request, size, draw)
             size.add(replicas)
             charge(len(replicas))
@@ -81,7 +85,7 @@ def _replicas(
     if topic.name == OFFSETS_TOPIC:
         raise ApiError(
             ErrorCode.INVALID_PARTITIONS,
-            f"{OFFSETS_TOPIC} cannot get more partitions: groups would not find their offsets",
+            f"cannot add partitions to {OFFSETS_TOPIC}: groups would no longer find their offsets",
         )
     if more <= 0:
         raise ApiError(
@@ -96,7 +100,8 @@ def _replicas(
     if len(asked.assignments) != more:
         raise ApiError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-            f"there are {more} new partitions, but assignments for {len(asked.assignments)}",
+            f"{more} partitions are being added, but {len(asked.assignments)} assignments were "
+            "given",
         )
     for number, brokers in enumerate(asked.assignments, there):
         check_assigned(view, number, brokers, factor)

@@ -73,7 +73,7 @@ def _check(usable: int, unfenced: int, replication_factor: int) -> None:
     if replication_factor <= 0:
         raise ApiError(
             ErrorCode.INVALID_REPLICATION_FACTOR,
-            f"the replication factor must be 1 or more, is {replication_factor}",
+            f"the replication factor must be positive, got {replication_factor}",
         )
     if replication_factor > usable:
         raise ApiError(
@@ -84,7 +84,8 @@ def _check(usable: int, unfenced: int, replication_factor: int) -> None:
         )
     if unfenced == 0:
         raise ApiError(
-            ErrorCode.INVALID_REPLICATION_FACTOR, "all brokers are fenced, so none can lead"
+            ErrorCode.INVALID_REPLICATION_FACTOR,
+            "all brokers are fenced, so none can be the leader",
         )
 
 

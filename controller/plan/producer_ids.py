@@ -29,6 +29,6 @@ def allocate(view: View, broker_id: NodeId, broker_epoch: Offset) -> Decision[Bl
     check_epoch(view, broker_id, broker_epoch)
     first = view.image.next_producer_id
     if first > PRODUCER_ID_MAX - BLOCK_IDS:
-        raise ApiError(ErrorCode.UNKNOWN_SERVER_ERROR, "all producer ids are used up")
+        raise ApiError(ErrorCode.UNKNOWN_SERVER_ERROR, "producer ids are exhausted")
     record = ProducerIdsRecord(broker_id, broker_epoch, first + BLOCK_IDS)
     return Decision((record,), Block(first))

@@ -64,12 +64,12 @@ def alter(
     for alteration in asked:
         try:
             if times[frozenset(alteration.entity)] > 1:
-                raise _invalid("the entity is given twice")
+                raise _invalid("duplicate entity in the request")
             altered = _alter(view, alteration)
             if any(record.entity not in view.image.quotas for record in altered):
                 left -= 1
                 if left < 0:
-                    why = f"{ENTITIES_MAX} users, client ids and addresses have quotas already"
+                    why = f"{ENTITIES_MAX} users, client ids and addresses already have quotas"
                     raise ApiError(ErrorCode.POLICY_VIOLATION, f"{why}; use a default")
             records += altered
         except ApiError as error:

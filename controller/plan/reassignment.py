@@ -51,7 +51,7 @@ def alter(
     for name, number, replicas in asked:
         try:
             if (name, number) in seen:
-                raise ApiError(ErrorCode.INVALID_REQUEST, "the partition is given twice")
+                raise ApiError(ErrorCode.INVALID_REQUEST, "duplicate partition in the request")
             seen.add((name, number))
             topic = view.image.topics.named(name)
             if topic is None:
@@ -100,7 +100,7 @@ def _assignment_before(
         raise ApiError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
             f"only the new replicas {list(complete)} have all committed records, not the old ones "
-            f"{list(home)}: complete the reassignment, or wait until an old one is in sync",
+            f"{list(home)}: complete the reassignment, or wait until an old replica is in sync",
         )
     return Assignment(home)
 
@@ -110,6 +110,6 @@ def _check_factor(partition: PartitionImage, replicas: tuple[NodeId, ...]) -> No
     if len(replicas) != count:
         raise ApiError(
             ErrorCode.INVALID_REPLICATION_FACTOR,
-            f"the partition has {count} replicas, and would have {len(replicas)}; the request does "
-            "not allow that",
+            f"the request does not allow changing the replication factor from {count} to "
+            f"{len(replicas)}",
         )

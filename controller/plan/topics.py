@@ -84,8 +84,8 @@ class RequestSize:
             if before + more > limit:
                 raise ApiError(
                     ErrorCode.POLICY_VIOLATION,
-                    f"{more} new {what} would exceed the limit of {limit} {what} in one request; "
-                    "ask for one topic at a time, or for fewer partitions",
+                    f"{more} new {what} would exceed the limit of {limit} {what} per request; "
+                    "create one topic at a time, or fewer partitions",
                 )
 
     def add(self, replicas: list[tuple[NodeId, ...]]) -> None:
@@ -120,7 +120,9 @@ def create(
     for topic in asked:
         try:
             if times[topic.name] > 1:
-                raise ApiError(ErrorCode.INVALID_REQUEST, f"{topic.name!r} is given twice")
+                raise ApiError(
+                    ErrorCode.INVALID_REQUEST, f"duplicate topic {topic.name!r} in the request"
+                )
             _check_name(view, topic.name, new_names)
             _check_configs(topic)
             replicas = _replicas(view, usable, topic, defaults, size, draw)
@@ -160,7 +162,7 @@ def delete(
             )
         elif times[request] > 1 or topic.topic_id in gone:
             results.append(
-                _delete_result(topic, ErrorCode.INVALID_REQUEST, "the topic is given twice")
+                _delete_result(topic, ErrorCode.INVALID_REQUEST, "duplicate topic in the request")
             )
         else:
             try:
@@ -227,12 +229,12 @@ def _counts(topic: NewTopic, defaults: Defaults) -> tuple[int, int]:
     if partitions == 0 or partitions < USE_DEFAULT:
         raise ApiError(
             ErrorCode.INVALID_PARTITIONS,
-            f"the number of partitions must be 1 or more, or -1 for the default, is {partitions}",
+            f"the number of partitions must be positive, or -1 for the default, got {partitions}",
         )
     if factor == 0 or factor < USE_DEFAULT:
         raise ApiError(
             ErrorCode.INVALID_REPLICATION_FACTOR,
-            f"the replication factor must be 1 or more, or -1 for the default, is {factor}",
+            f"the replication factor must be positive, or -1 for the default, got {factor}",
         )
     return (
         defaults.num_partitions if partitions == USE_DEFAULT else partitions,
@@ -254,13 +256,14 @@ def _assigned(view: View, topic: NewTopic) -> list[tuple[NodeId, ...]]:
     if topic.num_partitions != USE_DEFAULT or topic.replication_factor != USE_DEFAULT:
         raise ApiError(
             ErrorCode.INVALID_REQUEST,
-            "with a manual assignment, number of partitions and replication factor must be -1",
+            "with a manual assignment, the number of partitions and the replication factor must "
+            "be -1",
         )
     by_number = dict(topic.assignments)
     if sorted(number for number, _ in topic.assignments) != list(range(len(by_number))):
         raise ApiError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-            "the partitions of a manual assignment must be 0, 1, 2 …, each once",
+            "the partitions in a manual assignment must be numbered consecutively from 0",
         )
     replicas = [by_number[number] for number in range(len(by_number))]
     for number, brokers in enumerate(replicas):
@@ -276,7 +279,7 @@ def check_assigned(
     check_replicas(view, number, brokers)
     problem = None
     if len(brokers) != replication_factor:
-        problem = f"has {len(brokers)} replicas, and partition 0 has {replication_factor}"
+        problem = f"has {len(brokers)} replicas, but partition 0 has {replication_factor}"
     elif not any(view.image.brokers[broker].active for broker in brokers):
         problem = f"has no replica on an active broker: {list(brokers)}"
     if problem is not None:
@@ -289,9 +292,9 @@ def check_replicas(view: View, number: int, brokers: tuple[NodeId, ...]) -> None
     problem = None
     unknown = next((broker for broker in brokers if broker not in view.image.brokers), None)
     if not brokers:
-        problem = "has no replica"
+        problem = "has no replicas"
     elif len(set(brokers)) != len(brokers):
-        problem = f"names a broker twice: {list(brokers)}"
+        problem = f"lists a broker twice: {list(brokers)}"
     elif unknown is not None:
         raise ApiError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
@@ -361,12 +364,12 @@ def _unknown(reference: str | TopicId) -> DeleteResult:
         return DeleteResult(
             name=reference,
             error=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
-            message=f"There is no topic {reference!r}.",
+            message=f"Topic {reference!r} does not exist.",
         )
     return DeleteResult(
         topic_id=reference,
         error=ErrorCode.UNKNOWN_TOPIC_ID,
-        message="no topic has this id",
+        message="unknown topic id",
     )
 
 

@@ -202,11 +202,11 @@ class Calls:
         """Fail all pending calls, since the node stops. All but reads and requests may have taken
         effect."""
         for caller in self._requests.values():
-            fail(caller, OverloadedError("the node stops"))
+            fail(caller, OverloadedError("the node is shutting down"))
         for read in self._reads.values():
             fail(read, NotControllerError(NO_NODE, epoch))
-        self.proposals.refuse_all(lambda: CommitUnknownError("the node stops"))
+        self.proposals.refuse_all(lambda: CommitUnknownError("the node is shutting down"))
         for change in self._changes.values():
-            fail(change, CommitUnknownError("the node stops"))
+            fail(change, CommitUnknownError("the node is shutting down"))
         for transfer in self._transfers.values():
-            fail(transfer, CommitUnknownError("the node stops"))
+            fail(transfer, CommitUnknownError("the node is shutting down"))

@@ -166,10 +166,10 @@ def _voters_from_wire(value: bytes) -> VoterSet:
         voters = sorted(map(voter_from_wire, wire.voters), key=lambda voter: voter.node_id)
         removed = tuple(map(_key_from_wire, wire.removed))
     except (DecodeError, ValueError) as error:
-        raise ValueError(f"an invalid Voters record: {error}") from error
+        raise ValueError(f"invalid Voters record: {error}") from error
     ids = [voter.node_id for voter in voters]
     if not ids or ids[0] < 0 or len(set(ids)) < len(ids):
-        raise ValueError(f"a Voters record has the invalid ids {ids}")
+        raise ValueError(f"a Voters record has invalid ids: {ids}")
     if len(removed) > REMOVED_MAX:
         raise ValueError(f"a Voters record has {len(removed)} removed voters")
     return VoterSet(tuple(voters), removed)
@@ -184,7 +184,9 @@ def _key_from_wire(wire: pb.RemovedVoter) -> ReplicaKey:
 def endpoint_from_wire(at: pb.Endpoint) -> Endpoint:
     """Convert an endpoint from a peer. Raises: ValueError: Its host, name or port is invalid."""
     if max(len(at.name), len(at.host)) > ENDPOINT_CHARACTERS_MAX or at.port > PORT_MAX:
-        raise ValueError(f"an endpoint at {at.host[:ENDPOINT_CHARACTERS_MAX]!r}, port {at.port}")
+        raise ValueError(
+            f"invalid endpoint: host {at.host[:ENDPOINT_CHARACTERS_MAX]!r}, port {at.port}"
+        )
     return Endpoint(
         name=at.name, host=at.host, port=at.port, security_protocol=at.security_protocol
     )

@@ -29,7 +29,7 @@ def proposal_refused(state: RaftState, effect: RefuseProposal) -> DefiniteError:
             return LogMovedError(effect.end_offset)
         case ProposalRefusal.OVERLOADED:
             lag = effect.end_offset - state.high_watermark
-            return OverloadedError(f"{lag} records are appended, but not committed yet")
+            return OverloadedError(f"{lag} records have been appended but are not committed yet")
         case ProposalRefusal.HANDING_OVER:
             return OverloadedError("leadership is being transferred; nothing was appended")
     assert_never(effect.why)

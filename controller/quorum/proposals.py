@@ -124,8 +124,8 @@ class Proposals:
         if len(records) > PROPOSAL_RECORDS_MAX or size_bytes > PROPOSAL_BYTES_MAX:
             raise ApiError(
                 ErrorCode.RECORD_LIST_TOO_LARGE,
-                f"{len(records)} records with {size_bytes} bytes: a proposal may have at most "
-                f"{PROPOSAL_RECORDS_MAX} records and {PROPOSAL_BYTES_MAX} bytes",
+                f"a proposal can have at most {PROPOSAL_RECORDS_MAX} records and "
+                f"{PROPOSAL_BYTES_MAX} bytes, got {len(records)} records and {size_bytes} bytes",
             )
         group = self._open
         if group is None or not _continues(group, epoch, base_offset, len(records), size_bytes):

@@ -258,7 +258,7 @@ class Quorum:
         if may_create(state, snapshot_id) is Creation.REDUNDANT:
             return None
         if not self._driver.ends_batch(end_offset):
-            raise ValueError(f"offset {end_offset} is within a batch")
+            raise ValueError(f"offset {end_offset} is in the middle of a batch")
         voters = voters_at(state.voter_history, end_offset)
         return SnapshotPoint(snapshot_id=snapshot_id, voters=voters)
 
@@ -558,12 +558,13 @@ class Quorum:
                     await self._driver.changed.wait()
         except TimeoutError:
             raise IndefiniteError(
-                f"no new leader is known {timeout_ms} ms after a transfer to controller {to}"
+                f"no new leader is known {timeout_ms} ms after the transfer to controller {to}"
             ) from None
         if self.leader != to:
             raise ApiError(
                 ErrorCode.NEW_LEADER_ELECTED,
-                f"controller {self.leader} leads epoch {self.epoch}, not controller {to}",
+                f"controller {self.leader} is the leader in epoch {self.epoch}, not controller "
+                f"{to}",
             )
 
     def _not_transferred(self, to: NodeId, why: TransferRefusal) -> KlammError:
@@ -573,13 +574,15 @@ class Quorum:
             case TransferRefusal.NOT_A_VOTER:
                 voters = ", ".join(map(str, self._driver.state.voters.ids))
                 return ApiError(
-                    ErrorCode.VOTER_NOT_FOUND, f"controller {to} is not a voter; {voters} are"
+                    ErrorCode.VOTER_NOT_FOUND,
+                    f"controller {to} is not a voter; the voters are {voters}",
                 )
             case TransferRefusal.UNDER_WAY:
                 return ApiError(ErrorCode.REASSIGNMENT_IN_PROGRESS, f"{why.value}; try again")
         return ApiError(
             ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE,
-            f"controller {to} cannot take over: {why.value}. {self.node_id} continues to lead",
+            f"controller {to} cannot take over: {why.value}. Controller {self.node_id} remains "
+            "the leader",
         )
 
     async def resign(self, timeout_ms: int) -> None:

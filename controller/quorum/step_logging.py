@@ -45,10 +45,10 @@ class StepLogger:
         self._warn_of_other_voters(state)
         self._is_new = state.epoch == SavedState().epoch and state.log.end_offset == LOG_START
         if state.recovering is not None and self._is_new:
-            _log.info("the disk is new: no vote until the other voters have responded")
+            _log.info("the disk is new: not voting until the other voters have responded")
         elif state.recovering is not None:
             _log.error(
-                "this voter's log may be incomplete: it has no vote until the log is complete",
+                "this voter's log may be incomplete: it will not vote until the log is complete",
                 reason=state.recovering.reason,
             )
         self._set_metrics(state)
@@ -62,7 +62,7 @@ class StepLogger:
             metrics.RAFT_LOG_END_OFFSET.set(after.log.end_offset)
         if before.recovering is not None and after.recovering is None:
             has_its_vote = (
-                "and it has its vote back" if after.is_voter else "but the log names another disk"
+                "and it can vote again" if after.is_voter else "but the log lists a different disk"
             )
             log, again = (_log.info, "") if self._is_new else (_log.warning, " again")
             log(
@@ -88,7 +88,7 @@ class StepLogger:
 
     def _on_refused_truncation(self, after: RaftState, diverging: OffsetAndEpoch) -> None:
         _log.error(
-            "the leader's response would truncate committed records; it is not followed",
+            "ignoring a response from the leader that would truncate committed records",
             leader=after.leader,
             epoch=after.epoch,
             diverging_offset=diverging.offset,
@@ -102,14 +102,14 @@ class StepLogger:
             self._log_download(before.download, after.download)
         elif after.log.start != before.log.start:
             _log.info(
-                "snapshot installed, the log continues at its end",
+                "snapshot installed, the log continues from its end",
                 snapshot=after.log.start.offset,
                 snapshot_epoch=after.log.start.epoch,
                 log_end_before=before.log.end_offset,
             )
         else:
             _log.info(
-                "log truncated, since it diverged from the new leader's",
+                "log truncated because it diverged from the new leader's",
                 log_end=after.log.end_offset,
                 records=before.log.end_offset - after.log.end_offset,
                 epoch=after.epoch,
@@ -117,7 +117,7 @@ class StepLogger:
 
     def log_damaged_download(self, snapshot_id: OffsetAndEpoch) -> None:
         _log.warning(
-            "a downloaded snapshot is damaged; it is fetched again",
+            "a downloaded snapshot is damaged; fetching it again",
             snapshot=snapshot_id.offset,
             snapshot_epoch=snapshot_id.epoch,
         )
@@ -128,7 +128,7 @@ class StepLogger:
                 _log.info("snapshot download abandoned", snapshot=before.snapshot_id.offset)
         elif before is None or before.snapshot_id != after.snapshot_id:
             _log.info(
-                "snapshot download begun: the leader's log begins after the end of ours",
+                "snapshot download started: the leader's log starts after the end of the local log",
                 snapshot=after.snapshot_id.offset,
                 snapshot_epoch=after.snapshot_id.epoch,
             )
@@ -145,7 +145,8 @@ class StepLogger:
         now_ms = self._clock.monotonic_ms()
         if now_ms >= self._disk_full_ms + DISK_FULL_QUIET_MS:
             _log.error(
-                "the disk is full, or no open file is left; nothing was written", reason=str(error)
+                "the disk is full or too many files are open; nothing was written",
+                reason=str(error),
             )
         self._disk_full_ms = now_ms
 
@@ -156,7 +157,8 @@ class StepLogger:
     def log_damaged_log(self, error: CorruptLogError) -> None:
         metrics.RAFT_LOG_DAMAGE.inc()
         _log.error(
-            "the metadata log is damaged; the next start fetches the lost records from the others",
+            "the metadata log is damaged; the lost records will be fetched from the other voters "
+            "at the next start",
             path=error.path,
             position=error.position,
             reason=error.reason,

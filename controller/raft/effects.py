@@ -205,19 +205,19 @@ class ChangeRefusal(Enum):
     """Why a change of the voters was refused. Nothing was appended. The values are shown to
     users."""
 
-    NOT_LEADER = "this controller does not lead"
-    NOT_CLAIMED = "the leader has committed nothing in its epoch yet"
+    NOT_LEADER = "this controller is not the leader"
+    NOT_CLAIMED = "the leader has not committed anything in its epoch yet"
     HANDING_OVER = "leadership is being transferred"
-    CHANGE_UNDER_WAY = "the last change of the voters is not committed yet"
+    CHANGE_UNDER_WAY = "the previous voter change is not committed yet"
     INVALID = "the request is invalid"
-    DUPLICATE_VOTER = "a voter has this id already"
+    DUPLICATE_VOTER = "a voter with this id already exists"
     VOTER_NOT_FOUND = "no voter has this id and disk"
     LAST_VOTER = "it is the only voter"
-    TOO_MANY_VOTERS = "the maximum number of voters is reached"
-    REMOVED_BEFORE = "this disk was a voter and was removed"
-    NOT_FOLLOWING = "this disk does not follow the leader"
+    TOO_MANY_VOTERS = "the maximum number of voters has been reached"
+    REMOVED_BEFORE = "this disk was removed from the voter set"
+    NOT_FOLLOWING = "this disk is not following the leader"
     LAGGING = "its log is behind the leader's"
-    UNHEALTHY = "the healthy voters would not be a majority"
+    UNHEALTHY = "the healthy voters would not form a majority"
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,10 +256,10 @@ class RefuseRead:
 
 
 class TransferRefusal(Enum):
-    NOT_LEADER = "this controller does not lead"
-    UNDER_WAY = "another transfer is under way"
+    NOT_LEADER = "this controller is not the leader"
+    UNDER_WAY = "another transfer is in progress"
     NOT_A_VOTER = "there is no such voter"
-    SILENT = "it does not respond"
+    SILENT = "it is not responding"
     RECOVERING = "it has not recovered its log yet"
     LAGGING = "its log is too far behind"
     TIMED_OUT = "it did not catch up in time"

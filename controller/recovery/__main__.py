@@ -53,7 +53,7 @@ def _recover(options: argparse.Namespace, locks: ExitStack) -> None:
     files = SystemFiles()
     paths = list(map(locate, options.dir))
     if len({path.resolve() for path in paths}) < len(paths):
-        raise StartError("A directory is given twice.")
+        raise StartError("A directory is listed twice.")
     locked = {path: locks.enter_context(held(path)) for path in paths}
     compared = compare([inspect(files, path) for path in paths], options.voter)
     found = describe(files, compared)
@@ -74,8 +74,8 @@ def _recover(options: argparse.Namespace, locks: ExitStack) -> None:
         _print("Nothing was changed.")
     else:
         _print(
-            f"Node {compared.chosen.meta.node_id} is the only voter, from epoch "
-            f"{compared.new_epoch} on. Its log continues at a much higher offset. Report: {report}"
+            f"Node {compared.chosen.meta.node_id} is the only voter as of epoch "
+            f"{compared.new_epoch}. Its log continues at a much higher offset. Report: {report}"
         )
 
 
@@ -91,8 +91,8 @@ def _restore(options: argparse.Namespace, locks: ExitStack) -> None:
     end, origin = done.backup.end, done.backup.origin
     of = "" if origin is None else f" as it was in cluster {origin.cluster_id}"
     _print(
-        f"Node {meta.node_id} has the metadata up to offset {end.offset}{of}. It is the only voter "
-        f"of {meta.cluster_id}, from epoch {done.epoch + 1} on. Its log continues at offset "
+        f"Node {meta.node_id} has the metadata up to offset {end.offset}{of}. It is the only "
+        f"voter of {meta.cluster_id} as of epoch {done.epoch + 1}. Its log continues at offset "
         f"{done.end.offset}."
     )
 
@@ -114,20 +114,20 @@ def _restored(done: Restored) -> dict[str, Any]:
 def _confirm(compared: Comparison, *, sure: bool) -> None:
     if compared.has_majority:
         raise StartError(
-            "A majority of the voters has survived: start these nodes, and they elect a leader "
-            "without loss. Nothing was changed."
+            "A majority of the voters survived: start those nodes, and they will elect a leader "
+            "without losing data. Nothing was changed."
         )
     if not compared.chosen.intact:
         raise StartError(
-            "All surviving logs are damaged, so no node can start with one. Nothing was changed. "
-            "Restore a backup or an intact snapshot: klamm metadata restore."
+            "All surviving logs are damaged, so no node can start from them. Nothing was changed. "
+            "Restore a backup or an intact snapshot with `klamm metadata restore`."
         )
     if sure:
         return
-    sys.stderr.write("Type the cluster's id to continue: ")
+    sys.stderr.write("Type the cluster id to continue: ")
     sys.stderr.flush()
     if sys.stdin.readline().strip() != compared.chosen.meta.cluster_id:
-        raise StartError("That is not the cluster's id. Nothing was changed.")
+        raise StartError("That is not the cluster id. Nothing was changed.")
 
 
 def describe(files: SystemFiles, compared: Comparison) -> dict[str, Any]:
@@ -181,21 +181,21 @@ def _format_comparison(found: dict[str, Any]) -> str:
         if node["node_id"] != found["chosen"]:
             common, dropped = node["common_end"], node["records_not_in_chosen"]
             where = "up to an unknown offset" if common is None else f"up to offset {common}"
-            lines.append(f"    equal to the chosen log {where}; records to be dropped: {dropped}")
+            lines.append(f"    matches the chosen log {where}; records to be dropped: {dropped}")
         if node["records_after_common_end"] and node["node_id"] == found["chosen"]:
-            lines.append("    records that are kept, but not in all of the other logs:")
+            lines.append("    records that are kept, but missing from some of the other logs:")
         lines += [f"    {record}" for record in node["records_after_common_end"]]
     lines.append(
-        f"Chosen: node {found['chosen']}, to be the only voter from epoch {found['new_epoch']} on."
+        f"Node {found['chosen']} was chosen to be the only voter as of epoch {found['new_epoch']}."
     )
     if not found["chosen_votes"]:
         lines.append(
-            f"  ! It is not a voter according to this log: it was removed, or was an observer. Are "
-            f"voters {found['voters']} lost permanently?"
+            "  ! It is not a voter according to this log: it was removed, or was an observer. Are "
+            f"voters {found['voters']} permanently lost?"
         )
     lines.append(
-        f"Committed records from offset {found['unknown_from_offset']} on may be lost, because "
-        "only the lost voters may have had them."
+        f"Committed records from offset {found['unknown_from_offset']} onward may be lost, "
+        "because only the lost voters may have had them."
     )
     return "\n".join(lines)
 

@@ -92,7 +92,9 @@ def compare(survivors: Sequence[Survivor], voter: int | None) -> Comparison:
         raise StartError(f"The directories belong to different clusters: {', '.join(clusters)}.")
     ids = [survivor.meta.node_id for survivor in survivors]
     if len(set(ids)) < len(ids):
-        raise StartError(f"Two directories belong to one node: {', '.join(map(str, sorted(ids)))}.")
+        raise StartError(
+            f"Two directories belong to the same node: {', '.join(map(str, sorted(ids)))}."
+        )
     best = max([survivor for survivor in survivors if survivor.intact] or survivors, key=_rank)
     chosen = best
     if voter is not None:
@@ -111,7 +113,7 @@ def compare(survivors: Sequence[Survivor], voter: int | None) -> Comparison:
                 "committed records."
             )
     if max(survivor.epoch for survivor in survivors) > EPOCH_MAX - EPOCH_JUMP:
-        raise StartError("The survivors' epochs are too high: there is no later one left.")
+        raise StartError("The survivors' epochs are too high: no higher epoch is available.")
     return Comparison(
         survivors=tuple(survivors),
         chosen=chosen,

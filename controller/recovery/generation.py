@@ -102,7 +102,7 @@ def _report(compared: Comparison, begins_at: Offset, now_ms: int, who: str) -> d
         "cluster_id": chosen.meta.cluster_id,
         "epoch": compared.new_epoch,
         "log_begins_at": begins_at,
-        "holds_if": f"the log begins at offset {begins_at} or above it",
+        "holds_if": f"the log starts at or above offset {begins_at}",
         "chosen": chosen.meta.node_id,
         "unknown_from_offset": chosen.end_offset,
         "dropped": [

@@ -126,7 +126,7 @@ class _Inspection:
     def run(self) -> Survivor:
         meta = read_meta(self._files, self._path)
         if not self._files.exists(self._log):
-            raise StartError(f"{self._path} has no {METADATA_LOG}: no controller ran there.")
+            raise StartError(f"{self._path} has no {METADATA_LOG}: no controller has run there.")
         self._bounds = self._read_bounds()
         start, start_epoch = self._snapshot()
         batches = self._batches(start)
@@ -135,8 +135,8 @@ class _Inspection:
         first = batches[0] if batches else None
         if first is not None and first.base_offset > start:
             self._damage(
-                f"the log begins at offset {first.base_offset}, and there is no intact snapshot of "
-                "the state before that"
+                f"the log starts at offset {first.base_offset}, but there is no intact snapshot "
+                "of the state before it"
             )
         if first is not None and first.base_offset != start:
             start, start_epoch = first.base_offset, Epoch(-1)
@@ -180,7 +180,7 @@ class _Inspection:
     def _compare_bounds(self, end: Offset) -> None:
         bounds = self._bounds
         if bounds is not None and end < bounds.end_offset:
-            self._damage(f"the log ends at {end}, and was durable up to {bounds.end_offset}")
+            self._damage(f"the log ends at {end}, but was durable up to {bounds.end_offset}")
 
     def _damage(self, what: str) -> None:
         self._intact = False
@@ -210,7 +210,7 @@ class _Inspection:
             data = self._read(name)
             begin = Offset(int(name.removesuffix(".log")))
             if found and found[-1].next_offset != begin:
-                self._damage(f"{name} does not begin where the segment before it ends")
+                self._damage(f"{name} does not start where the previous segment ends")
                 break
             damage = find_damage(data, begin, epochs_checksummed=True)
             sound = data if damage is None else data[: damage[0]]
@@ -219,9 +219,9 @@ class _Inspection:
                 where = f"{self._log / name}, byte {damage[0]}"
                 expected = found[-1].next_offset if found else begin
                 if name == names[-1] and self._is_torn(data, damage[0], expected):
-                    self._notices.append(f"ignored a torn tail: {where}")
+                    self._notices.append(f"ignored a torn write at the end of the log: {where}")
                 else:
-                    self._damage(f"ignored everything after damage: {where}: {damage[1]}")
+                    self._damage(f"ignored everything after the damage: {where}: {damage[1]}")
                 break
         return tuple(found)
 
@@ -286,7 +286,7 @@ def _format_record(value: bytes) -> str:
     try:
         record = pb.MetadataRecord.FromString(value)
     except DecodeError:
-        return "a record that cannot be read"
+        return "an unreadable record"
     text = _format_fields(record)
     return text if len(text) <= 160 else text[:160] + "…"
 

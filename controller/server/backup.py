@@ -84,7 +84,7 @@ class Backups:
             OverloadedError: BACKUPS_MAX are running.
         """
         if self._running >= BACKUPS_MAX:
-            raise OverloadedError(f"this controller is sending {BACKUPS_MAX} backups already")
+            raise OverloadedError(f"this controller is already sending {BACKUPS_MAX} backups")
         self._running += 1
         try:
             offset, pieces = await self._begin(asked)
@@ -103,7 +103,9 @@ class Backups:
 
     async def _begin(self, asked: pb.Consistency) -> tuple[Offset, Iterator[tuple[bytes, Offset]]]:
         if asked.level == pb.CONSISTENCY_LEVEL_EXACT:
-            raise BadRequestError({"consistency.level": "backups have only the latest metadata"})
+            raise BadRequestError(
+                {"consistency.level": "a backup can only contain the latest metadata"}
+            )
         image = await self._freshness.image(asked)
         # No `await` from here on: the voters and the timestamp have to belong to the same image.
         end, now_ms = image.provenance, self._clock.wall_ms()

@@ -264,13 +264,15 @@ class CallAuthorizer:
         if is_new and len(self._logged) < LOGGED_PRINCIPALS_MAX:
             self._logged.add(who.principal)
             _log.warning(
-                "refused a request that only nodes may send; if the caller is one, add it to "
+                "rejected a request that only nodes may send; if the caller is a node, add it to "
                 "super.users",
                 principal=who.principal,
                 host=who.host,
             )
         code = _ERRORS.get(action.resource_type, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-        raise ApiError(code, f"{who.principal} may not {action}: no ACL allows it to {who.host}")
+        raise ApiError(
+            code, f"{who.principal} is not authorized to {action}: no ACL allows it from {who.host}"
+        )
 
     def _allows(self, who: Requester, action: Action) -> bool:
         if self._authorizer is None:
@@ -298,7 +300,7 @@ class CallAuthorizer:
                     try:
                         token = await self._tokens.verify(bearer(value))
                     except TokenError as error:
-                        why = f"the token in {key} is not accepted: {error}"
+                        why = f"the token in {key} was rejected: {error}"
                         raise ApiError(ErrorCode.SASL_AUTHENTICATION_FAILED, why) from error
                     left_ms = token.expires_ms - self._clock.wall_ms()
                     return f"User:{token.user}", max(0, left_ms) / 1_000

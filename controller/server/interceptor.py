@@ -38,7 +38,7 @@ async def _allow_all(_method: str, _context: "Context", _request: Any) -> None:
 
 
 _EXPIRED = ApiError(
-    ErrorCode.SASL_AUTHENTICATION_FAILED, "the token that the stream began with has expired"
+    ErrorCode.SASL_AUTHENTICATION_FAILED, "the token that opened the stream has expired"
 )
 
 

@@ -93,7 +93,7 @@ def _parse(token: str, query: str) -> tuple[Offset, str]:
     body, _, checksum = token.rpartition(":")
     parts = _TOKEN_BODY.fullmatch(body)
     if parts is None or checksum != _checksum(body):
-        raise _invalid("is damaged, or is not a next_page_token")
+        raise _invalid("is damaged or is not a next_page_token")
     if parts["query"] != query:
         raise _invalid(
             "belongs to another query or cluster; only page_size may change between pages"

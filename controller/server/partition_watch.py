@@ -253,7 +253,7 @@ def _validate(topics: Sequence[str]) -> None:
     if len(topics) > TOPICS_MAX:
         raise BadRequestError({"topics": f"at most {TOPICS_MAX} are allowed, got {len(topics)}"})
     if "" in topics:
-        raise BadRequestError({"topics": "a name is empty"})
+        raise BadRequestError({"topics": "a name must not be empty"})
 
 
 def _parsed(record: Record) -> records_pb2.MetadataRecord:

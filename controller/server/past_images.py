@@ -112,7 +112,7 @@ def _replay_decisions(image: MetadataImage, batches: bytes, offset: Offset) -> M
     """
     header, batch = next(iter_batches(batches))
     if not verify_checksum(batch, header=header):
-        raise CorruptBatchError(f"the batch at offset {header.base_offset} has a wrong checksum")
+        raise CorruptBatchError(f"the batch at offset {header.base_offset} has an invalid checksum")
     records = list(read_records(batch, limit=len(batch)))
     beginnings = (record.offset for record in records if cause_of(record) is not None)
     end = max((begin for begin in beginnings if begin <= offset), default=header.base_offset)

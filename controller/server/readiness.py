@@ -77,8 +77,11 @@ class Readiness:
 
     def _no_vote_reason(self) -> str:
         if self._auto_join is not None and self._auto_join.is_pending:
-            obstacle = self._auto_join.obstacle or "it needs a leader, and a copy of the log"
-            return f"no vote until auto-join has added this controller to the voters: {obstacle}"
+            obstacle = self._auto_join.obstacle or "it needs a leader and a copy of the log"
+            return (
+                "this controller cannot vote until auto-join has added it to the voter set: "
+                f"{obstacle}"
+            )
         return self._quorum.no_vote_reason
 
     def _is_caught_up(self) -> bool:

@@ -183,13 +183,13 @@ def offline_reason(topic_name: str, of: PartitionImage) -> str:
         names = " or ".join(str(node_id) for node_id in complete)
         return f"only broker {names} has all committed records, and it is not active: start it"
     if of.last_known_leader not in (NO_NODE, *of.lost):
-        return f"broker {of.last_known_leader} was the last leader, and is not active: start it"
+        return f"broker {of.last_known_leader} was the last leader and is not active: start it"
     names = " and ".join(str(node_id) for node_id in of.lost) or "all"
     return (
-        f"no replica has all committed records: broker {names} lost some, because its disk was "
+        f"no replica has all committed records: broker {names} lost some because its disk was "
         "replaced or damaged. `kafka-leader-election --bootstrap-server … --election-type unclean "
-        f"--topic {topic_name} --partition {of.partition}` elects another replica; the records "
-        "that it lacks are lost"
+        f"--topic {topic_name} --partition {of.partition}` elects another replica; any records it "
+        "is missing will be lost"
     )
 
 

@@ -56,7 +56,7 @@ class Health:
 
     async def _check(self, request: Any, context: "grpc.aio.ServicerContext[Any, Any]") -> Any:
         if request.service not in self._statuses:
-            await context.abort(grpc.StatusCode.NOT_FOUND, "there is no such service")
+            await context.abort(grpc.StatusCode.NOT_FOUND, "unknown service")
         return _HealthResponse(status=self._statuses[request.service])
 
     async def _watch(self, request: Any, _: object) -> AsyncIterator[Any]:

@@ -75,11 +75,13 @@ class Tokens:
         body, _, checksum = token.rpartition(":")
         parts = _TOKEN_BODY.fullmatch(body)
         if parts is None or checksum != _checksum(body):
-            reason = "is damaged, or was not returned by WatchPartitions"
+            reason = "is damaged or was not returned by WatchPartitions"
         elif parts["cluster_id"] != self._cluster_id:
             reason = f"belongs to another cluster; this is cluster {self._cluster_id}"
         elif parts["topics"] != self._topics:
-            reason = "belongs to a watch of other topics; pass the same topics, or no token"
+            reason = (
+                "belongs to a watch on different topics; pass the same topics, or omit the token"
+            )
         else:
             offset = Offset(int(parts["offset"]))
             return Position(offset, Phase(int(parts["phase"])), parts["topic"], int(parts["sent"]))

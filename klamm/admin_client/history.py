@@ -1,7 +1,7 @@
 """Puts the metadata log into words: decisions, and the reason of each present value.
 
-    WatchEvents ──▶ decisions  "broker 2 lost the connection", and what has changed
-                └─▶ facts      the leader of orders-0 is 1, because broker 2 lost the connection
+    WatchEvents ──▶ decisions  "broker 2 disconnected", and what has changed
+                └─▶ facts      the leader of orders-0 is 1, because broker 2 disconnected
 
 The records of a decision follow each other; the first has the principal and the request that caused
 it. `History` is pure; `read` gets the events from a cluster.
@@ -153,7 +153,7 @@ class History:
         numbers = range(count) if partition is None else [partition]
         if not count or not 0 <= numbers[-1] < count:
             name = Key(topic, partition)
-            raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no {name}")
+            raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"{name} does not exist")
         rows = [self._facts[Key(topic, number)] for number in numbers]
         return [fact for row in (*rows, of_topic) for fact in row.values()]
 
@@ -178,7 +178,7 @@ class History:
             what = f"{changed[0].after} became the active controller"
             who, why = "", Reason(what, reasons.ELECTION)
         elif first.HasField("voters"):
-            who, why = "", Reason("the voters changed")
+            who, why = "", Reason("the voter set changed")
         else:
             if first.principal:  # Otherwise, the decision began in the response before.
                 self._cause = first.principal, first.request
@@ -190,7 +190,9 @@ class History:
             if change.unclean
         }
         if NO_NODE in unclean_leaders:
-            why = Reason(f"{why.what} with another log directory", reasons.NEW_DISK, why.sources)
+            why = Reason(
+                f"{why.what} with a different log directory", reasons.NEW_DISK, why.sources
+            )
         elif unclean_leaders:
             why = why._replace(what=f"{why.what}; records may be lost")
         decision = Decision(

@@ -93,7 +93,7 @@ class Coordinator(NamedTuple):
     port: int
 
 
-_SEE_STATUS = ". `klamm status` shows problems."
+_SEE_STATUS = ". Run `klamm status` to see what is wrong."
 
 _QUERIES = (
     "DESCRIBE_",
@@ -262,7 +262,7 @@ class KafkaClient:
             response = await link.ask(key, version, request, self._timeout_ms)
         except OSError as error:
             del self._links[address]
-            why = f"The broker at {_text(address)} does not respond: {error}"
+            why = f"The broker at {_text(address)} is not responding: {error}"
             if is_change:
                 if isinstance(error.__cause__, TimeoutError):
                     why = await self._explained(why)
@@ -462,7 +462,7 @@ class KafkaClient:
                     check(row)
                     return row
                 code = ErrorCode(row.error_code).name
-                self.obstacle = f"the coordinator of {name} is not ready ({code})"
+                self.obstacle = f"the coordinator for {name} is not ready ({code})"
             del self._coordinators[kind, name]
             await self._wait_to_retry(began_s)
 
@@ -511,13 +511,13 @@ class KafkaClient:
                     raise
         except TimeoutError as error:
             self._connect_s[address] = 1.5 * (limit_s or CONNECT_S)
-            raise _SlowBrokerError(f"The broker at {_text(address)} does not respond") from error
+            raise _SlowBrokerError(f"The broker at {_text(address)} is not responding") from error
         except PermissionError as error:
             why = f"{_text(address)}: {str(error).rstrip('.')}"
             raise ApiError(ErrorCode.SASL_AUTHENTICATION_FAILED, why) from error
         except OSError as error:
             reason = str(error).rstrip(".") or "it closed the connection"
-            why = f"The broker at {_text(address)} does not respond: {reason}"
+            why = f"The broker at {_text(address)} is not responding: {reason}"
             raise UnreachableError(why + _SEE_STATUS) from error
         self._links[address] = link
         self._versions[address] = {row.api_key: row.max_version for row in answer.api_keys}

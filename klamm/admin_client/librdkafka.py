@@ -162,10 +162,10 @@ def consumer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
         session = {"session.timeout.ms": _SESSION_TIMEOUT_MS, **every}
         key = "max.poll.interval.ms"
         if key in every and _number(every, key) < _number(session, "session.timeout.ms"):
-            warn(key, "librdkafka needs at least session.timeout.ms")
+            warn(key, "librdkafka requires it to be at least session.timeout.ms")
             every[key] = session["session.timeout.ms"]
     if every.pop("max.poll.records", None) is not None:
-        warn("max.poll.records", "librdkafka, which this command uses, lacks it")
+        warn("max.poll.records", "this command uses librdkafka, which does not support it")
     reset = every.get("auto.offset.reset", "latest")
     if reset_duration_ms(reset) is not None:
         reset = "earliest"
@@ -199,7 +199,7 @@ def reset_duration_ms(reset: str) -> int | None:
     except ValueError:
         length_ms = -1
     if length_ms < 0:
-        raise StartError(f"auto.offset.reset must be like {BY_DURATION}PT1H30M, is {reset}")
+        raise StartError(f"auto.offset.reset must look like {BY_DURATION}PT1H30M, got {reset}")
     return length_ms
 
 
@@ -210,7 +210,7 @@ def _assignors(classes: str, warn: Warn) -> str:
         name = _ASSIGNORS.get(text.rpartition(".")[2], text)
         if name not in _ASSIGNORS.values():
             raise StartError(
-                f"partition.assignment.strategy must have only {', '.join(_ASSIGNORS)}, has {text}"
+                f"partition.assignment.strategy supports only {', '.join(_ASSIGNORS)}, got {text}"
             )
         if names and name != names[0] and "cooperative-sticky" in (name, names[0]):
             warn(text, "librdkafka cannot combine cooperative assignors with others")
@@ -230,7 +230,7 @@ def _split(given: Iterable[Given], warn: Warn) -> tuple[dict[str, str], dict[str
     }
     for key in _SERIALIZERS:
         if not properties.pop(key, _OF_BYTES[0]).endswith(_OF_BYTES):
-            warn(key, "this command passes bytes to and from its client")
+            warn(key, "this command exchanges raw bytes with its client")
     return properties, security_settings(security_of("--command-config", of_security))
 
 
@@ -250,7 +250,7 @@ def _number(properties: Mapping[str, str], key: str) -> int:
     try:
         return int(properties[key])
     except ValueError:
-        raise StartError(f"{key} must be a whole number, is {properties[key]!r}") from None
+        raise StartError(f"{key} must be an integer, got {properties[key]!r}") from None
 
 
 def security_settings(security: LinkSecurity) -> dict[str, str]:

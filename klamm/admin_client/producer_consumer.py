@@ -174,17 +174,20 @@ def failure(
         )
     if error.code() == KafkaError._MSG_TIMED_OUT:  # noqa: SLF001
         return CommitUnknownError(
-            "The records were not acknowledged before the timeout. `klamm status` shows problems."
+            "The records were not acknowledged before the timeout. Run `klamm status` to see what "
+            "is wrong."
         )
     if error.code() in _GONE:
         return UnreachableError(
-            f"No broker responds: {error.str()}. `klamm status` shows which are running. For "
-            "brokers with TLS or passwords, set --command-config FILE."
+            f"No broker is responding: {error.str()}. Run `klamm status` to see which are "
+            "running. If the brokers use TLS or passwords, pass --command-config FILE."
         )
     known = error.code() in ErrorCode.__members__.values()
     word = ErrorCode(error.code()).name if known else error.name()
     if word.endswith("_AUTHORIZATION_FAILED"):
-        return CommandError(f"{error.str()} ({word}). `kafka-acls --list` shows what users may do.")
+        return CommandError(
+            f"{error.str()} ({word}). Run `kafka-acls --list` to see each user's permissions."
+        )
     return CommandError(f"{error.str()} ({word}).")
 
 
@@ -220,8 +223,8 @@ def _known(
         time.sleep(POLL_S)
     else:
         raise CommandError(
-            f"There is no topic {topic} (UNKNOWN_TOPIC_OR_PARTITION). Create it with `klamm topics "
-            f"create {topic}`."
+            f"Topic {topic} does not exist (UNKNOWN_TOPIC_OR_PARTITION). Create it with `klamm "
+            f"topics create {topic}`."
         )
     if found.error is not None:
         raise failure(found.error)
@@ -229,7 +232,8 @@ def _known(
         return sorted(found.partitions)
     if partition not in found.partitions:
         raise CommandError(
-            f"{topic} has partitions 0 to {len(found.partitions) - 1}, but not {partition}."
+            f"{topic} has no partition {partition}; its partitions are 0 to "
+            f"{len(found.partitions) - 1}."
         )
     return [partition]
 

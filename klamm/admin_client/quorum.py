@@ -49,7 +49,7 @@ async def describe(client: Client) -> Quorum:
     state = answer.topics[0].partitions[0]
     check(state)
     if all(voter.replica_id != state.leader_id for voter in state.current_voters):
-        raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "No voter leads the quorum. Try again.")
+        raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "The quorum has no leader. Try again.")
     listeners = {
         node.node_id: [
             Listener(name=row.name, host=row.host, port=row.port) for row in node.listeners

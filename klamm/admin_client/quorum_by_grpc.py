@@ -108,7 +108,7 @@ class GrpcQuorumClient:
                 return await self._describe_features()
             case UpdateFeaturesRequest():
                 return await self._update_features(request)
-        raise AssertionError(f"controllers do not serve {key.title}")
+        raise AssertionError(f"controllers do not support {key.title}")
 
     async def _describe_features(self) -> ApiVersionsResponse:
         request = metadata_pb2.DescribeFeaturesRequest()

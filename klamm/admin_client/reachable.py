@@ -102,9 +102,9 @@ async def _refusal(address: str) -> str | None:
             _, writer = await asyncio.open_connection(host, port)
         writer.close()
     except ConnectionRefusedError:
-        return f"Nothing listens on {address}"
+        return f"Nothing is listening on {address}"
     except socket.gaierror:
-        return f"The host of {address} is unknown"
+        return f"Cannot resolve the host of {address}"
     except (OSError, TimeoutError):
         return None
     return None
@@ -193,11 +193,11 @@ async def _ask(security: LinkSecurity, address: str) -> None:
 
 def _mismatch(address: str, security: LinkSecurity, error: OSError) -> str:
     if security.tls is None and security.login is None:
-        return f"{address} requires TLS or a password: set --command-config FILE."
+        return f"{address} requires TLS or a password: pass --command-config FILE."
     if isinstance(error, ssl.SSLCertVerificationError):
         why = error.verify_message.removesuffix(".")
         return f"The certificate of {address} is not trusted: {why}."
     return (
-        f"{address} has closed the connection. Check whether it uses "
+        f"{address} closed the connection. Check whether it uses "
         f"security.protocol={security.protocol}."
     )

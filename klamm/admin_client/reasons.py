@@ -1,4 +1,4 @@
-"""Says in words why a decision was made: "broker 2 lost the connection". Pure."""
+"""Says in words why a decision was made: "broker 2 disconnected". Pure."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
@@ -12,7 +12,7 @@ ANONYMOUS = "User:ANONYMOUS"
 
 FAILOVER = "docs/explanation/failover.md"
 DIES, RETURNS = f"{FAILOVER}#a-broker-dies", f"{FAILOVER}#it-comes-back"
-STOPS, LAGS = f"{FAILOVER}#a-broker-stops-in-order", f"{FAILOVER}#a-replica-falls-behind"
+STOPS, LAGS = f"{FAILOVER}#a-broker-shuts-down-gracefully", f"{FAILOVER}#a-replica-falls-behind"
 
 ELECTION = "docs/explanation/quorum.md#one-leader-per-epoch"
 NEW_DISK = "docs/how-to/manage-partitions.md#the-only-replica-gets-a-new-disk"
@@ -35,24 +35,24 @@ SENTENCES = {
     "AlterClientQuotas": Reason("{who} altered quotas"),
     "AlterPartitionReassignments": Reason("{who} reassigned partitions of {names}"),
     "AlterUserScramCredentials": Reason("{who} altered the password of {names}"),
-    "Bootstrap": Reason("the cluster began"),
-    "ContinueFailover": Reason("the failover of many partitions went on", DIES),
-    "ControlledShutdown": Reason("{who} was told to stop", STOPS),
+    "Bootstrap": Reason("the cluster was created"),
+    "ContinueFailover": Reason("a large failover continued", DIES),
+    "ControlledShutdown": Reason("{who} was asked to shut down", STOPS),
     "CreatePartitions": Reason("{who} added partitions to {names}"),
     "CreateTopics": Reason("{who} created {names}"),
     "DeleteTopics": Reason("{who} deleted {names}"),
     "ElectLeaders": Reason("{who} elected leaders"),
-    "FenceBroker": Reason("{brokers} lost the connection", DIES),
-    "FenceSilentBroker": Reason("{brokers} sent no heartbeats", DIES),
+    "FenceBroker": Reason("{brokers} disconnected", DIES),
+    "FenceSilentBroker": Reason("{brokers} stopped sending heartbeats", DIES),
     "IncrementalAlterConfigs": Reason("{who} altered the configs of {names}"),
     "RegisterBroker": Reason("{who} registered", RETURNS),
     "ReportLostReplicas": Reason(
         "{who} reported lost records",
-        "docs/how-to/manage-partitions.md#bring-back-an-offline-partition",
+        "docs/how-to/manage-partitions.md#recover-an-offline-partition",
     ),
-    "UnfenceBroker": Reason("{who} was ready", RETURNS),
+    "UnfenceBroker": Reason("{who} became ready", RETURNS),
     "UnregisterBroker": Reason("{who} unregistered {brokers}"),
-    "UpdateFeatures": Reason("{who} changed the levels of features"),
+    "UpdateFeatures": Reason("{who} changed feature levels"),
 }
 """By the name of the request. `names` are those of everything that has changed, `brokers` those of
 brokers whose state has changed."""
@@ -73,7 +73,7 @@ def reason(
             return who, _altered(changes)
         case "Controller", "ElectLeaders":
             sources = [(change.key, ISR) for change in changes]
-            return who, Reason("the preferred replica was in sync again", RETURNS, sources)
+            return who, Reason("the preferred replica was back in sync", RETURNS, sources)
         case "Broker", "FenceBroker":
             return who, Reason(f"{who} was not ready")
     known = SENTENCES.get(request, Reason(f"{{who}} sent {request or 'a request'}"))

@@ -22,35 +22,35 @@ _RECORDS = "klamm.cli.records"
 _HISTORY = "klamm.cli.history"
 
 SECTIONS = {
-    "A cluster on this machine": {
-        "up": (_CLUSTER, "Start a cluster, and keep it running until Ctrl-C."),
-        "down": (_CLUSTER, "Stop the cluster gracefully."),
+    "Local cluster": {
+        "up": (_CLUSTER, "Start a cluster and keep it running until Ctrl-C."),
+        "down": (_CLUSTER, "Shut down the cluster gracefully."),
         "status": (_CLUSTER, "Show leaders, nodes and problems."),
-        "events": (_HISTORY, "Show what has happened, and who or what caused it."),
-        "why": (_HISTORY, "Show why a topic has its leaders, replicas and configs."),
-        "console": ("klamm.cli.console", "Serve a web page that shows the cluster."),
-        "sweep": ("klamm.cli.sweep", "Find the fault that breaks a test."),
+        "events": (_HISTORY, "Show what happened, and who or what caused it."),
+        "why": (_HISTORY, "Explain how a topic got its leaders, replicas and configs."),
+        "console": ("klamm.cli.console", "Serve the web console."),
+        "sweep": ("klamm.cli.sweep", "Find the faults that break a test."),
         "tour": (
             "klamm.cli.tour",
-            "Show that no record is lost when leaders fail.",
+            "Run a demo in which leaders fail and no record is lost.",
         ),
     },
     "Its nodes": {
-        "kill": (_CLUSTER, "Kill a node, as `kill -9` does."),
-        "stop": (_CLUSTER, "Stop a node gracefully (SIGTERM)."),
+        "kill": (_CLUSTER, "Kill a node (SIGKILL)."),
+        "stop": (_CLUSTER, "Shut down a node gracefully (SIGTERM)."),
         "pause": (_CLUSTER, "Pause a node's process (SIGSTOP)."),
-        "resume": (_CLUSTER, "Let a paused node continue (SIGCONT)."),
+        "resume": (_CLUSTER, "Resume a paused node (SIGCONT)."),
         "start": (_CLUSTER, "Start a node that is down."),
     },
     "Topics and records": {
         "topics": ("klamm.cli.topics", "Create, list, describe and delete topics."),
-        "produce": (_RECORDS, "Produce the lines of standard input as records."),
-        "consume": (_RECORDS, "Consume records, and print one per line."),
+        "produce": (_RECORDS, "Produce one record per line of standard input."),
+        "consume": (_RECORDS, "Consume records and print one per line."),
         "reassign": ("klamm.cli.reassign", "Move partitions to other brokers."),
     },
     "Brokers and controllers": {
         "brokers": ("klamm.cli.brokers", "List the brokers."),
-        "quorum": ("klamm.cli.quorum.group", "Describe and change the controllers' quorum."),
+        "quorum": ("klamm.cli.quorum.group", "Describe and change the controller quorum."),
         "metadata": ("klamm.cli.metadata", "Dump, back up and restore the cluster's metadata."),
         "config": ("klamm.cli.config", "Print all configuration keys."),
     },
@@ -117,10 +117,10 @@ app = typer.Typer(
     klamm kill broker-1           # no acknowledged record is lost
     klamm down
 
-    Kafka's own commands do the rest: kafka-consumer-groups, kafka-configs, kafka-acls, …
+    For everything else, use Kafka's own commands: kafka-consumer-groups, kafka-configs, …
 
-    --dir, --controller or --bootstrap-server select a cluster. By default, commands use the local
-    one. Exit status: 0 success, 1 failure, 2 wrong usage, 3 the cluster cannot be reached.""",
+    Commands use the local cluster unless you pass --dir, --controller or --bootstrap-server.
+    Exit status: 0 success, 1 failure, 2 usage error, 3 cluster unreachable.""",
 )
 
 

@@ -34,12 +34,14 @@ Progress = Callable[[int, int], None]
 def backup(
     connection: Connection,
     path: Annotated[Path, typer.Argument(metavar="FILE", help="The backup file to write.")],
-    force: Annotated[bool, typer.Option("--force", help="Replace an existing file.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Overwrite the file if it exists.")
+    ] = False,
     format_: OutputOption = Output.TABLE,
 ) -> None:
     """Write all committed metadata to a file: topics, configs, brokers, ACLs, and so on.
 
-    The cluster remains available. The file is verified before it gets its name.
+    The cluster remains available. The file is verified before it is moved into place.
     `klamm metadata restore` creates a new cluster from it. A backup does not contain the topics'
     records, which remain on the brokers.
 
@@ -85,7 +87,7 @@ async def receive(
                 size_bytes = 0
             if answer.position != size_bytes:
                 raise CommandError(
-                    f"A controller sent byte {answer.position} instead of {size_bytes}."
+                    f"A controller sent data at byte {answer.position}, expected byte {size_bytes}."
                 )
             await file.write(answer.chunk)
             size_bytes += len(answer.chunk)
@@ -114,9 +116,11 @@ def _check(path: Path, *, force: bool) -> None:
     if path.is_dir():
         raise CommandError(f"{path} is a directory, not a file.")
     if path.exists() and not force:
-        raise CommandError(f"{path} exists. Choose another name, or replace it with --force.")
+        raise CommandError(
+            f"{path} already exists. Choose another name, or pass --force to overwrite it."
+        )
     if not path.parent.is_dir():
-        raise CommandError(f"There is no directory {path.parent}.")
+        raise CommandError(f"The directory {path.parent} does not exist.")
 
 
 def _read(files: Files, part: Path) -> "Backup":
@@ -133,7 +137,9 @@ def _read(files: Files, part: Path) -> "Backup":
         if taken.origin is None:
             raise CorruptSnapshotError("it has no cluster id")
     except CorruptSnapshotError as error:
-        raise CommandError(f"The received backup is damaged, and was deleted: {error}.") from error
+        raise CommandError(
+            f"The downloaded backup was damaged and has been deleted: {error}."
+        ) from error
     return taken
 
 

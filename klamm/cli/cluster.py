@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from klamm.local_cluster.lifecycle import ServeHttp
 
 NODE_COMMANDS = {
-    "kill": "Kill a node, as `kill -9` does.",
-    "stop": "Stop a node gracefully (SIGTERM). A broker first hands over its partitions.",
+    "kill": "Kill a node (SIGKILL).",
+    "stop": "Shut down a node gracefully (SIGTERM). A broker hands over its partitions first.",
     "pause": "Pause a node's process (SIGSTOP). Its connections stay open.",
-    "resume": "Let a paused node continue (SIGCONT).",
+    "resume": "Resume a paused node (SIGCONT).",
     "start": "Start a node that is down, and wait until it is ready.",
 }
 
@@ -63,7 +63,7 @@ BasePortOption = Annotated[
         "--base-port",
         min=0,
         max=60_000,
-        help="The first port; 0 for any free ports. [default: 9092 if it is free]",
+        help="The first port; 0 picks free ports. [default: 9092 if it is free]",
     ),
 ]
 OverrideOption = Annotated[
@@ -75,14 +75,17 @@ OverrideOption = Annotated[
     ),
 ]
 SecureOption = Annotated[
-    bool, typer.Option("--secure", help="Use TLS and ACLs, and write the clients' settings.")
+    bool,
+    typer.Option(
+        "--secure", help="Enable TLS and ACLs, and write configuration files for clients."
+    ),
 ]
 TopicsOption = Annotated[
     str,
     typer.Option(
         "--topics",
         metavar="NAME:PARTITIONS:REPLICAS[:CLEANUP_POLICY],…",
-        help="Create these topics, if they do not exist.",
+        help="Create these topics if they do not exist.",
     ),
 ]
 AdvertisedHostOption = Annotated[
@@ -90,12 +93,15 @@ AdvertisedHostOption = Annotated[
     typer.Option(
         "--advertised-host",
         metavar="HOST",
-        help="Let clients on other machines connect to the brokers by this name.",
+        help=(
+            "Advertise the brokers under this host name, so that clients on other machines can "
+            "connect."
+        ),
     ),
 ]
 HttpOption = Annotated[
     bool,
-    typer.Option("--http", help="Serve a web page that shows the cluster, and an API for faults."),
+    typer.Option("--http", help="Serve the web console and the HTTP API for fault injection."),
 ]
 HttpListenOption = Annotated[
     str | None,
@@ -139,7 +145,7 @@ def up(
         bool, typer.Option("--detach", "-d", help="Run the cluster in the background.")
     ] = False,
 ) -> None:
-    """Start a cluster on this machine, and keep it running until Ctrl-C.
+    """Start a cluster on this machine and keep it running until Ctrl-C.
 
     \b
     klamm up
@@ -183,7 +189,7 @@ def _http(address: str | None) -> "ServeHttp":
 
 
 def down(directory: DirOption = None) -> None:
-    """Stop the cluster gracefully: first brokers, then controllers. Its data is kept.
+    """Shut down the cluster gracefully: brokers first, then controllers. Its data is kept.
 
     \b
     klamm down
@@ -207,7 +213,7 @@ def _node_command(command: str) -> Callable[[str, Path | None], None]:
         already = (row.pid is not None) == (command == "start")
         lifecycle.change_node(where, command, row.name, partial(typer.echo, err=True))
         if already:
-            typer.echo(f"{row.name} {'is running' if command == 'start' else 'is down'} already")
+            typer.echo(f"{row.name} is already {'running' if command == 'start' else 'down'}")
             return
         done = {"kill": "killed", "stop": "stopped", "pause": "paused", "resume": "resumed"}
         typer.echo(f"{row.name} {done.get(command, 'started')}")
@@ -220,7 +226,7 @@ def status(
     connection: Connection,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Show leaders, nodes and problems of a cluster.
+    """Show a cluster's leaders, nodes and problems.
 
     \b
     klamm status
@@ -313,7 +319,7 @@ def _write_status(cluster: dict[str, Any]) -> None:
         cluster["leader_id"], Path(cluster["dir"]) if local else None
     )
     typer.echo(
-        f"Cluster {cluster['cluster_id']}{where}: {leader} leads epoch "
+        f"Cluster {cluster['cluster_id']}{where}: {leader} is the leader in epoch "
         f"{cluster['epoch']}, metadata up to offset {cluster['offset']}."
     )
     typer.echo(
@@ -323,12 +329,12 @@ def _write_status(cluster: dict[str, Any]) -> None:
     )
     if cluster["offline_partitions"]:
         typer.echo(
-            "`klamm topics describe --unavailable-partitions` shows the reasons, and what to do."
+            "Run `klamm topics describe --unavailable-partitions` to see why, and what to do."
         )
     if cluster["under_replicated_partitions"]:
         typer.echo(
-            "`klamm topics describe --at-min-isr-partitions` shows where one more failure stops "
-            "writes."
+            "Run `klamm topics describe --at-min-isr-partitions` to see where one more failure "
+            "would stop writes."
         )
     if any(controller["offline"] for controller in cluster["controllers"]):
         typer.echo(f"Controllers: {_tolerance(cluster['controllers'])}.")

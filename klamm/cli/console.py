@@ -35,17 +35,17 @@ def console(
             "--port",
             min=0,
             max=65_535,
-            help="The port; 0 for any free port. [default: 9099 if it is free]",
+            help="The port; 0 picks a free port. [default: 9099 if it is free]",
         ),
     ] = None,
     directory: DirOption = None,
     controller: ControllerOption = None,
     timeout: TimeoutOption = TIMEOUT_S,
 ) -> None:
-    """Serve a web page that shows the state of the cluster, until Ctrl-C.
+    """Serve the web console, a live view of the cluster, until Ctrl-C.
 
-    On the page, you can kill, pause and start the nodes of a local cluster. `klamm up --http`
-    serves the same page, and an API for faults.
+    In the console, you can kill, pause and start the nodes of a local cluster. `klamm up --http`
+    serves the same console, together with the HTTP API for fault injection.
 
     \b
     klamm console
@@ -62,7 +62,7 @@ def console(
         from klamm.http.view import View
 
         view = View(controllers, servers, where.directory, where.security)
-        typer.echo(f"The console is at {listener.url}")
+        typer.echo(f"The web console is at {listener.url}")
         await server.serve(view, _routes(where.directory), listener)
 
     target.ask(network_of(context), where, show, timeout, at_most_s=target.FOREVER_S)

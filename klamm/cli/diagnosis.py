@@ -44,13 +44,13 @@ async def explain(
         answer.header.responder_id for answer in answers
     }:
         return UnreachableError(
-            f"The leader, {leader}, cannot be reached at the address that it advertises. "
-            "Containers often advertise names that are unknown outside of their network: set "
-            "--controller to the addresses of all controllers, HOST:PORT,…"
+            f"The leader, {leader}, cannot be reached at its advertised address. Containers often "
+            "advertise names that do not resolve outside their network: set --controller to the "
+            "addresses of all controllers, HOST:PORT,…"
         )
     return UnreachableError(
-        f"The leader, {leader}, did not respond within {timeout_s:g} s: it may "
-        "be busy or paused. Try again, or with a longer --timeout."
+        f"The leader, {leader}, did not respond within {timeout_s:g} s: it may be busy or paused. "
+        "Try again, or increase --timeout."
     )
 
 
@@ -63,7 +63,7 @@ def _no_leader(
     answered = f"{_listed(responding, directory)} responded"
     advice = _quorum_advice(directory, has_begun=latest.quorum.leader_epoch > 0)
     return UnreachableError(
-        f"The quorum has no leader: of its {len(voters)} voters {answered}, and "
+        f"The quorum has no leader: of its {len(voters)} voters, {answered}, but "
         f"{len(voters) // 2 + 1} are needed. {advice}"
     )
 
@@ -117,8 +117,8 @@ def _listed(ids: Sequence[int], directory: Path | None) -> str:
 def _advice(directory: Path | None) -> str:
     if directory is None:
         return (
-            "Check that these are addresses of running controllers. For the address of a "
-            "broker, use --bootstrap-server. --timeout sets a longer timeout."
+            "Check that these are the addresses of running controllers. To connect to a broker, "
+            "use --bootstrap-server. To wait longer, increase --timeout."
         )
     if all(node.pid is None for node in _nodes(directory)):
         return f"The cluster in {directory} is down. Start it with `klamm up --dir {directory}`."
@@ -126,11 +126,11 @@ def _advice(directory: Path | None) -> str:
 
 
 def _quorum_advice(directory: Path | None, *, has_begun: bool = True) -> str:
-    lost = "If too many controllers are lost permanently, see `klamm quorum recover --help`."
+    lost = "If too many controllers are permanently lost, see `klamm quorum recover --help`."
     if not has_begun:
         lost = "A new cluster needs all of its controllers, and their host names must resolve."
     if directory is None:
-        return f"Start the other controllers again. {lost}"
+        return f"Restart the other controllers. {lost}"
     down = [controller.name for controller in _controllers(directory) if controller.pid is None]
     if down:
         start = f"`klamm start {down[0]} --dir {directory}`"

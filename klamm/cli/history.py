@@ -37,18 +37,18 @@ def events(
         typer.Option(
             "--since",
             metavar="TIME",
-            help="Show only the events since this time: 10m, 18:03 or 2026-12-31T18:03.",
+            help="Show only events since this time: 10m, 18:03 or 2026-12-31T18:03.",
         ),
     ] = None,
     follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Continue with new events until Ctrl-C.")
+        bool, typer.Option("--follow", "-f", help="Keep printing new events until Ctrl-C.")
     ] = False,
     all_: Annotated[
-        bool, typer.Option("--all", help="Include internal topics and allocations of producer ids.")
+        bool, typer.Option("--all", help="Include internal topics and producer id allocations.")
     ] = False,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Show what has happened to the cluster: who or what caused each change, and its results.
+    """Show what happened to the cluster: each change, its cause and its results.
 
     The second column is the time since the previous event.
 
@@ -131,7 +131,7 @@ def begin_of(since: str, now: datetime) -> datetime:
         return datetime.fromisoformat(since).astimezone()
     except (ValueError, OverflowError):
         allowed = "10m, 18:03 or 2026-12-31T18:03"
-        raise typer.BadParameter(f"--since must be {allowed}, is {since!r}") from None
+        raise typer.BadParameter(f"--since must be {allowed}, got {since!r}") from None
 
 
 def event_text(
@@ -155,7 +155,7 @@ def fact_row(fact: Fact, now: datetime) -> tuple[object, ...]:
             fact.value,
             None,
             None,
-            "set before the first record that is still in the log",
+            "set before the oldest record in the log",
             None,
             None,
         )
@@ -184,4 +184,6 @@ def _duration(ms: int) -> str:
 
 def _note_begin(past: History) -> None:
     if past.begins_at:
-        output.note(f"The log begins at offset {past.begins_at}. Earlier events are unknown.")
+        output.note(
+            f"The log starts at offset {past.begins_at}. Earlier events are no longer available."
+        )

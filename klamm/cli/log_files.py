@@ -69,14 +69,16 @@ def _segments(directory: Path) -> list[Path]:
     folder = inside if inside.is_dir() else directory
     segments = sorted(folder.glob("*.log"))
     if not segments:
-        raise CommandError(f"{directory} has neither {METADATA_LOG} nor segments of a log.")
+        raise CommandError(f"{directory} contains neither {METADATA_LOG} nor log segments.")
     return segments
 
 
 def _read_segment(segment: Path, from_offset: int) -> Iterator[dict[str, Any]]:
     for header, data in iter_batches(segment.read_bytes()):
         if not verify_checksum(data):
-            raise CorruptBatchError(f"the batch at offset {header.base_offset} fails its checksum")
+            raise CorruptBatchError(
+                f"the batch at offset {header.base_offset} has an invalid checksum"
+            )
         for record in read_records(data):
             if record.offset >= from_offset:
                 event = metadata_pb2.WatchEvent() if header.is_control else _data_event(record)

@@ -50,10 +50,10 @@ def dump(
         int, typer.Option("--from-offset", min=0, help="The offset of the first record to print.")
     ] = 0,
     follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Continue with new records until Ctrl-C.")
+        bool, typer.Option("--follow", "-f", help="Keep printing new records until Ctrl-C.")
     ] = False,
     image: Annotated[
-        bool, typer.Option("--image", help="Print the current metadata, not the records.")
+        bool, typer.Option("--image", help="Print the current metadata instead of the records.")
     ] = False,
     at: AtOption = None,
     log_dir: Annotated[
@@ -62,7 +62,7 @@ def dump(
     ] = None,
     format_: OutputOption = Output.JSON,
 ) -> None:
-    """Print the metadata log as JSON, one line for each record; or the cluster's current metadata.
+    """Print the metadata log as JSON, one record per line, or the cluster's current metadata.
 
     \b
     klamm metadata dump
@@ -74,7 +74,7 @@ def dump(
     klamm metadata dump --log-dir monday.backup
     """
     if at is not None and (log_dir is not None or not image):
-        raise typer.BadParameter("--at needs --image, and no --log-dir")
+        raise typer.BadParameter("--at requires --image and cannot be used with --log-dir")
     if log_dir is not None:
         from klamm.cli.log_files import read_metadata_log
 

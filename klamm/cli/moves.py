@@ -60,8 +60,8 @@ def plan(
     for broker_id in constraints.to:
         if broker_id not in known:
             raise CommandError(
-                f"Broker {broker_id} is not available: `klamm brokers list` shows all brokers and "
-                "their states."
+                f"Broker {broker_id} is not available. Run `klamm brokers list` to see all "
+                "brokers and their states."
             )
     return _Plan(partitions, known, constraints).moves()
 
@@ -113,8 +113,8 @@ class _Plan:
             others = [broker_id for broker_id in self._free if broker_id not in row]
             if not others:
                 raise CommandError(
-                    f"{partition.name} needs {count} replicas, but there are brokers for only "
-                    f"{len(row)}: allow more brokers, or set a lower --replication-factor."
+                    f"{partition.name} needs {count} replicas, but only {len(row)} brokers are "
+                    "available: allow more brokers, or lower --replication-factor."
                 )
             row.append(min(others, key=lambda broker: self._rank(broker, row)))
             self._held[row[-1]] += 1

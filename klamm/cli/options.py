@@ -17,18 +17,19 @@ class Output(StrEnum):
 OutputOption = Annotated[Output, typer.Option("--output", "-o", help="The output format.")]
 
 DirOption = Annotated[
-    Path | None, typer.Option("--dir", help="The directory of a cluster of `klamm up`.")
+    Path | None,
+    typer.Option("--dir", help="The directory of a local cluster started with `klamm up`."),
 ]
 
 ControllerOption = Annotated[
     str | None,
-    typer.Option("--controller", metavar="HOST:PORT,…", help="Addresses of controllers (gRPC)."),
+    typer.Option("--controller", metavar="HOST:PORT,…", help="Controller addresses (gRPC)."),
 ]
 
 BootstrapOption = Annotated[
     str | None,
     typer.Option(
-        "--bootstrap-server", metavar="HOST:PORT,…", help="Addresses of brokers (Kafka protocol)."
+        "--bootstrap-server", metavar="HOST:PORT,…", help="Broker addresses (Kafka protocol)."
     ),
 ]
 
@@ -37,7 +38,7 @@ CommandConfigOption = Annotated[
     typer.Option(
         "--command-config",
         metavar="FILE",
-        help="Kafka's client configuration: security.protocol, ssl.…, sasl.…",
+        help="A Kafka client configuration file: security.protocol, ssl.…, sasl.…",
     ),
 ]
 
@@ -50,5 +51,5 @@ def key_values(texts: list[str], option: str = "--config") -> dict[str, str]:
     """Parse the values of an option that takes KEY=VALUE."""
     pairs = [text.partition("=") for text in texts]
     if bad := [key for key, equals, _ in pairs if not equals or not key]:
-        raise typer.BadParameter(f"{option} must be KEY=VALUE, is {bad[0]!r}")
+        raise typer.BadParameter(f"{option} must be KEY=VALUE, got {bad[0]!r}")
     return {key.strip(): value.strip() for key, _, value in pairs}

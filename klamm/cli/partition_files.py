@@ -34,7 +34,7 @@ def read_committed(directory: Path) -> Iterator[Record]:
     """
     segments = sorted(directory.glob("*.log"))
     if not segments:
-        raise CommandError(f"{directory} has no segments of a log.")
+        raise CommandError(f"{directory} contains no log segments.")
     uncommitted = _uncommitted_batches(segments)
     return (
         record
@@ -66,7 +66,7 @@ def _batches(segments: list[Path]) -> Iterator[tuple[BatchHeader, memoryview]]:
             position = 0
             for header, batch in iter_batches(data):
                 if not verify_checksum(batch, header=header):
-                    raise CorruptBatchError(f"the batch at byte {position} fails its checksum")
+                    raise CorruptBatchError(f"the batch at byte {position} has an invalid checksum")
                 position += header.size_bytes
                 yield header, batch
             if position < len(data) and (
@@ -77,7 +77,8 @@ def _batches(segments: list[Path]) -> Iterator[tuple[BatchHeader, memoryview]]:
             raise CommandError(f"Cannot read {segment}: {error.strerror}.") from error
         except CorruptBatchError as error:
             raise CommandError(
-                f"{segment} is corrupt: {error}. To read the other segments, move it away."
+                f"{segment} is corrupt: {error}. To read the other segments, move it out of the "
+                "directory."
             ) from error
 
 

@@ -44,7 +44,7 @@ Asked = Sequence[tuple[str, int | None]]
 Names = Annotated[
     list[str] | None,
     typer.Argument(
-        metavar="TOPIC[:PARTITION]", help="Topics, or single partitions. [default: all topics]"
+        metavar="TOPIC[:PARTITION]", help="Topics or individual partitions. [default: all topics]"
     ),
 ]
 To = Annotated[
@@ -59,17 +59,15 @@ Factor = Annotated[
     typer.Option("--replication-factor", "-r", min=1, help="The new number of replicas."),
 ]
 Cancel = Annotated[
-    bool, typer.Option("--cancel", help="Cancel reassignments, and keep the former replicas.")
+    bool, typer.Option("--cancel", help="Cancel reassignments and keep the original replicas.")
 ]
-List = Annotated[bool, typer.Option("--list", help="Show current reassignments.")]
+List = Annotated[bool, typer.Option("--list", help="List the reassignments in progress.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Only show what would move.")]
-NoWait = Annotated[
-    bool, typer.Option("--no-wait", help="Do not wait until the moves are complete.")
-]
+NoWait = Annotated[bool, typer.Option("--no-wait", help="Do not wait for the moves to complete.")]
 WaitTimeout = Annotated[
     float,
     typer.Option(
-        "--wait-timeout", min=0.1, help="How long to wait until the moves are complete, in seconds."
+        "--wait-timeout", min=0.1, help="How long to wait for the moves to complete, in seconds."
     ),
 ]
 
@@ -95,7 +93,7 @@ def reassign(
 ) -> None:
     """Move partitions to other brokers, or change their replication factor.
 
-    The partitions remain available, and stay distributed over the racks. With --to, a topic's
+    The partitions remain available and stay spread across racks. With --to, a topic's
     replicas are spread evenly over the listed brokers. A single partition gets exactly the listed
     brokers as its replicas, and the first broker becomes the leader.
 
@@ -109,7 +107,7 @@ def reassign(
     constraints = Constraints(_ids("--to", to), _ids("--away-from", away_from), replication_factor)
     if [constraints != Constraints(), cancel, list_].count(True) != 1:
         raise typer.BadParameter(
-            "set --to, --away-from or --replication-factor; or use --cancel or --list"
+            "one of --to, --away-from, --replication-factor, --cancel and --list is required"
         )
     asked = [_named(name) for name in names or []]
     rows, brokers = connection.request(_describe)
@@ -136,10 +134,12 @@ def reassign(
 def _ids(option: str, text: str) -> tuple[int, ...]:
     words = [part.strip() for part in text.split(",")] if text else []
     if not all(word.isascii() and word.isdigit() for word in words):
-        raise typer.BadParameter(f"{option} must be ids of brokers, such as 2,3,4, is {text!r}")
+        raise typer.BadParameter(
+            f"{option} must be a list of broker ids, such as 2,3,4, got {text!r}"
+        )
     ids = tuple(map(int, words))
     if len(set(ids)) != len(ids):
-        raise typer.BadParameter(f"{option} has a broker twice: {text}")
+        raise typer.BadParameter(f"{option} lists a broker twice: {text}")
     return ids
 
 
@@ -147,7 +147,7 @@ def _named(text: str) -> tuple[str, int | None]:
     """Parse TOPIC or TOPIC:PARTITION. The partition is None for the whole topic."""
     topic, colon, number = text.partition(":")
     if not topic or (colon and not (number.isascii() and number.isdigit())):
-        raise typer.BadParameter(f"must be TOPIC or TOPIC:PARTITION, is {text!r}")
+        raise typer.BadParameter(f"must be TOPIC or TOPIC:PARTITION, got {text!r}")
     return topic, int(number) if colon else None
 
 
@@ -187,10 +187,10 @@ def _selected(rows: Sequence[Row], asked: Asked) -> list[Row]:
     counts = Counter(row["topic"] for row in rows)
     for topic, number in asked:
         if topic not in counts:
-            raise CommandError(f"There is no topic {topic}.")
+            raise CommandError(f"Topic {topic} does not exist.")
         if number is not None and number >= counts[topic]:
             raise CommandError(
-                f"{topic} has partitions 0 to {counts[topic] - 1}, but not {number}."
+                f"{topic} has no partition {number}; its partitions are 0 to {counts[topic] - 1}."
             )
     wanted = set(asked)
     return [
@@ -278,12 +278,12 @@ def _wait(connection: Connection, moves: Sequence[Move], wait_s: float) -> None:
             moving_s = now_s
         elif now_s - moving_s > PROPAGATION_S:
             name = f"{left[0]['topic']}-{left[0]['partition']}"
-            raise CommandError(f"{name} is on {left[0]['replicas']}: another user has moved it.")
+            raise CommandError(f"{name} is on {left[0]['replicas']}: someone else has moved it.")
         if now_s > until_s:
             raise CommandError(
                 f"{len(left)} of {len(wanted)} moves are incomplete after {wait_s:g} "
-                f"s{_awaited(left)}. They continue: `klamm reassign --list` shows them, and "
-                "--cancel cancels them."
+                f"s{_awaited(left)}. They will continue in the background: `klamm reassign "
+                "--list` shows them, and --cancel cancels them."
             )
         time.sleep(pause_s)
         pause_s = min(2 * pause_s, POLL_S[1])
@@ -316,7 +316,7 @@ def _write_plan(moves: Sequence[Move], format_: Output, begun: int) -> None:
             ("TOPIC", "PARTITION", "FROM", "TO"), [list(row.values()) for row in rows]
         )
     if begun:
-        output.note(f"{begun} moves are in progress already.")
+        output.note(f"{begun} moves are already in progress.")
     elif not rows:
         output.note("There is nothing to move.")
 
@@ -328,4 +328,4 @@ def _write(rows: Sequence[Row], format_: Output) -> None:
     elif rows:
         output.write_table(tuple(COLUMNS.values()), [list(row.values()) for row in rows])
     else:
-        output.note("There are no reassignments.")
+        output.note("No reassignments are in progress.")

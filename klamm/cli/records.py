@@ -38,8 +38,10 @@ FromLogOption = Annotated[
     typer.Option(
         "--from-log",
         metavar="DIR",
-        help="Produce the records in this directory of a partition, such as a stray one, with "
-        "their keys, headers and timestamps. Standard input is not read.",
+        help=(
+            "Produce the records in this partition directory (for example, a stray partition) with "
+            "their keys, headers and timestamps, instead of reading standard input."
+        ),
     ),
 ]
 
@@ -51,9 +53,7 @@ def produce(
     key_separator: Annotated[
         str | None,
         typer.Option(
-            "--key-separator",
-            "-K",
-            help="The text between the key and the value in each line, such as `:`.",
+            "--key-separator", "-K", help="Split each line into key and value at this text."
         ),
     ] = None,
     acks: Annotated[
@@ -63,7 +63,8 @@ def produce(
         int | None, typer.Option("--partition", min=0, help="The partition. [default: by key]")
     ] = None,
     compression: Annotated[
-        str, typer.Option("--compression", help="The compression: none, gzip, snappy, lz4 or zstd.")
+        str,
+        typer.Option("--compression", help="The codec: none, gzip, snappy, lz4 or zstd."),
     ] = "none",
     from_log: FromLogOption = None,
     format_: OutputOption = Output.TABLE,
@@ -78,7 +79,7 @@ def produce(
     _check_word("--acks", acks, ("all", "-1", "1", "0"))
     _check_word("--compression", compression, ("none", "gzip", "snappy", "lz4", "zstd"))
     if from_log is not None and key_separator is not None:
-        raise typer.BadParameter("--from-log and --key-separator exclude each other")
+        raise typer.BadParameter("--from-log and --key-separator are mutually exclusive")
     servers, _, security = connection.kafka()
 
     from klamm.admin_client import producer_consumer
@@ -112,7 +113,7 @@ def consume(
     connection: Connection,
     topic: str,
     from_beginning: Annotated[
-        bool, typer.Option("--from-beginning", help="Start with the oldest records.")
+        bool, typer.Option("--from-beginning", help="Start from the oldest record.")
     ] = False,
     max_messages: Annotated[
         int | None,
@@ -120,14 +121,17 @@ def consume(
     ] = None,
     group: Annotated[
         str | None,
-        typer.Option("--group", help="The consumer group. It starts at its committed offsets."),
+        typer.Option(
+            "--group",
+            help="The consumer group to join. Consumption resumes from its committed offsets.",
+        ),
     ] = None,
     partition: Annotated[
         int | None, typer.Option("--partition", min=0, help="The partition.")
     ] = None,
     key_separator: Annotated[
         str | None,
-        typer.Option("--key-separator", "-K", help="Print keys, too, with this separator."),
+        typer.Option("--key-separator", "-K", help="Also print keys, followed by this separator."),
     ] = None,
     timeout_s: Annotated[
         float | None,
@@ -135,7 +139,7 @@ def consume(
     ] = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Consume records, and print one per line, until Ctrl-C.
+    """Consume records and print one per line, until Ctrl-C.
 
     \b
     klamm consume orders --from-beginning --max-messages 10
@@ -143,7 +147,7 @@ def consume(
     klamm consume orders --group billing
     """
     if group is not None and partition is not None:
-        raise typer.BadParameter("--partition and --group exclude each other")
+        raise typer.BadParameter("--partition and --group are mutually exclusive")
     servers, _, security = connection.kafka()
 
     from klamm.admin_client import producer_consumer
@@ -184,7 +188,7 @@ def _records(
     for number, line in enumerate(lines, start=1):
         text = line.rstrip(b"\r\n")
         if len(text) > LINE_BYTES_MAX:
-            raise typer.BadParameter(f"line {number} has over {LINE_BYTES_MAX:,} bytes")
+            raise typer.BadParameter(f"line {number} exceeds {LINE_BYTES_MAX:,} bytes")
         if separator is not None and separator in text:
             key, _, value = text.partition(separator)
             yield key, value
@@ -223,4 +227,4 @@ def _text(value: bytes | str | None) -> str | None:
 
 def _check_word(option: str, value: str, allowed: tuple[str, ...]) -> None:
     if value not in allowed:
-        raise typer.BadParameter(f"{option} must be one of {', '.join(allowed)}, is {value!r}")
+        raise typer.BadParameter(f"{option} must be one of {', '.join(allowed)}, got {value!r}")

@@ -32,29 +32,33 @@ ApplicationOption = Annotated[
     typer.Option(
         "--application",
         metavar="COMMAND",
-        help="Run this program beside the test, and kill it. Can be given several times.",
+        help=(
+            "Run this program alongside the test, as an application that the sweep may kill. Can "
+            "be repeated."
+        ),
     ),
 ]
 AllOption = Annotated[
-    bool, typer.Option("--all", help="Try the full list of faults, instead of about ten.")
+    bool, typer.Option("--all", help="Try the full list of faults instead of about ten.")
 ]
 ExactlyOnceOption = Annotated[
     bool, typer.Option("--exactly-once", help="Count duplicates as findings.")
 ]
 StrictOption = Annotated[
     bool,
-    typer.Option("--strict", help="Count every failed run, also if no harm to records was seen."),
+    typer.Option("--strict", help="Count every failed run, even if no records were harmed."),
 ]
 AcceptedOption = Annotated[
     Path | None,
     typer.Option(
         "--accepted",
         metavar="FILE",
-        help="The findings that do not count. By default klamm-accepted.txt, if it exists.",
+        help="A file of accepted findings. Defaults to klamm-accepted.txt, if it exists.",
     ),
 ]
 TimeoutOption = Annotated[
-    float, typer.Option("--timeout", min=1, help="Seconds that the test may take without faults.")
+    float,
+    typer.Option("--timeout", min=1, help="How long the test may take without faults, in seconds."),
 ]
 FaultOption = Annotated[
     str | None,
@@ -65,7 +69,7 @@ OnlyOption = Annotated[
     typer.Option(
         "--only",
         metavar="NAME",
-        help="Try only faults of this API (Produce) or with this outcome (rebalance).",
+        help="Try only the faults for this API (Produce) or with this outcome (rebalance).",
     ),
 ]
 BasePortOption = Annotated[
@@ -74,7 +78,7 @@ BasePortOption = Annotated[
         "--base-port",
         min=0,
         max=65_535,
-        help="The first broker's port; 0 for any. By default 9092, if it is free.",
+        help="The first broker's port; 0 picks a free port. Defaults to 9092 if it is free.",
     ),
 ]
 
@@ -97,24 +101,26 @@ def sweep(
     timeout: TimeoutOption = TIMEOUT_S,
     fault: FaultOption = None,
     topics: TopicsOption = "",
-    brokers: Annotated[int, typer.Option("--brokers", min=1, help="How many brokers.")] = BROKERS,
+    brokers: Annotated[
+        int, typer.Option("--brokers", min=1, help="The number of brokers.")
+    ] = BROKERS,
     base_port: BasePortOption = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Find the fault that breaks a test, in any language.
+    """Find the faults that break a test, in any language.
 
     \b
     klamm sweep -- npm test
     klamm sweep --topics orders:6:3 --application 'node shop.js' -- node test.js
     klamm sweep --fault '{"api": "Produce", "then": "response lost"}' -- npm test
 
-    Starts a cluster, and runs the command twice without faults. Then it runs the command again for
-    each fault: a request fails, a group rebalances, an application is killed, or a log has gaps and
-    odd records. The command must exit with status 0 if the test passes. It and the applications get
-    a broker's address in the environment variables KAFKA_BOOTSTRAP_SERVERS, BOOTSTRAP_SERVERS,
-    KAFKA_BROKERS and SPRING_KAFKA_BOOTSTRAP_SERVERS, and the URL of the HTTP API in KLAMM.
+    Starts a cluster and runs the command twice without faults, then once for each fault: a request
+    fails, a group rebalances, an application is killed, or a log has gaps and unusual records. The
+    command must exit with status 0 if the test passes. It and the applications get a broker's
+    address in the environment variables KAFKA_BOOTSTRAP_SERVERS, BOOTSTRAP_SERVERS, KAFKA_BROKERS
+    and SPRING_KAFKA_BOOTSTRAP_SERVERS, and the URL of the HTTP API in KLAMM.
 
-    Exit status: 0 if there are no findings, 1 if there are, 2 if the sweep was not finished.
+    Exit status: 0 if there are no findings, 1 if there are, 2 if the sweep did not finish.
     """
     applications = application or []
     _check([command, *map(_words, applications)], only or [])
@@ -184,13 +190,13 @@ def _words(application: str) -> list[str]:
 def _check(commands: list[list[str]], only: list[str]) -> None:
     for program, *_ in commands:
         if shutil.which(program) is None:
-            raise typer.BadParameter(f"there is no command {program}")
+            raise typer.BadParameter(f"command not found: {program}")
     if only:
         from klamm.sweep.trials import CHOICES
 
         if unknown := [name for name in only if name not in CHOICES]:
             known = ", ".join(CHOICES)
-            raise typer.BadParameter(f"--only: there is no {unknown[0]}; there are {known}")
+            raise typer.BadParameter(f"--only: unknown value {unknown[0]}; choose from {known}")
 
 
 def _parsed(text: str) -> Fault:

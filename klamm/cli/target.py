@@ -64,9 +64,9 @@ class Target:
         if NODE_ID.fullmatch(number) and int(number) < 2**31:
             return int(number)
         there = ", ".join(f"{name} ({node_id})" for name, node_id in known.items())
-        there = f"; known are {there}" if there else ""
+        there = f"; the known controllers are {there}" if there else ""
         raise typer.BadParameter(
-            f"{option} must be a controller's node.id or name, is {text}{there}"
+            f"{option} must be a controller's node.id or name, got {text}{there}"
         )
 
 
@@ -100,7 +100,9 @@ def secured(found: Target, command_config: Path | None) -> Target:
 def _find(directory: Path | None, controller: str | None, bootstrap_server: str | None) -> Target:
     named = [option for option in (directory, controller, bootstrap_server) if option is not None]
     if len(named) > 1:
-        raise typer.BadParameter("set only one of --dir, --controller and --bootstrap-server")
+        raise typer.BadParameter(
+            "--dir, --controller and --bootstrap-server are mutually exclusive"
+        )
     if controller is not None:
         return Target(controllers=_addresses("--controller", controller))
     if bootstrap_server is not None:
@@ -123,8 +125,8 @@ def find_directory(directory: Path | None) -> Path:
     found = directory or state.last_directory()
     if found is None:
         raise UnreachableError(
-            "No local cluster is known. Start one with `klamm up`, or select one with --dir, "
-            "--controller or --bootstrap-server."
+            "No local cluster was found. Start one with `klamm up`, or select a cluster with "
+            "--dir, --controller or --bootstrap-server."
         )
     return found.absolute()
 

@@ -17,14 +17,17 @@ def add_to(app: typer.Typer) -> None:
 
 def tour(
     no_tour: Annotated[
-        bool, typer.Option("--no-tour", help="Only start the cluster, and keep it running.")
+        bool,
+        typer.Option(
+            "--no-tour", help="Skip the tour: just start the cluster and keep it running."
+        ),
     ] = False,
     directory: Annotated[
         Path | None, typer.Option("--dir", help="The cluster's directory. [default: a new one]")
     ] = None,
     base_port: Annotated[
         int | None,
-        typer.Option("--base-port", min=0, max=60_000, help="As for `klamm up`."),
+        typer.Option("--base-port", min=0, max=60_000, help="Same as for `klamm up`."),
     ] = None,
     leave: Annotated[
         bool, typer.Option("--leave", help="Exit after the tour instead of waiting for Ctrl-C.")

@@ -72,7 +72,7 @@ class Tour:
         async def on_up() -> None:
             state.remember(self._request.directory)
             took_ms = self._clock.monotonic_ms() - began_ms
-            self._say(f"3 controllers and 3 brokers are up, in {took_ms:,} ms.")
+            self._say(f"3 controllers and 3 brokers started in {took_ms:,} ms.")
             await self._show(supervisor.harness)
             if self._leave:
                 supervisor.stop()
@@ -134,7 +134,7 @@ class Tour:
         cluster = await self._cluster(controllers)
         topic = await self._topic(controllers)
         active = controller_name(cluster.header.leader_id)
-        self._say(f"{active} is active, in epoch {cluster.header.epoch}. Leaders:")
+        self._say(f"{active} is active in epoch {cluster.header.epoch}. Leaders:")
         rows = [
             (
                 f"{TOPIC}-{partition.partition}",
@@ -210,11 +210,11 @@ class Tour:
         killed_ms = self._clock.monotonic_ms()
         await (nodes.pause if freeze else nodes.kill)(harness, victim)
         await self._until(
-            lambda: traffic.writable_since(killed_ms), "every partition to take writes again"
+            lambda: traffic.writable_since(killed_ms), "every partition to accept writes again"
         )
         took_ms = max(traffic.deliveries.acked_at_ms.values()) - killed_ms
         how = f"kill -STOP {victim}" if freeze else f"kill -9 {victim}"
-        why = " It closed no connection, so the producer waited for its timeout of 1 s."
+        why = " Its connections stayed open, so the producer had to wait for its 1 s timeout."
         self._say(
             f"{how}, leader of {count} partitions: all {PARTITIONS} partitions had acknowledged a "
             f"new record [bold]{took_ms:,} ms[/bold] later.{why if freeze else ''}"
@@ -228,21 +228,23 @@ class Tour:
         what = "every replica to be in sync"
         await status.until(harness, lambda: status.in_sync(harness, TOPIC), what, STEP_TIMEOUT_S)
         self._say(
-            f"{' and '.join(victims)} came back, and every replica is in sync, after "
+            f"{' and '.join(victims)} came back, and every replica was in sync after "
             f"{self._clock.monotonic_ms() - began_ms:,} ms."
         )
 
     async def _check_records(self, traffic: Traffic) -> None:
         await asyncio.to_thread(traffic.stop_producing, STEP_TIMEOUT_S)
         deliveries = traffic.deliveries
-        await self._until(lambda: not deliveries.missing(), "what was acknowledged to be consumed")
+        await self._until(
+            lambda: not deliveries.missing(), "the acknowledged records to be consumed"
+        )
         if wrong := deliveries.errors():
             raise CommandError(
                 "The cluster has lost or reordered records: " + "; ".join(wrong) + "."
             )
         self._say(
-            f"[bold green]Proven[/bold green]: all {deliveries.acknowledged_count:,} acknowledged "
-            f"records were consumed once, in order within each partition."
+            f"[bold green]Verified[/bold green]: all {deliveries.acknowledged_count:,} "
+            "acknowledged records were consumed once, in order within each partition."
         )
 
     async def _more_records(self, traffic: Traffic) -> None:
@@ -286,7 +288,7 @@ class Tour:
             self._console.print(line, soft_wrap=True)
         klamm = _command()
         self._console.print(
-            "\nThe cluster runs until Ctrl-C. Try in another terminal:\n"
+            "\nThe cluster keeps running until you press Ctrl-C. In another terminal, try:\n"
             f"  {klamm} status\n"
             f"  echo hello | {klamm} produce orders\n"
             f"  {klamm} kill broker-1    and then: {klamm} topics describe orders",

@@ -52,7 +52,7 @@ class DeliveryRecord:
 
     def errors(self) -> list[str]:
         """All errors; empty if each acknowledged record was consumed once and in order."""
-        wrong = [f"a record was refused: {reason}" for reason in self.failed[:3]]
+        wrong = [f"a record was rejected: {reason}" for reason in self.failed[:3]]
         for partition, lacking in sorted(self.missing().items()):
             some = ", ".join(str(value) for value in sorted(lacking)[:3])
             wrong.append(

@@ -121,8 +121,8 @@ class DataDirectory:
             files.make_directory(path)
         except OSError as error:
             raise StartError(
-                f"The data directory {path} cannot be created: {_reason(error)}. Choose another or "
-                "give the user that runs the node write access."
+                f"The data directory {path} cannot be created: {_reason(error)}. Choose another "
+                "directory, or give the user running the node write access."
             ) from error
         lock_fd = _lock(path)
         try:
@@ -208,7 +208,7 @@ def _lock(path: Path) -> int:
     except OSError as error:
         raise StartError(
             f"The data directory {path} cannot be written: {_reason(error)}. Give the user "
-            "that runs the node write access, or choose another."
+            "running the node write access, or choose another."
         ) from error
     _take(path, lock_fd)
     return lock_fd
@@ -253,8 +253,8 @@ def _load(
         names = files.list(path)
     except OSError as error:
         raise StartError(
-            f"{meta_path} cannot be read: {_reason(error)}. Give the user that runs the "
-            "node read access."
+            f"{meta_path} cannot be read: {_reason(error)}. Give the user running the node read "
+            "access."
         ) from error
     except CorruptCheckpointError as error:
         raise _damaged(meta_path, str(error)) from error
@@ -267,8 +267,8 @@ def _load(
     others = [name for name in names if name not in _IGNORED]
     if others:
         raise StartError(
-            f"The data directory {path} holds {_list_names(others)} but no {META_PROPERTIES}, so "
-            "its cluster is unknown. Choose another directory, empty it, or restore its "
+            f"The data directory {path} contains {_list_names(others)} but no {META_PROPERTIES}, "
+            "so its cluster is unknown. Choose another directory, empty it, or restore its "
             f"{META_PROPERTIES}."
         )
     return None
@@ -305,8 +305,8 @@ def _write(files: Files, path: Path, meta: MetaProperties) -> None:
         files.sync_directory(path.parent)
     except OSError as error:
         raise StartError(
-            f"The data directory {path} cannot be formatted: {_reason(error)}. Free some "
-            "space or give the user that runs the node write access, and start again."
+            f"The data directory {path} cannot be formatted: {_reason(error)}. Free some space or "
+            "give the user running the node write access, and start again."
         ) from error
 
 
@@ -319,7 +319,7 @@ def parse_meta(meta_path: Path, data: bytes) -> MetaProperties:
     try:
         text = (decode_lines(data) if has_checksum_line(data) else data).decode()
     except UnicodeDecodeError as error:
-        raise _damaged(meta_path, "it is not text") from error
+        raise _damaged(meta_path, "it is not a text file") from error
     except ValueError as error:
         raise _damaged(meta_path, str(error)) from error
     values: dict[str, str] = {}
@@ -338,11 +338,11 @@ def parse_meta(meta_path: Path, data: bytes) -> MetaProperties:
     if values["version"] != _VERSION:
         raise StartError(
             f"{meta_path} has version {values['version']!r}, but this program supports only "
-            f"{_VERSION}. Start the version that wrote it, or choose another directory."
+            f"{_VERSION}. Run the version that wrote it, or choose another directory."
         )
     number = values["node.id"]
     if not (number.isdigit() and number.isascii() and len(number) <= _NODE_ID_DIGITS_MAX):
-        raise _damaged(meta_path, f"node.id is {number[:40]!r}, not a number")
+        raise _damaged(meta_path, f"node.id must be a number, got {number[:40]!r}")
     try:
         directory_id = parse_uuid(values["directory.id"])
     except ValueError as error:
@@ -392,7 +392,8 @@ def _check_owner(path: Path, meta: MetaProperties, cluster_id: str | None, node_
     if cluster_id is not None and meta.cluster_id != cluster_id:
         raise StartError(
             f"The data directory {path} belongs to cluster {meta.cluster_id}, but this node "
-            f"to cluster {cluster_id}. Correct the cluster id, or choose another directory."
+            f"belongs to cluster {cluster_id}. Correct the cluster id, or choose another "
+            "directory."
         )
     if meta.node_id != node_id:
         raise StartError(
@@ -403,8 +404,8 @@ def _check_owner(path: Path, meta: MetaProperties, cluster_id: str | None, node_
 
 def _damaged(meta_path: Path, reason: str) -> StartError:
     return StartError(
-        f"{meta_path} is damaged: {reason}. Restore it from a backup; or, if the other nodes "
-        "have all the data, move the whole directory away and start with an empty one."
+        f"{meta_path} is damaged: {reason}. Restore it from a backup; or, if the other nodes have "
+        "all the data, move the whole directory aside and start with an empty one."
     )
 
 

@@ -184,13 +184,13 @@ NO_MAJORITY = "the quorum has no majority"
 NO_DESCRIPTOR = frozenset({errno.EMFILE, errno.ENFILE})
 """Too many open files, in this process or the whole system. Nothing was done."""
 
-RAISE_LIMIT = "Raise the limit: ulimit -n, or LimitNOFILE of a systemd service"
+RAISE_LIMIT = "Raise the limit with ulimit -n, or with LimitNOFILE in a systemd service"
 """What to do after an error in NO_DESCRIPTOR."""
 
 NOT_A_VOTER = "this controller is not a voter"
 """The beginning of the reason in /readyz of a controller that waits for an administrator."""
 
-NOT_IN_SYNC = "the broker has not been in sync since its start"
+NOT_IN_SYNC = "the broker has not been in sync since it started"
 """The beginning of the reason in /readyz of a broker that serves clients, but still copies."""
 
 
@@ -240,7 +240,7 @@ class NotControllerError(DefiniteError):
         """`why` says why no leader is known."""
         unknown = why or "the leader is unknown"
         where = unknown if leader == NO_NODE else f"the leader is {leader}"
-        super().__init__(f"not the active controller of epoch {epoch}; {where}")
+        super().__init__(f"not the active controller in epoch {epoch}; {where}")
         self.leader = leader
         self.epoch = epoch
 
@@ -263,7 +263,7 @@ class CommitUnknownError(IndefiniteError):
 
     def with_advice(self) -> str:
         """The message for the user of a command."""
-        advice = "The change may have happened, or may still happen: check before a retry."
+        advice = "The change may have been applied, or may still be: check before retrying."
         return f"{str(self).rstrip('.')}. {advice}"
 
 

@@ -85,9 +85,7 @@ def parse_uuid(text: str) -> UUID:
         ValueError: `text` is not 22 characters of URL-safe base64.
     """
     if len(text) != 22:
-        raise ValueError(
-            f"{text!r} is not a Kafka UUID, which has 22 characters of URL-safe base64"
-        )
+        raise ValueError(f"{text!r} is not a Kafka UUID (22 characters of URL-safe base64)")
     try:
         return UUID(bytes=base64.b64decode(text + "==", altchars=b"-_", validate=True))
     except ValueError as error:

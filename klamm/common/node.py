@@ -64,7 +64,7 @@ def main(role: str, argv: Sequence[str], load: Load[Config], serve: Serve[Config
     """Run a node until it is stopped. Returns the exit code of the process."""
     if not __debug__:
         # Assertions stop a node before it does harm.
-        return _refuse(role, "needs its assertions: start it without python -O.")
+        return _refuse(role, "requires assertions: run it without python -O.")
     if not faulthandler.is_enabled():
         faulthandler.enable(STDERR)  # Shows a traceback if the interpreter crashes.
     os.umask(OWNERS_ONLY)
@@ -83,15 +83,15 @@ def main(role: str, argv: Sequence[str], load: Load[Config], serve: Serve[Config
     except StartError as error:
         return _refuse(role, str(error))
     except UnknownRecordError as error:
-        _log.error("stopping: the metadata log has an unknown record", reason=str(error))
+        _log.error("shutting down: the metadata log contains an unknown record", reason=str(error))
         return _refuse(role, str(error))
     except MemoryError:
         _exit_out_of_memory()
     except KeyboardInterrupt:
         return 130
     except Exception as error:
-        _log.exception("stopping because of an unexpected error")
-        return _refuse(role, f"stops: {type(error).__name__}: {error}. The log has more.")
+        _log.exception("shutting down because of an unexpected error")
+        return _refuse(role, f"stopped: {type(error).__name__}: {error}. See the log for details.")
     return 0
 
 
@@ -170,7 +170,7 @@ def _on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> 
     connections again after a second, and they wait until then."""
     error = context.get("exception")
     if lacks_descriptor(error):
-        _shortage.warning(f"too many open files: new connections have to wait. {RAISE_LIMIT}")
+        _shortage.warning(f"too many open files: new connections must wait. {RAISE_LIMIT}")
         return
     if isinstance(error, MemoryError):
         _exit_out_of_memory()
@@ -199,7 +199,7 @@ def _signal_parent(parent: int, _: signal.Signals) -> None:
 
 
 def _exit_at_once() -> NoReturn:
-    _log.warning("second SIGINT: exiting at once")
+    _log.warning("second SIGINT: exiting immediately")
     os._exit(1)
 
 
@@ -217,7 +217,7 @@ def _on_stdin(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> None:
     if os.read(STDIN, 1):
         return
     loop.remove_reader(STDIN)
-    _log.info("stopping: the parent process has closed standard input")
+    _log.info("shutting down: the parent process closed standard input")
     stop.set()
 
 

@@ -58,11 +58,11 @@ def _run(name: str, argv: Sequence[str]) -> int:
         case ("zkServer", "start-foreground", *files) | ("zookeeper-server-start", *files):
             chosen = plan.plan_zookeeper(files[0] if files else None, environment, machine)
         case "zkServer", *_:
-            raise StartError("zkServer.sh has the commands start-foreground and status.")
+            raise StartError("zkServer.sh supports only the commands start-foreground and status.")
         case (("zkCli" | "zookeeper-shell"), *_):
             raise StartError(
-                f"{name} needs znodes, which Klamm does not have: check the health with "
-                "`zkServer.sh status`, and see the brokers with `klamm status`."
+                f"{name} needs znodes, which Klamm does not have: check health with `zkServer.sh "
+                "status`, and list the brokers with `klamm status`."
             )
         case _, server.DAEMON, *others:
             server.start_in_background("klamm.container", name, *others)

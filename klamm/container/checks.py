@@ -26,12 +26,16 @@ def cub(argv: Sequence[str]) -> int:
     """Two checks of Confluent's `cub`. Exits with status 2 if `argv` is invalid."""
     parser = argparse.ArgumentParser("cub", epilog="Example: cub kafka-ready -b kafka:9092 1 30")
     checks = parser.add_subparsers(dest="check", required=True)
-    zookeeper = checks.add_parser("zk-ready", help="wait for a controller in ZooKeeper's place")
+    zookeeper = checks.add_parser(
+        "zk-ready", help="wait for the controller that replaces ZooKeeper"
+    )
     zookeeper.add_argument("connect", help="HOST:PORT,…")
     kafka = checks.add_parser("kafka-ready", help="wait for brokers")
     kafka.add_argument("brokers", type=int, help="how many")
     kafka.add_argument("-b", "--bootstrap_broker_list", required=True, help="HOST:PORT,…")
-    kafka.add_argument("-c", "--config", type=Path, help="a file with the client's security")
+    kafka.add_argument(
+        "-c", "--config", type=Path, help="a file with the client's security settings"
+    )
     for check in (zookeeper, kafka):
         check.add_argument("timeout", type=float, help="in seconds")
     options = parser.parse_args(argv)
@@ -52,7 +56,7 @@ async def _zookeeper_ready(connect: str, timeout_s: float) -> None:
                     if b"Mode: " in await zookeeper_client.send(host, port, b"srvr"):
                         return
                 await asyncio.sleep(zookeeper_client.RETRY_S)
-    raise UnreachableError(f"Nothing serves at {connect} within {timeout_s:g} s.")
+    raise UnreachableError(f"Nothing responded at {connect} within {timeout_s:g} s.")
 
 
 async def _kafka_ready(servers: str, file: Path | None, expected: int, timeout_s: float) -> None:

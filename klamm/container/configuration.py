@@ -106,5 +106,5 @@ def check_writable(directory: str, machine: Machine) -> None:
     if not machine.can_write(directory):
         raise StartError(
             f"The data directory {directory} cannot be written by this container's user: add "
-            "`user: root` to the service, or give its volume to the user with the id 1000."
+            "`user: root` to the service, or make uid 1000 the owner of its volume."
         )

@@ -101,15 +101,15 @@ def _jaas_file(config: Configuration, path: str, machine: Machine) -> None:
     if not (names := _sasl_listeners(config)):
         return
     if (text := machine.read(path)) is None:
-        raise StartError(f"KAFKA_OPTS names the JAAS file {path}: mount that file there.")
+        raise StartError(f"KAFKA_OPTS refers to the JAAS file {path}: mount the file at that path.")
     sections = dict(_SECTION.findall(_COMMENT.sub(lambda match: match[1] or " ", text)))
     for name in names:
         section = sections.get(f"{name}.KafkaServer", sections.get("KafkaServer", ""))
         modules = list(_MODULE.finditer(section))
         if not modules and not _has_jaas(config):
             raise StartError(
-                f"The JAAS file {path} has no login module for {name.upper()}: write "
-                'KafkaServer { ….PlainLoginModule required user_NAME="PASSWORD"; };'
+                f"The JAAS file {path} has no login module for {name.upper()}: add KafkaServer {{ "
+                '….PlainLoginModule required user_NAME="PASSWORD"; };'
             )
         for module in modules:
             for mechanism in _MECHANISMS.get(module[1].rpartition(".")[2], ()):
@@ -166,8 +166,8 @@ def _bitnamis_users(config: Configuration) -> tuple[ScramUser, ...]:
         return ()
     if len(names) != len(passwords):
         raise StartError(
-            "KAFKA_CLIENT_USERS and KAFKA_CLIENT_PASSWORDS differ in length: write one password "
-            "for each user, separated by commas."
+            "KAFKA_CLIENT_USERS and KAFKA_CLIENT_PASSWORDS differ in length: give one password "
+            "per user, separated by commas."
         )
     between = config.text("inter.broker.listener.name", "security.inter.broker.protocol").lower()
     between = between or next(iter(listeners.protocols(config))).lower()

@@ -114,10 +114,15 @@ def find(environment: Mapping[str, str], file: str | None, machine: Machine) -> 
     file = file or next(filter(machine.exists, FILES), None)
     text = "" if file is None else machine.read(file)
     if text is None:
-        raise StartError(f"There is no file {file}: name one with clientPort={CLIENT_PORT}.")
+        raise StartError(
+            f"The file {file} does not exist: specify a file with clientPort={CLIENT_PORT}."
+        )
     config = Configuration((*_from_variables(environment), *from_file(file or "", text)))
     if (secure := config.get("secureClientPort")) and config.get("clientPort") is None:
-        raise _refuse(secure, f"Klamm has no TLS here: set the client port {CLIENT_PORT} instead")
+        raise _refuse(
+            secure,
+            f"Klamm does not support TLS on this port: set the client port {CLIENT_PORT} instead",
+        )
     directory = config.text("dataDir") or choose_directory(
         VOLUMES, lambda at: machine.exists(f"{at}/{SUBDIRECTORY}"), machine
     )
@@ -162,7 +167,9 @@ def _members(config: Configuration, hostname: str) -> tuple[Member, tuple[Member
             or not number.isdecimal()
             or any(int(match[at] or 0) > PORT_MAX for at in ports)
         ):
-            raise _refuse(given, "write each server as HOST:2888:3888, and no observers")
+            raise _refuse(
+                given, "specify each server as HOST:2888:3888; observers are not supported"
+            )
         node_id, host = NODE_ID_OFFSET + int(match["id"] or number), match["host"].strip("[]")
         if node_id == own or len(servers) == 1:
             client_port = int(match["client"] or CLIENT_PORT)
@@ -176,8 +183,8 @@ def _members(config: Configuration, hostname: str) -> tuple[Member, tuple[Member
         ids = ", ".join(str(node_id - NODE_ID_OFFSET) for node_id in sorted(members))
         variable = "ZOOKEEPER_SERVER_ID" if "KEEPER" in servers[0].origin else "ZOO_MY_ID"
         raise StartError(
-            f"{servers[0].origin} has several servers: set {myid.origin if myid else variable} to "
-            f"the id of this one, which is one of {ids}."
+            f"{servers[0].origin} lists several servers: set "
+            f"{myid.origin if myid else variable} to this server's id, one of {ids}."
         )
     return members[own], tuple(members[node_id] for node_id in sorted(members)), client_port
 
@@ -186,9 +193,9 @@ def _number(given: Given | None, default: int) -> int:
     if given is None:
         return default
     if not (given.text.isdecimal() and int(given.text) <= PORT_MAX):
-        raise _refuse(given, f"write a number from 0 to {PORT_MAX}, such as {default}")
+        raise _refuse(given, f"use a number between 0 and {PORT_MAX}, such as {default}")
     return int(given.text)
 
 
 def _refuse(given: Given, sentence: str) -> StartError:
-    return StartError(f"{given.origin} has {given.text!r}: {sentence}.")
+    return StartError(f"{given.origin} is {given.text!r}: {sentence}.")

@@ -68,7 +68,7 @@ def derive(config: Configuration, *, keeps_default_port: bool) -> bool:
         config.set("listeners", f"PLAINTEXT://:{CLIENT_PORT}")
         return False
     if len(set(by_name.values())) < len(by_name):
-        raise refuse(advertised, "give each listener a port of its own, or set KAFKA_LISTENERS")
+        raise refuse(advertised, "give each listener its own port, or set KAFKA_LISTENERS")
     bound = ",".join(f"{name}://:{port}" for name, port in by_name.items())
     config.set("listeners", bound, f"derived from {advertised.origin}")
     return True

@@ -70,7 +70,7 @@ def decode(kind: type[Message], data: bytes) -> Message:
     except RecursionError as error:
         raise ValueError("it is nested too deeply") from error
     if not isinstance(values, dict):
-        raise ValueError("it is no JSON object")
+        raise ValueError("it is not a JSON object")
     known = {each.name: values[each.name] for each in fields(kind) if each.name in values}
     for name, value in known.items():
         if type(value) is not type(getattr(defaults, name)):
@@ -94,10 +94,10 @@ def check_response(request: Request, response: Response, connect: Given, directo
     """
     if request.cluster_id not in ("", response.cluster_id):
         raise StartError(
-            f"{directory} has data of cluster {request.cluster_id}, but {connect.text} has "
-            f"cluster {response.cluster_id}, so this broker stops and deletes nothing: give the "
-            "ZooKeeper service its former volume back, or remove the brokers' data too (docker "
-            "compose down -v) to begin anew."
+            f"{directory} holds data from cluster {request.cluster_id}, but {connect.text} serves "
+            f"cluster {response.cluster_id}, so this broker is shutting down without deleting "
+            "anything: restore the ZooKeeper service's original volume, or remove the brokers' "
+            "data too (docker compose down -v) to start over."
         )
     if response.refusal:
         raise StartError(f"{connect.text} ({connect.origin}) {response.refusal}.")

@@ -148,9 +148,11 @@ def _format(node: Node) -> None:
         )
     except subprocess.CalledProcessError as error:
         why = (error.stdout + error.stderr).strip().rpartition("\n")[2]
-        raise StartError(f"`kafka-storage format` refuses STORAGE_FORMAT_ARGS: {why}") from error
+        raise StartError(f"`kafka-storage format` rejected STORAGE_FORMAT_ARGS: {why}") from error
     except subprocess.TimeoutExpired as error:
-        raise StartError(f"{node.directory} was not formatted in {FORMAT_TIMEOUT_S} s.") from error
+        raise StartError(
+            f"{node.directory} was not formatted within {FORMAT_TIMEOUT_S} s."
+        ) from error
 
 
 async def _add_users(users: Sequence[ScramUser], settings: tuple[Given, ...]) -> None:
@@ -198,6 +200,6 @@ async def _add_users(users: Sequence[ScramUser], settings: tuple[Given, ...]) ->
                 if result.error_code:
                     raise StartError(result.error_message)
     except KlammError as error:
-        raise StartError(f"The users of KAFKA_CLIENT_USERS cannot be added: {error}") from error
+        raise StartError(f"The users in KAFKA_CLIENT_USERS cannot be added: {error}") from error
     finally:
         await client.close()

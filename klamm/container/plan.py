@@ -200,7 +200,7 @@ def _local_cluster(environment: Mapping[str, str]) -> RunKlammUp:
     for option, name in (("brokers", "KLAMM_BROKERS"), ("controllers", "KLAMM_CONTROLLERS")):
         options[option] = environment.get(name) or "3"
         if not options[option].isdecimal():
-            raise StartError(f"{name} has {options[option]!r}: write a number, such as 3.")
+            raise StartError(f"{name} must be a number, such as 3, got {options[option]!r}.")
     if environment.get("KLAMM_HTTP_TOKEN"):
         options["http-listen"] = "0.0.0.0:9099"
     return RunKlammUp(("klamm", "up", *(f"--{name}={text}" for name, text in options.items())))
@@ -216,7 +216,9 @@ def _read(
     file = str(arguments.file) if arguments.file else (*files, "")[0]
     text = machine.read(file) if file else ""
     if text is None:
-        raise StartError(f"There is no file {file}: mount it, or start the container without it.")
+        raise StartError(
+            f"The file {file} does not exist: mount it, or start the container without it."
+        )
     outputs = {
         name: _output(name, environment, machine) for name in _COMMANDS if environment.get(name)
     }
@@ -242,8 +244,8 @@ def _output(name: str, environment: Mapping[str, str], machine: Machine) -> str:
     output = machine.output(environment[name])
     if not output:
         raise StartError(
-            f"{name} fails or prints nothing in Klamm's image: write its result into the KAFKA_ "
-            "variables instead."
+            f"{name} fails or prints nothing in Klamm's image: put its result directly in the "
+            "KAFKA_ variables instead."
         )
     return output
 
@@ -255,7 +257,11 @@ def _node(
     is_wurstmeisters = config.get("advertised.host.name") is not None
     is_alone = connect is None and config.get("process.roles") is None
     if (tls := config.get("zookeeper.ssl.client.enable")) and connect and tls.text == "true":
-        raise refuse(tls, "Klamm has no TLS here: remove it, and use ZooKeeper's plain client port")
+        raise refuse(
+            tls,
+            "Klamm does not support TLS on this port: remove the setting and use ZooKeeper's "
+            "plaintext client port",
+        )
     config.remove(lambda key: key.startswith("zookeeper."))
     listeners.translate_host_and_port(config)
     if connect is not None:
@@ -321,7 +327,7 @@ def _storage(config: Configuration, machine: Machine) -> tuple[str, Configuratio
     text = machine.read(files[0]) or ""
     if text.startswith("#"):  # Java begins the file with the date.
         raise StartError(
-            f"{directory} has data of Apache Kafka, which Klamm does not take over: mount an empty "
+            f"{directory} holds data from Apache Kafka, which Klamm cannot import: mount an empty "
             "volume there, or remove this one (docker compose down -v)."
         )
     return directory, Configuration(from_file(files[0], text))
@@ -344,8 +350,8 @@ def _format_arguments(environment: Mapping[str, str]) -> tuple[str, ...]:
         return tuple(shlex.split(environment.get("STORAGE_FORMAT_ARGS", "")))
     except ValueError as error:
         raise StartError(
-            "STORAGE_FORMAT_ARGS has an open quote: write options of `kafka-storage format`, such "
-            "as --standalone."
+            "STORAGE_FORMAT_ARGS has an unclosed quote: it must contain options for "
+            "`kafka-storage format`, such as --standalone."
         ) from error
 
 
@@ -383,5 +389,5 @@ def zookeeper_addresses(connect: Given) -> tuple[tuple[str, int], ...]:
         )
     except ValueError as error:
         raise refuse(
-            connect, "write HOST:PORT,… of the ZooKeeper services, such as zookeeper:2181"
+            connect, "list the ZooKeeper services as HOST:PORT,…, such as zookeeper:2181"
         ) from error

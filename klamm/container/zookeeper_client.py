@@ -65,9 +65,9 @@ async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tup
             none has let the broker start in time.
     """
     where = f"{connect.given.text} ({connect.given.origin})"
-    obstacle = f"Nothing answers at {where}"
-    advice = "start the ZooKeeper service with Klamm's image, in the same network"
-    _log.info("asking for the controllers in ZooKeeper's place", at=connect.given.text)
+    obstacle = f"Nothing responded at {where}"
+    advice = "start the ZooKeeper service with Klamm's image, on the same network"
+    _log.info("looking up the controllers that replace ZooKeeper", at=connect.given.text)
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_ms / 1_000):
             while True:
@@ -80,8 +80,8 @@ async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tup
                     if response.controllers:
                         _warn_of_settings(connect.request, response)
                         return response, format_address(host, response.own_port)
-                    obstacle = f"The controllers at {where} have elected no leader"
-                    advice = "start all ZooKeeper services with Klamm's image, and see their logs"
+                    obstacle = f"The controllers at {where} did not elect a leader"
+                    advice = "start all ZooKeeper services with Klamm's image, and check their logs"
                 await asyncio.sleep(RETRY_S)
     raise StartError(f"{obstacle} within {timeout_ms / 1_000:g} s: {advice}.")
 
@@ -89,8 +89,8 @@ async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tup
 def _warn_of_settings(request: Request, response: Response) -> None:
     if keys := membership.without_effect(request.settings, response.settings):
         _log.warning(
-            "settings of this broker do not reach the controllers: set them on the ZooKeeper "
-            "services, too; or with kafka-configs, if they can change while the cluster runs",
+            "some of this broker's settings do not reach the controllers: set them on the "
+            "ZooKeeper services too, or with kafka-configs if they can be changed at runtime",
             keys=", ".join(keys),
         )
 
@@ -102,7 +102,8 @@ async def _refuse_zookeeper(host: str, port: int, connect: Connect) -> None:
     if (b"zookeeper" in answer or answer.startswith(b"srvr ")) and b"klamm" not in answer:
         raise StartError(
             f"{format_address(host, port)} ({connect.given.origin}) is a real ZooKeeper, which "
-            "Klamm cannot use: give that service Klamm's image too, and it becomes the controller."
+            "Klamm cannot use: switch that service to Klamm's image too, and it will become the "
+            "controller."
         )
 
 

@@ -43,7 +43,9 @@ FIRST_BROKER_ID = 1_001
 REQUEST_TIMEOUT_S = 5.0
 CONNECTIONS_MAX = 256
 
-NOT_SERVING = "This ZooKeeper instance is not currently serving requests: Klamm has no vote yet\n"
+NOT_SERVING = (
+    "This ZooKeeper instance is not currently serving requests: this controller cannot vote yet\n"
+)
 
 _log = logger(__name__)
 
@@ -151,7 +153,7 @@ class ZooKeeperServer:
             if self.is_wanted.is_set() or not self._has_topics():
                 self.is_wanted.set()
                 return response
-            why = "is a cluster of its own, with topics: set ZOOKEEPER_CLIENT_PORT=2181 there"
+            why = "is a separate cluster with its own topics: set ZOOKEEPER_CLIENT_PORT=2181 there"
             return replace(response, refusal=why)
         with suppress(KlammError):  # There is no leader yet, and the broker asks again.
             return await self._admit(request, response, self._controller)
@@ -168,7 +170,7 @@ class ZooKeeperServer:
                 await controller.set_for_all_brokers({key: request.settings[key] for key in keys})
                 write_atomically(SystemFiles(), self._chroot, request.chroot.encode())
         if self._chroot.exists() and (path := self._chroot.read_text()) != request.chroot:
-            why = "write that path, or give each cluster a ZooKeeper service of its own"
+            why = "use that path, or give each cluster its own ZooKeeper service"
             return replace(response, refusal=f"has its cluster at {path or '/'}: {why}")
         members, of_all = self._ensemble.members, await controller.settings_of_all_brokers()
         if request.needs_id:
@@ -192,19 +194,20 @@ class ZooKeeperServer:
         if command in (b"srvr", b"stat", b"mntr", b"isro"):
             if not (mode := await self._mode()):
                 return NOT_SERVING
-            version = "none, a controller of Klamm is in its place"
+            version = "none, a Klamm controller replaces it"
             if command == b"mntr":
                 return f"zk_version\t{version}\nzk_server_state\t{mode}\n"
             return "rw" if command == b"isro" else f"Zookeeper version: {version}\nMode: {mode}\n"
         if command.isalpha():
             return (
-                f"{command.decode()} is not executed: Klamm has ruok, isro, srvr, stat and mntr.\n"
+                f"{command.decode()} is not supported: Klamm supports ruok, isro, srvr, stat and "
+                "mntr.\n"
             )
         if not self._has_refused_client:
             self._has_refused_client = True
             _log.warning(
-                "refusing a client of ZooKeeper: Klamm has no znodes. Let it use the brokers, with "
-                "--bootstrap-server instead of --zookeeper"
+                "rejecting a ZooKeeper client: Klamm has no znodes. Point the client at the "
+                "brokers, with --bootstrap-server instead of --zookeeper"
             )
         return ""
 

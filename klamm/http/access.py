@@ -37,16 +37,19 @@ def refusal(request: Request, token: str | None, *, only_shows: bool) -> tuple[i
     if origin is not None and origin != f"{request.scope['scheme']}://{host}":
         return 403, f"requests from {origin} are not allowed"
     if only_shows and request.method not in READING_METHODS:
-        return 403, f"this port only shows the cluster, because it has no {TOKEN_VARIABLE}"
+        return 403, f"this port is read-only because {TOKEN_VARIABLE} is not set"
     if token is None:
         name = re.sub(r":[0-9]+$", "", host).removeprefix("[").removesuffix("]")
-        return None if name in LOCAL else (421, f"{name!r} is not a name of this machine")
+        return None if name in LOCAL else (421, f"{name!r} is not a host name of this machine")
     scheme, _, bearer = request.headers.get("authorization", "").partition(" ")
     sent = bearer if scheme.lower() == "bearer" else ""
     sent = sent or request.cookies.get(COOKIE, "") or request.query_params.get("token", "")
     if compare_digest(sent.encode(), token.encode()):
         return None
-    return 401, f"needs the header `Authorization: Bearer` with the token in {TOKEN_VARIABLE}"
+    return (
+        401,
+        f"the header `Authorization: Bearer` with the token from {TOKEN_VARIABLE} is required",
+    )
 
 
 class OnlyAllowed:

@@ -152,10 +152,10 @@ class Condition(Model):
         """Half a condition would be true at once."""
         given = self.model_fields_set
         if not given & {"topic", "in_sync", "group", "fault"}:
-            raise ValueError("the condition needs one of topic, in_sync, group and fault")
+            raise ValueError("the condition requires one of topic, in_sync, group and fault")
         for field, whose in NEEDS.items():
             if field in given and whose not in given:
-                raise ValueError(f"{field} needs {whose}")
+                raise ValueError(f"{field} requires {whose}")
         return self
 
 
@@ -180,7 +180,7 @@ def node_routes(
         has ended, or when a started node is ready."""
         known = states()
         if node not in known:
-            raise HTTPException(404, f"there is no {node}; there are {', '.join(known)}")
+            raise HTTPException(404, f"unknown node {node}; the nodes are {', '.join(known)}")
         try:
             await act(node, action)
         except CommandError as error:
@@ -219,7 +219,7 @@ class Numbered(Generic[Item]):
         """
         if number not in self._items:
             there_are = ", ".join(map(str, self._items)) or "none"
-            raise HTTPException(404, f"there is no {self._kind} {number}; there are {there_are}")
+            raise HTTPException(404, f"unknown {self._kind} {number}; choose from {there_are}")
         return self._items[number]
 
     def remove(self, number: int) -> Item:
@@ -344,7 +344,7 @@ def _state_routes(harness: Harness) -> APIRouter:
         """The leader, in-sync replicas and replicas of each partition of a topic."""
         found = await harness.call(status.topics(harness, topic))
         if not found:
-            raise HTTPException(404, f"there is no topic {topic}")
+            raise HTTPException(404, f"topic {topic} does not exist")
         return [
             Partition(
                 partition=row.partition,

@@ -57,7 +57,7 @@ def consumer_routes(harness: Harness) -> APIRouter:
         """Send SIGKILL or SIGTERM to an application and wait until it has ended, or start it
         again."""
         if not 1 <= id_ <= len(harness.applications):
-            raise HTTPException(404, f"there is no application {id_}; see /api/applications")
+            raise HTTPException(404, f"unknown application {id_}; see /api/applications")
         application = harness.applications[id_ - 1]
         number = signal.SIGKILL if action == "kill" else signal.SIGTERM
         try:

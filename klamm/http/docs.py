@@ -20,7 +20,7 @@ def show(path: str) -> Response:
     except (OSError, ValueError):  # No file can have this name: it is too long, or has a NUL.
         is_page = False
     if not is_page:
-        raise HTTPException(404, f"there is no page {path}")
+        raise HTTPException(404, f"page {path} not found")
     if file.suffix != ".md":
         return FileResponse(file)
     return HTMLResponse(page(file.read_text(), str(file.relative_to(directory()))))

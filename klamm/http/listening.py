@@ -48,8 +48,8 @@ def listen(
     token = os.environ.get(TOKEN_VARIABLE) or None
     if token is None and host not in LOCAL and not may_only_show:
         raise StartError(
-            f"Other machines can connect to {host}. Set a token in {TOKEN_VARIABLE}, which HTTP "
-            "requests then need."
+            f"Other machines can connect to {host}. Set {TOKEN_VARIABLE} to a token that HTTP "
+            "requests must present."
         )
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     if port is None:

@@ -40,7 +40,7 @@ def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAP
     app = FastAPI(
         title="Klamm",
         version=metadata.version("klamm"),
-        description="A Kafka cluster for tests: nodes, faults, and what has happened.",
+        description="Inspect a Klamm cluster, control its nodes and inject faults.",
         docs_url=None,  # These pages need files from the internet.
         redoc_url=None,
     )
@@ -64,7 +64,7 @@ def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAP
     @app.get("/events", include_in_schema=False)
     async def events() -> StreamingResponse:
         if len(open_pages) >= PAGES_MAX:
-            raise HTTPException(503, f"too many pages are open; the limit is {PAGES_MAX}")
+            raise HTTPException(503, f"too many web consoles are open; the limit is {PAGES_MAX}")
         return StreamingResponse(_events(view, open_pages), media_type="text/event-stream")
 
     for kind in (KlammError, TimeoutError, ValueError):
@@ -79,7 +79,7 @@ async def _answer_invalid(request: Request, error: Exception) -> Response:
     if request.headers.get("content-type", "").partition(";")[0] != "application/json" and any(
         problem["loc"] == ("body",) for problem in error.errors()
     ):
-        return _error(415, "needs the header `content-type: application/json`")
+        return _error(415, "the header `content-type: application/json` is required")
     return _error(422, jsonable_encoder(error.errors()))
 
 

@@ -95,7 +95,7 @@ def _parser() -> ToolParser:
         help="Remove all ACLs of a resource, or only the ACLs of the given users.",
     )
     for option in RESOURCES:
-        what = f"A {option.replace('-', ' ')}; '*' stands for all."
+        what = f"A {option.replace('-', ' ')}; '*' matches all."
         add(f"--{option}", action="append", metavar="NAME", help=what)
     add("--cluster", action="store_true", help="The cluster itself.")
     add(
@@ -344,5 +344,7 @@ def _confirm(pattern: AclFilter, entries: Sequence[AccessControlEntry]) -> bool:
         where = _pattern(pattern)
         print(f"Are you sure you want to delete all ACLs for resource filter `{where}`? (y/n)")
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
-        raise ToolError("There is no terminal for the answer: use --force. Nothing was removed.")
+        raise ToolError(
+            "Cannot ask for confirmation without a terminal: use --force. Nothing was removed."
+        )
     return sys.stdin.readline().strip().lower() == "y"

@@ -61,7 +61,7 @@ def tool_properties(
     properties = {**{row.key: row.value for row in rows}, **_pairs(pairs)}
     for key in properties:
         if key not in known:
-            command.no_effect(key, f"it is none of {', '.join(known)}")
+            command.no_effect(key, f"it must be one of {', '.join(known)}")
     return properties
 
 

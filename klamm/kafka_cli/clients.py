@@ -16,7 +16,7 @@ Client = TypeVar("Client")
 _UNKNOWN = re.compile('No such configuration property: "(.+)"')
 
 TOO_LARGE = "org.apache.kafka.common.errors.RecordTooLargeException"
-NO_METRICS = "this command uses librdkafka, which lacks the metrics of Java's clients"
+NO_METRICS = "this command uses librdkafka, which does not have the Java clients' metrics"
 
 FAILURES_BEFORE_WARNING = 3
 """The first failure need not mean anything: `localhost` may also be an address of IPv6, at which no
@@ -75,7 +75,7 @@ def create(
             if unknown is None:
                 raise ToolError(reason) from error
             del every[unknown[1]]
-            command.no_effect(unknown[1], "librdkafka, which this command uses, lacks it")
+            command.no_effect(unknown[1], "this command uses librdkafka, which does not support it")
 
 
 def text_of(error: KafkaError) -> str:

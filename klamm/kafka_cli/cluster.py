@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 _COMMANDS = {
     "cluster-id": "Print the cluster's id.",
-    "unregister": "Remove a broker that is stopped for good from the metadata.",
+    "unregister": "Remove a permanently stopped broker from the metadata.",
     "unregister-controller": "Not supported.",
     "list-endpoints": "List the brokers, or with --bootstrap-controller the controllers.",
     "api-versions": "Show the versions of each API that the brokers support.",
@@ -60,12 +60,12 @@ def _parser() -> SubcommandParser:
         nodes("--bootstrap-server", "-b", help="The brokers to connect to: host:port,…")
         nodes("--bootstrap-controller", "-C", help="Klamm's controllers to connect to: host:port,…")
         add = one.add_argument
-        add("--command-config", "-c", metavar="FILE", help="Kafka's client configuration.")
-        add("--config", metavar="FILE", help="The old name of --command-config.")
+        add("--command-config", "-c", metavar="FILE", help="A Kafka client configuration file.")
+        add("--config", metavar="FILE", help="Deprecated alias of --command-config.")
         if name.startswith("unregister"):
             add("--id", "-i", type=int, required=True, help="The node's id.")
         if name == "list-endpoints":
-            add("--include-fenced-brokers", action="store_true", help="List fenced brokers, too.")
+            add("--include-fenced-brokers", action="store_true", help="Include fenced brokers.")
     return parser
 
 

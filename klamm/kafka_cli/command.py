@@ -138,7 +138,7 @@ def client_config(path: str | None) -> "tuple[float, LinkSecurity]":
     text = read_text(path)
     timeouts = [given.text for given in from_file(path, text) if given.key == _TIMEOUT_KEY]
     if timeouts and not timeouts[-1].isdecimal():
-        raise ToolError(f"{path}: {_TIMEOUT_KEY} must be a number, is {timeouts[-1]}")
+        raise ToolError(f"{path}: {_TIMEOUT_KEY} must be a number, got {timeouts[-1]}")
     timeout_s = int(timeouts[-1]) / 1_000 if timeouts else TIMEOUT_S
     return timeout_s, client_security(path, text)
 

@@ -68,7 +68,7 @@ def _parser() -> ToolParser:
     add("--bootstrap-controller", metavar="HOST:PORT,…", help="Klamm's controllers, for --alter.")
     add("--describe", action="store_true", help="Show configs.")
     add("--alter", action="store_true", help="Change configs.")
-    add("--all", action="store_true", help="Show defaults and static configs, too.")
+    add("--all", action="store_true", help="Include defaults and static configs.")
     add("--entity-type", action="append", metavar="TYPE", help=f"One of {', '.join(TYPES)}.")
     add(
         "--entity-name",
@@ -100,7 +100,7 @@ def _parser() -> ToolParser:
         metavar="FILE",
         help="Set the configs in this file, which has one KEY=VALUE per line.",
     )
-    add("--delete-config", metavar="KEY,…", help="Set configs back to their defaults.")
+    add("--delete-config", metavar="KEY,…", help="Reset configs to their defaults.")
     return parser
 
 

@@ -63,19 +63,23 @@ def _parser() -> ToolParser:
     parser.add_connection()
     add = parser.add_argument
     add("--topic", help="The topic.")
-    add("--include", metavar="REGEX", help="Instead of --topic: all topics whose names match.")
-    add("--from-beginning", action="store_true", help="Start with the oldest records.")
-    add("--partition", type=int, metavar="N", help="Only this partition.")
+    add(
+        "--include",
+        metavar="REGEX",
+        help="Consume all topics whose names match, instead of --topic.",
+    )
+    add("--from-beginning", action="store_true", help="Start from the oldest record.")
+    add("--partition", type=int, metavar="N", help="Consume only this partition.")
     add("--offset", help="Where to start in the partition: earliest, latest, or an offset.")
-    add("--group", help="The consumer group. It continues after its committed offsets.")
+    add("--group", help="The consumer group. Consumption resumes from its committed offsets.")
     add("--max-messages", type=int, metavar="N", help="Exit after this number of records.")
     add("--timeout-ms", type=int, metavar="MS", help="Exit after this time without records.")
     add(
         "--isolation-level",
         metavar="LEVEL",
-        help="read_committed: leave out the records of unfinished and aborted transactions.",
+        help="With read_committed, skip the records of open and aborted transactions.",
     )
-    add("--skip-message-on-error", action="store_true", help="Skip records that are unreadable.")
+    add("--skip-message-on-error", action="store_true", help="Skip unreadable records.")
     consuming.add_options(parser, _CONFIG)
     return parser
 

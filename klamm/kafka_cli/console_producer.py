@@ -32,9 +32,9 @@ _CLIENT_OPTIONS = {
     "message-send-max-retries": ("retries", "The maximum number of retries of a request."),
     "retry-backoff-ms": ("retry.backoff.ms", "The backoff before a retry, in ms."),
     "socket-buffer-size": ("send.buffer.bytes", "The size of the socket's send buffer, in bytes."),
-    "max-memory-bytes": ("buffer.memory", "The memory for records that wait to be sent, in bytes."),
+    "max-memory-bytes": ("buffer.memory", "The memory for records waiting to be sent, in bytes."),
     "batch-size": ("batch.size", "The size of a batch in bytes."),
-    "max-partition-memory-bytes": ("batch.size", "The old name of --batch-size."),
+    "max-partition-memory-bytes": ("batch.size", "Deprecated alias of --batch-size."),
     "metadata-expiry-ms": (
         "metadata.max.age.ms",
         "The interval at which metadata is refreshed, in ms.",
@@ -86,17 +86,17 @@ def _parser() -> ToolParser:
     for name, (_, text) in _CLIENT_OPTIONS.items():
         kind = str if name == "request-required-acks" else int
         add(f"--{name}", type=kind, metavar="N", help=text)
-    parser.add_properties("command-property", "A property of the producer.")
+    parser.add_properties("command-property", "A producer property.")
     parser.add_properties("reader-property", f"{', '.join(lines.PROPERTIES)}.")
     add("--reader-config", metavar="FILE", help="A file with properties for --reader-property.")
     add("--line-reader", metavar="CLASS", default=LINE_READER, help=f"Only {LINE_READER}.")
-    parser.add_properties("producer-property", "The old name of --command-property.")
-    parser.add_properties("property", "The old name of --reader-property.")
+    parser.add_properties("producer-property", "Deprecated alias of --command-property.")
+    parser.add_properties("property", "Deprecated alias of --reader-property.")
     add(
         "--producer.config",
         dest="producer_config",
         metavar="FILE",
-        help="The old name of --command-config.",
+        help="Deprecated alias of --command-config.",
     )
     return parser
 

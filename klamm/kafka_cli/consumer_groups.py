@@ -25,7 +25,7 @@ SCENARIOS: group_options.Scenarios = {
         "TIME",
         "Reset to the first record at or after this time: 2026-12-31T18:00:00.000, in UTC.",
     ),
-    "from-file": ("FILE", "Reset to the offsets in a file that --export has written."),
+    "from-file": ("FILE", "Reset to the offsets in a file written by --export."),
     "shift-by": ("N", "Move the offsets forward by this many records, or back if N is negative."),
     "to-offset": ("OFFSET", "Reset to this offset."),
     "to-earliest": (None, "Reset to the earliest offset."),
@@ -106,10 +106,10 @@ def _parser() -> ToolParser:
     add = parser.add_argument
     add("--list", action="store_true", help="List all groups.")
     add("--describe", action="store_true", help="Show the offsets of groups, and their lag.")
-    add("--delete", action="store_true", help="Delete groups without members.")
+    add("--delete", action="store_true", help="Delete empty groups.")
     add("--reset-offsets", action="store_true", help="Change the offsets of groups.")
-    add("--delete-offsets", action="store_true", help="Delete offsets of a group.")
-    add("--validate-regex", metavar="REGEX", help="Check a regular expression for topics.")
+    add("--delete-offsets", action="store_true", help="Delete a group's offsets.")
+    add("--validate-regex", metavar="REGEX", help="Validate a regular expression for topics.")
     add("--group", action="append", metavar="ID", help="A group. Can be repeated.")
     add(
         "--type",

@@ -88,10 +88,10 @@ def _parser() -> ToolParser:
     parser.add_connection()
     add = parser.add_argument
     add("--topic", help="The topic.")
-    add("--include", metavar="REGEX", help="Instead of --topic: all topics whose names match.")
-    add("--num-records", type=int, metavar="N", help="REQUIRED: How many records to consume.")
+    add("--include", metavar="REGEX", help="Consume all matching topics, instead of --topic.")
+    add("--num-records", type=int, metavar="N", help="REQUIRED: The number of records to consume.")
     add("--group", help="The consumer group. [default: a new one]")
-    add("--from-latest", action="store_true", help="Without committed offsets, start at the end.")
+    add("--from-latest", action="store_true", help="Start at the end unless offsets are committed.")
     text = f"Exit after this time without records. [default: {TIMEOUT_MS}]"
     add(
         "--timeout",
@@ -102,19 +102,23 @@ def _parser() -> ToolParser:
         metavar="MS",
         help=text,
     )
-    add("--fetch-size", type=int, metavar="BYTES", help="The limit for a partition in one fetch.")
-    add("--socket-buffer-size", type=int, metavar="BYTES", help="The socket's receive buffer.")
+    add("--fetch-size", type=int, metavar="BYTES", help="The fetch size limit per partition.")
+    add("--socket-buffer-size", type=int, metavar="BYTES", help="The socket receive buffer size.")
     text = "Print a line for each reporting interval, instead of a summary."
     add("--show-detailed-stats", action="store_true", help=text)
-    text = "The time between two of these lines. [default: 5000]"
+    text = "The reporting interval, in ms. [default: 5000]"
     add("--reporting-interval", type=int, metavar="MS", help=text)
-    add("--hide-header", action="store_true", help="Do not print the names of the columns.")
-    text = "The format of times, as for Java's SimpleDateFormat. [default: %(default)s]"
+    add("--hide-header", action="store_true", help="Do not print the column headers.")
+    text = "The time format, as for Java's SimpleDateFormat. [default: %(default)s]"
     add("--date-format", default="yyyy-MM-dd HH:mm:ss:SSS", metavar="FORMAT", help=text)
-    add("--print-metrics", action="store_true", help="Has no effect: the metrics are Java's.")
-    parser.add_properties("command-property", "A property of the consumer.")
-    add("--messages", type=int, metavar="N", help="The old name of --num-records.")
-    text = "The old name of --command-config."
+    add(
+        "--print-metrics",
+        action="store_true",
+        help="Has no effect: these metrics exist only in the Java client.",
+    )
+    parser.add_properties("command-property", "A consumer property.")
+    add("--messages", type=int, metavar="N", help="Deprecated alias of --num-records.")
+    text = "Deprecated alias of --command-config."
     add("--consumer.config", dest="consumer_config", metavar="FILE", help=text)
     return parser
 
@@ -180,7 +184,7 @@ def format_time(pattern: str, moment: datetime) -> str:
             return f"{moment.microsecond // 1_000:03}"
         if part[0] not in _DATE_LETTERS:
             known = ", ".join((*_DATE_LETTERS, "SSS"))
-            raise ToolError(f"--date-format can have only {known}, has {part[0]}")
+            raise ToolError(f"--date-format supports only {known}, got {part[0]}")
         return moment.strftime(_DATE_LETTERS[part[0]])
 
     return _DATE_PART.sub(text_of, pattern)

@@ -35,7 +35,7 @@ def add_options(parser: ToolParser, config: str) -> None:
     """Add the options for the client's properties, and for printing. `config` is as in
     `renamed`."""
     add = parser.add_argument
-    parser.add_properties("command-property", "A property of the consumer.")
+    parser.add_properties("command-property", "A consumer property.")
     parser.add_properties("formatter-property", f"{', '.join(PROPERTIES)}.")
     add(
         "--formatter-config",
@@ -45,12 +45,12 @@ def add_options(parser: ToolParser, config: str) -> None:
     add(
         "--key-deserializer",
         metavar="CLASS",
-        help="The deserializer of keys: one of Kafka's classes for simple types.",
+        help="The key deserializer: one of Kafka's classes for simple types.",
     )
     add(
         "--value-deserializer",
         metavar="CLASS",
-        help="The deserializer of values: one of Kafka's classes for simple types.",
+        help="The value deserializer: one of Kafka's classes for simple types.",
     )
     add(
         "--formatter",
@@ -63,13 +63,13 @@ def add_options(parser: ToolParser, config: str) -> None:
         action="store_true",
         help="Print a line when the consumer has shut down.",
     )
-    parser.add_properties("consumer-property", "The old name of --command-property.")
-    parser.add_properties("property", "The old name of --formatter-property.")
+    parser.add_properties("consumer-property", "Deprecated alias of --command-property.")
+    parser.add_properties("property", "Deprecated alias of --formatter-property.")
     add(
         f"--{config}",
         dest=attribute(config),
         metavar="FILE",
-        help="The old name of --command-config.",
+        help="Deprecated alias of --command-config.",
     )
 
 

@@ -38,8 +38,10 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     parser.add_argument(
         "--offset-json-file",
         metavar="FILE",
-        help='REQUIRED: {"partitions": [{"topic": "foo", "partition": 1, "offset": 1}], '
-        '"version": 1}. The offset -1 stands for the end.',
+        help=(
+            'REQUIRED: {"partitions": [{"topic": "foo", "partition": 1, "offset": 1}], "version": '
+            "1}. The offset -1 means the end of the partition."
+        ),
     )
     options = parser.parse(arguments)
     parser.require(options, "bootstrap-server", "offset-json-file")

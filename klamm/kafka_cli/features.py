@@ -20,8 +20,8 @@ UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE = 1, 2, 3
 LEVEL_MAX = 32_767
 
 _CHANGES = {
-    "upgrade": "Raise the levels of features.",
-    "downgrade": "Lower the levels of features.",
+    "upgrade": "Upgrade features.",
+    "downgrade": "Downgrade features.",
     "disable": "Set features to level 0.",
 }
 
@@ -54,7 +54,9 @@ def _parser() -> SubcommandParser:
     nodes = parser.add_mutually_exclusive_group().add_argument
     nodes("--bootstrap-server", help="The brokers to connect to: host:port,…")
     nodes("--bootstrap-controller", help="Klamm's controllers to connect to: host:port,…")
-    parser.add_argument("--command-config", metavar="FILE", help="Kafka's client configuration.")
+    parser.add_argument(
+        "--command-config", metavar="FILE", help="A Kafka client configuration file."
+    )
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
     commands.add_parser("describe", help="Show the supported and the finalized levels.")
     for name, text in _CHANGES.items():
@@ -67,7 +69,7 @@ def _parser() -> SubcommandParser:
             add("--release-version", help="Set all features to the levels of this release.")
             add("--metadata", metavar="RELEASE", help=f"Set {METADATA_VERSION} to this release.")
         if name != "upgrade":
-            add("--unsafe", action="store_true", help="Even if metadata may be lost.")
+            add("--unsafe", action="store_true", help="Downgrade even if metadata may be lost.")
         add("--dry-run", action="store_true", help="Only check whether the change is possible.")
     storage.add_feature_commands(commands)
     return parser

@@ -49,8 +49,8 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     parser = ToolParser("kafka-get-offsets", "Get the offsets of partitions.")
     parser.add_connection()
     add = parser.add_argument
-    add("--topic", help="The topics, a regular expression; all by default.")
-    add("--partitions", metavar="0,1,…", help="The partitions; all by default.")
+    add("--topic", help="A regular expression for the topics. Defaults to all topics.")
+    add("--partitions", metavar="0,1,…", help="The partitions. Defaults to all partitions.")
     add(
         "--topic-partitions",
         metavar="A:1,B:0-3,C:5-,…",
@@ -63,7 +63,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
         metavar="TIME",
         help=f"Milliseconds since the Unix epoch, or {', '.join(TIMES)}. [default: latest]",
     )
-    add("--exclude-internal-topics", action="store_true", help="Do not show Kafka's own topics.")
+    add("--exclude-internal-topics", action="store_true", help="Exclude internal topics.")
     options = parser.parse(arguments)
     parser.require(options, "bootstrap-server")
     return options

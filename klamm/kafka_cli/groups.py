@@ -37,15 +37,15 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     parser.add_connection()
     add = parser.add_argument
     add("--list", action="store_true", help="List the groups.")
-    add("--group-type", metavar="TYPE", help=f"Only groups of this type: {', '.join(TYPES)}.")
-    add("--protocol", help="Only groups with this protocol type.")
+    add("--group-type", metavar="TYPE", help=f"List only groups of this type: {', '.join(TYPES)}.")
+    add("--protocol", help="List only groups with this protocol type.")
     add(
         "--consumer",
         action="store_true",
-        help="Only consumer groups, whatever their type, and groups that only have offsets.",
+        help="List only consumer groups of either type, and groups that only store offsets.",
     )
-    add("--share", action="store_true", help="Only share groups.")
-    add("--streams", action="store_true", help="Only streams groups.")
+    add("--share", action="store_true", help="List only share groups.")
+    add("--streams", action="store_true", help="List only streams groups.")
     options = parser.parse(arguments)
     parser.require(options, "bootstrap-server")
     if not options.list:

@@ -45,7 +45,7 @@ def _user(text: str) -> tuple[ScramUser, ScramCredential]:
         key, equals, value = pair.partition("=")
         if not equals or key.strip() not in _KEYS:
             raise ToolError(
-                f"--add-scram can have only {', '.join(_KEYS)}, each as KEY=VALUE without a comma."
+                f"--add-scram supports only {', '.join(_KEYS)}, each as KEY=VALUE without a comma."
             )
         is_quoted = len(value) > 1 and value[0] == value[-1] == '"'
         values[key.strip()] = value[1:-1] if is_quoted else value
@@ -54,8 +54,8 @@ def _user(text: str) -> tuple[ScramUser, ScramCredential]:
     number = values.get("iterations", str(ITERATIONS[0]))
     if not number.isdecimal() or int(number) not in ITERATIONS:
         raise ToolError(
-            f"The 'iterations' of --add-scram must be from {ITERATIONS[0]} to {ITERATIONS[-1]}, is "
-            f"{number}"
+            f"The 'iterations' of --add-scram must be between {ITERATIONS[0]} and "
+            f"{ITERATIONS[-1]}, got {number}"
         )
     salt = _bytes(values, "salt") if "salt" in values else secrets.token_bytes(SALT_BYTES)
     if ("password" in values) == ("saltedpassword" in values):
@@ -67,7 +67,7 @@ def _user(text: str) -> tuple[ScramUser, ScramCredential]:
     else:
         salted, size = _bytes(values, "saltedpassword"), hashlib.new(f"sha{parts[1]}").digest_size
         if len(salted) != size:
-            raise ToolError(f"The 'saltedpassword' of --add-scram must have {size} bytes")
+            raise ToolError(f"The 'saltedpassword' of --add-scram must be {size} bytes long")
     return (values["name"], mechanism), scram.credential(mechanism, salted, salt, int(number))
 
 
@@ -77,5 +77,5 @@ def _bytes(values: dict[str, str], key: str) -> bytes:
     except ValueError:
         data = b""
     if not data:
-        raise ToolError(f"The '{key}' of --add-scram must be base64, and not empty")
+        raise ToolError(f"The '{key}' of --add-scram must be non-empty base64")
     return data

@@ -44,7 +44,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
         "--admin.config",
         dest="admin_config",
         metavar="FILE",
-        help="The old name of --command-config.",
+        help="Deprecated alias of --command-config.",
     )
     add(
         "--election-type",

@@ -55,7 +55,10 @@ def _parser() -> SubcommandParser:
     )
     parser.add_argument(
         "--command-config",
-        help="Kafka's client configuration; for add-controller also the controller's own.",
+        help=(
+            "A Kafka client configuration file; for add-controller, it must also contain the "
+            "controller's configuration."
+        ),
     )
     commands = parser.add_subparsers(dest="command", required=True)
     describe = commands.add_parser("describe", help="Describe the metadata quorum info")
@@ -66,7 +69,7 @@ def _parser() -> SubcommandParser:
     describe.add_argument(
         "--human-readable",
         action="store_true",
-        help="With --replication: print times as durations before now.",
+        help="With --replication: print times relative to now.",
     )
     add = commands.add_parser(
         "add-controller", help="Add a controller to the KRaft controller cluster"

@@ -76,7 +76,7 @@ class ToolParser(argparse.ArgumentParser):
         self.add_argument(
             "--command-config",
             metavar="FILE",
-            help="Kafka's client configuration: security.protocol, ssl.…, sasl.…",
+            help="A Kafka client configuration file: security.protocol, ssl.…, sasl.…",
         )
 
     def parse(self, arguments: Iterable[str]) -> argparse.Namespace:
@@ -89,7 +89,7 @@ class ToolParser(argparse.ArgumentParser):
         for word in others:
             # Not the value: it may be a part of a password.
             name, equals, _ = word.partition("=")
-            no_effect(f"'{name}{equals and '=…'}'", "it is neither an option nor the value of one")
+            no_effect(f"'{name}{equals and '=…'}'", "it is neither an option nor an option's value")
         return options
 
     def _sort_words(self, arguments: Sequence[str]) -> tuple[list[str], list[str]]:
@@ -126,7 +126,7 @@ class ToolParser(argparse.ArgumentParser):
             return f"--{name}"
         if name in _FOR_ZOOKEEPER:
             self.fail(
-                f"{name} is not a recognized option, as in Kafka 4: write --bootstrap-server with "
+                f"{name} is not a recognized option, as in Kafka 4: use --bootstrap-server with "
                 "the address of a running broker instead, such as localhost:9092."
             )
         found = [option for option in known if option.startswith(f"--{name}")]
@@ -165,7 +165,9 @@ class ToolParser(argparse.ArgumentParser):
         tools ignore them, so they are no errors."""
         for name, others in needs.items():
             if is_set(options, name) and not any(is_set(options, other) for other in others):
-                no_effect(f"--{name}", f"it needs {' or '.join(f'--{other}' for other in others)}")
+                no_effect(
+                    f"--{name}", f"it requires {' or '.join(f'--{other}' for other in others)}"
+                )
 
     def warn_with(self, options: argparse.Namespace, used: str, *overridden: str) -> None:
         """Say which of the `overridden` options have no effect, because `used` is set."""

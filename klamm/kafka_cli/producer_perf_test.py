@@ -43,7 +43,7 @@ def run(arguments: Sequence[str]) -> int:
     properties = {row.key: row.text for row in given}
     servers = options.bootstrap_server or properties.get("bootstrap.servers")
     if servers is None:
-        raise ToolError("The brokers are missing: set --bootstrap-server.")
+        raise ToolError("--bootstrap-server is required.")
     records = _records(options, Random(options.random_seed))
     with command.Signals() as signals, Sending(given, servers, options.topic, signals) as sending:
         test = _Test(options, sending, is_transactional="transactional.id" in properties)
@@ -69,30 +69,45 @@ def _parser() -> SubcommandParser:
 
     add("--bootstrap-server", metavar="HOST:PORT,…", help="The brokers to connect to.")
     add("--topic", required=True, help="REQUIRED: The topic.")
-    add("--num-records", type=int, required=True, metavar="N", help="REQUIRED: How many records.")
-    text = "REQUIRED: The most records per second; -1 for no limit."
+    add(
+        "--num-records",
+        type=int,
+        required=True,
+        metavar="N",
+        help="REQUIRED: The number of records to produce.",
+    )
+    text = "REQUIRED: The maximum number of records per second; -1 for no limit."
     add("--throughput", type=float, required=True, metavar="N", help=text)
     payload = parser.add_mutually_exclusive_group(required=True).add_argument
-    payload("--record-size", type=int, metavar="BYTES", help="Values of random capital letters.")
-    payload("--payload-file", metavar="FILE", help="Values chosen at random from a text file.")
-    payload("--payload-monotonic", action="store_true", help="The values 0, 1, 2, …")
+    payload(
+        "--record-size",
+        type=int,
+        metavar="BYTES",
+        help="Send values of this size, made of random capital letters.",
+    )
+    payload("--payload-file", metavar="FILE", help="Send values chosen at random from a text file.")
+    payload("--payload-monotonic", action="store_true", help="Send the values 0, 1, 2, …")
     add("--payload-delimiter", metavar="REGEX", help="Separates the file's values. [default: \\n]")
     text = "none, range for the keys 0, 1, 2, … in turn, or random. [default: none]"
     add("--key-distribution", type=str.lower, choices=("none", "range", "random"), help=text)
-    number("record-key-range", "The number of different keys.")
+    number("record-key-range", "The number of distinct keys.")
     number("random-seed", "The seed for random keys and values. [default: 0]", 0)
     number("warmup-records", "Print a second summary without the first N records.", 0)
-    number("reporting-interval", "The time between two lines, in ms. [default: 5000]", 5_000)
+    number("reporting-interval", "The reporting interval, in ms. [default: 5000]", 5_000)
     add("--transactional-id", metavar="ID", help="Produce in transactions, with this id.")
     number("transaction-duration-ms", "Produce in transactions of this length. [default: 3000]")
-    add("--print-metrics", action="store_true", help="Has no effect: the metrics are Java's.")
-    add("--command-config", metavar="FILE", help="The properties of the producer.")
+    add(
+        "--print-metrics",
+        action="store_true",
+        help="Has no effect: these metrics exist only in the Java client.",
+    )
+    add("--command-config", metavar="FILE", help="Producer properties.")
     for name, text in (
-        ("--command-property", "Properties of the producer."),
-        ("--producer-props", "The old name of --command-property."),
+        ("--command-property", "Producer properties."),
+        ("--producer-props", "Deprecated alias of --command-property."),
     ):
         add(name, nargs="+", action="extend", metavar="KEY=VALUE", help=text)
-    text = "The old name of --command-config."
+    text = "Deprecated alias of --command-config."
     add("--producer.config", dest="producer_config", metavar="FILE", help=text)
     return parser
 
@@ -139,7 +154,7 @@ def _check(parser: SubcommandParser, options: Namespace) -> None:
     if options.print_metrics:
         command.no_effect("--print-metrics", clients.NO_METRICS)
     if options.payload_delimiter is not None and options.payload_file is None:
-        command.no_effect("--payload-delimiter", "it needs --payload-file")
+        command.no_effect("--payload-delimiter", "it requires --payload-file")
 
 
 def _properties(options: Namespace) -> list[Given]:

@@ -94,7 +94,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
         metavar="1,2,…",
         help="For --generate: the ids of the brokers to move the partitions to.",
     )
-    add("--disable-rack-aware", action="store_true", help="Ignore the racks of brokers.")
+    add("--disable-rack-aware", action="store_true", help="Ignore broker racks.")
     add("--additional", action="store_true", help="Start even if other moves are in progress.")
     add(
         "--throttle",
@@ -114,9 +114,9 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     add(
         "--disallow-replication-factor-change",
         action="store_true",
-        help="Refuse a plan that changes the number of replicas.",
+        help="Reject a plan that changes the replication factor.",
     )
-    add("--timeout", type=int, metavar="MS", help="How long to wait for moves of log directories.")
+    add("--timeout", type=int, metavar="MS", help="How long to wait for log directory moves.")
     add("--bootstrap-controller", metavar="HOST:PORT,…", help="Not supported.")
     options = parser.parse(arguments)
     _check(parser, options)

@@ -35,7 +35,7 @@ def read_topics(text: str, broker_list: str) -> tuple[list[int], list[str]]:
     try:
         brokers = [int(broker) for broker in broker_list.split(",")]
     except ValueError:
-        raise ToolError(f"--broker-list must be 1,2,…, is {broker_list}") from None
+        raise ToolError(f"--broker-list must look like 1,2,…, got {broker_list}") from None
     if twice := _twice(brokers):
         raise ToolError(f"Broker list contains duplicate entries: [{_join(twice)}]")
     topics = [str(_field(row, "topic", str)) for row in _rows(text, "topics")]

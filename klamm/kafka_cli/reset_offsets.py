@@ -176,8 +176,8 @@ def _plans(options: Namespace) -> "Mapping[str, dict[Place, int]]":
         raise ToolError(f"Unable to read file {options.from_file}") from error
     except ValueError as error:
         raise ToolError(
-            f"{options.from_file} must have rows with a topic, a partition and an offset; with "
-            f"several groups, the group before them: {error}"
+            f"each row of {options.from_file} must have a topic, a partition and an offset, "
+            f"preceded by the group if there are several groups: {error}"
         ) from error
     return plans
 

@@ -52,8 +52,8 @@ class Partitioner:
         self._is_round_robin = name.rpartition(".")[2] == _ROUND_ROBIN
         if name and not self._is_round_robin:
             raise ToolError(
-                f"partitioner.class can only be {_ROUND_ROBIN}, is {name}: this command cannot "
-                "load Java classes."
+                f"partitioner.class must be {_ROUND_ROBIN}, got {name}: this command cannot load "
+                "Java classes."
             )
         self._ignores_keys = is_true(properties.get("partitioner.ignore.keys"))
         self._batch_bytes = int(properties.get("batch.size", BATCH_BYTES))
@@ -103,7 +103,7 @@ class Sending:
         properties = {row.key: row.text for row in rows}
         block_ms = properties.get("max.block.ms", BLOCK_MS).strip()
         if not block_ms.isdecimal():
-            raise ToolError(f"max.block.ms must be a number of at least 0, is {block_ms!r}")
+            raise ToolError(f"max.block.ms must be a non-negative number, got {block_ms!r}")
         self._block_ms = int(block_ms)
         self._memory_bytes = int(settings["queue.buffering.max.kbytes"]) * BYTES_A_KB
         self._partitioner = Partitioner(properties)
@@ -148,7 +148,7 @@ class Sending:
                 pauses = pauses + 1 if has_ended and left >= before else 0
                 before = left
                 if pauses * POLL_S >= SILENCE_S:
-                    command.log("ERROR", f"{left} records have not been acknowledged")
+                    command.log("ERROR", f"{left} records were not acknowledged")
                     return
 
     def wait_for(self, call: Callable[[float], object]) -> None:
@@ -166,7 +166,7 @@ class Sending:
                     raise ToolError(clients.text_of(error.args[0])) from error
                 if time.monotonic() >= end_s:
                     raise ToolError(
-                        f"The transaction coordinator has not responded within {self._block_ms} ms "
+                        f"The transaction coordinator did not respond within {self._block_ms} ms "
                         "(max.block.ms)."
                     ) from error
             else:

@@ -30,18 +30,24 @@ def main() -> None:
 def run(arguments: Sequence[str]) -> int:
     parser = SubcommandParser(
         "kafka-server-stop",
-        description="Stop the nodes that kafka-server-start runs on this machine. Needs Linux.",
+        description=(
+            "Stop the nodes that kafka-server-start is running on this machine. Requires Linux."
+        ),
     )
-    parser.add_argument("--node-id", type=int, metavar="ID", help="Only the node with this id.")
+    parser.add_argument(
+        "--node-id", type=int, metavar="ID", help="Stop only the node with this id."
+    )
     parser.add_argument(
         "--process-role",
         metavar="ROLES",
         choices=("broker", "controller", "broker,controller", "controller,broker"),
-        help="Only nodes with exactly these process.roles.",
+        help="Stop only nodes with exactly these process.roles.",
     )
     options = parser.parse_args(arguments)
     if not (PROCESSES / "self").exists():
-        raise ToolError("kafka-server-stop needs Linux: send SIGTERM to kafka-server-start.")
+        raise ToolError(
+            "kafka-server-stop requires Linux: send SIGTERM to kafka-server-start instead."
+        )
     has_stopped = False
     for pid in list(_selected(options)):
         try:

@@ -25,7 +25,7 @@ SCENARIOS: group_options.Scenarios = {
     "to-earliest": (None, "Reset to the earliest offset."),
     "to-latest": (None, "Reset to the latest offset."),
     "to-current": (None, "Reset to the current start offset."),
-    "from-file": ("FILE", "Reset to the offsets in a file that --export has written."),
+    "from-file": ("FILE", "Reset to the offsets in a file written by --export."),
 }
 """The ways of --reset-offsets: see `group_options.add`."""
 
@@ -89,7 +89,7 @@ def _parser() -> ToolParser:
     add = parser.add_argument
     add("--list", action="store_true", help="List all share groups.")
     add("--describe", action="store_true", help="Show the start offsets and the lag of groups.")
-    add("--delete", action="store_true", help="Delete groups without members.")
+    add("--delete", action="store_true", help="Delete empty groups.")
     add("--reset-offsets", action="store_true", help="Change the start offsets of a group.")
     add(
         "--delete-offsets",

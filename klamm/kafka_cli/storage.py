@@ -51,7 +51,7 @@ def _parser() -> SubcommandParser:
     parser = SubcommandParser("kafka-storage", description="The Kafka storage tool.")
     tools = parser.add_subparsers(required=True, dest="command", metavar="COMMAND")
     config = SubcommandParser(add_help=False)
-    config.add_argument("--config", "-c", required=True, help="The configuration file of the node.")
+    config.add_argument("--config", "-c", required=True, help="The node's configuration file.")
 
     info = tools.add_parser("info", parents=[config], help="Show how a node is formatted.")
     info.set_defaults(run=_info)
@@ -71,7 +71,9 @@ def add_feature_commands(tools: "argparse._SubParsersAction[SubcommandParser]") 
     versions.add_argument(
         "--release-version", "-r", help=f"The release. Only {RELEASE} is supported."
     )
-    dependencies = tools.add_parser("feature-dependencies", help="Show what features depend on.")
+    dependencies = tools.add_parser(
+        "feature-dependencies", help="Show the dependencies of features."
+    )
     dependencies.set_defaults(run=_feature_dependencies)
     dependencies.add_argument(
         "--feature",
@@ -85,18 +87,25 @@ def add_feature_commands(tools: "argparse._SubParsersAction[SubcommandParser]") 
 def _add_format_options(format_: argparse.ArgumentParser) -> None:
     format_.add_argument("--cluster-id", "-t", required=True, help="The cluster's id.")
     format_.add_argument(
-        "--ignore-formatted", "-g", action="store_true", help="Skip formatted directories."
+        "--ignore-formatted",
+        "-g",
+        action="store_true",
+        help="Skip directories that are already formatted.",
     )
     format_.add_argument(
-        "--release-version", "-r", help=f"A release of Kafka. Others than {RELEASE} have no effect."
+        "--release-version",
+        "-r",
+        help=f"A Kafka release. Releases other than {RELEASE} have no effect.",
     )
     format_.add_argument(
         "--feature",
         "-f",
         action="append",
         default=[],
-        help="The level of a feature: NAME=LEVEL. Features that only Kafka has levels for have no "
-        "effect.",
+        help=(
+            "The level of a feature: NAME=LEVEL. Has no effect for features that are versioned "
+            "only in Kafka."
+        ),
     )
     format_.add_argument(
         "--add-scram",
@@ -148,16 +157,18 @@ def _format(options: argparse.Namespace) -> int:
     if "controller" not in settings.members("process.roles"):
         for name in ("add-scram", "standalone", "initial-controllers"):
             if getattr(options, attribute(name)):
-                command.no_effect(f"--{name}", "process.roles does not have controller")
+                command.no_effect(f"--{name}", "process.roles does not include controller")
     elif users and voters == ():
-        command.no_effect("--add-scram", "this controller joins a cluster that has its users")
+        command.no_effect(
+            "--add-scram", "this controller is joining a cluster that already has its users"
+        )
     status = _format_directories(
         settings, options.cluster_id, voters, users, skip=options.ignore_formatted
     )
     if options.initial_controllers and voters:
         command.say(
-            "The directory ids of --initial-controllers are not used: each directory gets a random "
-            "one, so that a wiped disk cannot be taken for the old one."
+            "The directory ids in --initial-controllers are ignored: each directory gets a random "
+            "id, so that a wiped disk cannot be mistaken for the old one."
         )
     return status
 
@@ -215,8 +226,8 @@ def _initial_controllers(
     voters = _parse_controllers(options.initial_controllers)
     if all(voter.voter_id != node_id for voter in voters):
         raise ToolError(
-            f"--initial-controllers does not have this node, node.id={node_id}. A controller that "
-            "joins later needs --no-initial-controllers."
+            f"--initial-controllers does not include this node, node.id={node_id}. A controller "
+            "that joins later needs --no-initial-controllers."
         )
     return voters
 
@@ -230,8 +241,8 @@ def _parse_controllers(text: str) -> tuple[QuorumVoter, ...]:
         return parse_voters(tuple(voter for voter, _, _ in parts))
     except ValueError as error:
         raise ToolError(
-            "--initial-controllers must be ID@HOST:PORT:DIRECTORY_ID,… with different ids, and "
-            f"directory ids of `kafka-storage random-uuid`; is {text!r}."
+            "--initial-controllers must be ID@HOST:PORT:DIRECTORY_ID,… with distinct ids, and "
+            f"directory ids from `kafka-storage random-uuid`, got {text!r}."
         ) from error
 
 
@@ -245,7 +256,7 @@ def _format_directories(
 ) -> int:
     if not node.CLUSTER_ID.fullmatch(cluster_id):
         raise ToolError(
-            f"--cluster-id must be 1 to 64 characters of [A-Za-z0-9_-], is {cluster_id!r}."
+            f"--cluster-id must be 1 to 64 characters from [A-Za-z0-9_-], got {cluster_id!r}."
         )
     node_id = node.node_id(settings, Problems())
     directories = {role: Path(path) for role, path in node.data_directories(settings).items()}
@@ -327,5 +338,5 @@ def _feature(text: str) -> tuple[str, int]:
         names = ", ".join(_LEVELS)
         raise ToolError(f"Unsupported feature: {name}. Supported features are: {names}")
     if not (level.isascii() and level.isdecimal() and int(level) <= _LEVELS[name]):
-        raise ToolError(f"{name} must have a level of at most {_LEVELS[name]}, is {text!r}")
+        raise ToolError(f"the level of {name} must be at most {_LEVELS[name]}, got {text!r}")
     return name, int(level)

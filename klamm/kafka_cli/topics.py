@@ -79,9 +79,9 @@ def _parser() -> ToolParser:
     )
     add("--config", action="append", metavar="KEY=VALUE", help="A config of the new topic.")
     add("--delete-config", action="append", metavar="KEY", help="Has no effect since Kafka 4.0.")
-    add("--if-exists", action="store_true", help="No error if there is no such topic.")
-    add("--if-not-exists", action="store_true", help="No error if the topic exists.")
-    add("--exclude-internal", action="store_true", help="Do not show Kafka's own topics.")
+    add("--if-exists", action="store_true", help="Do not fail if the topic does not exist.")
+    add("--if-not-exists", action="store_true", help="Do not fail if the topic already exists.")
+    add("--exclude-internal", action="store_true", help="Exclude internal topics.")
     add(
         "--topics-with-overrides",
         action="store_true",
@@ -93,7 +93,7 @@ def _parser() -> ToolParser:
         f"--{_PAGE}",
         type=int,
         metavar="N",
-        help="Describe at most this many partitions with one request.",
+        help="Describe at most this many partitions per request.",
     )
     return parser
 
@@ -191,7 +191,9 @@ def _assignment(text: str | None) -> list[list[int]]:
         try:
             brokers = [int(broker) for broker in replicas.split(":")]
         except ValueError:
-            raise ToolError(f"--replica-assignment must be 1:2,2:3,…, has {replicas!r}") from None
+            raise ToolError(
+                f"--replica-assignment must look like 1:2,2:3,…, got {replicas!r}"
+            ) from None
         if len(set(brokers)) < len(brokers):
             twice = ",".join(
                 sorted({str(broker) for broker in brokers if brokers.count(broker) > 1})

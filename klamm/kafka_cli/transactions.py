@@ -75,7 +75,9 @@ def _parser() -> SubcommandParser:
         "kafka-transactions", description="List, describe and abort transactions."
     )
     parser.add_argument("-v", "--version", action="version", version=KAFKA_VERSION)
-    parser.add_argument("--command-config", metavar="FILE", help="Kafka's client configuration.")
+    parser.add_argument(
+        "--command-config", metavar="FILE", help="A Kafka client configuration file."
+    )
     parser.add_argument("--bootstrap-server", metavar="host:port", required=True)
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
 
@@ -85,9 +87,9 @@ def _parser() -> SubcommandParser:
         type=int,
         default=-1,
         metavar="MS",
-        help="only transactions that are open for longer than this",
+        help="list only transactions that have been open for longer than this",
     )
-    add("--transactional-id-pattern", metavar="REGEX", help="only transactional ids that match")
+    add("--transactional-id-pattern", metavar="REGEX", help="list only matching transactional ids")
 
     add = commands.add_parser("describe", help="describe a transactional id").add_argument
     add("--transactional-id", required=True, help="the transactional id")
@@ -100,12 +102,12 @@ def _parser() -> SubcommandParser:
         type=int,
         help="the broker whose replica is described; by default, the leader",
     )
-    add("--topic", required=True, help="the topic's name")
-    add("--partition", type=int, required=True, help="the partition's number")
+    add("--topic", required=True, help="the topic name")
+    add("--partition", type=int, required=True, help="the partition number")
 
     add = commands.add_parser("abort", help="abort a hanging transaction").add_argument
-    add("--topic", required=True, help="the topic's name")
-    add("--partition", type=int, required=True, help="the partition's number")
+    add("--topic", required=True, help="the topic name")
+    add("--partition", type=int, required=True, help="the partition number")
     add("--start-offset", type=int, help="the transaction's first offset in the partition")
     for name in ("--producer-id", "--producer-epoch", "--coordinator-epoch"):
         add(name, type=int, help="identifies the transaction, instead of --start-offset")
@@ -117,7 +119,7 @@ def _parser() -> SubcommandParser:
         type=int,
         default=MAX_TIMEOUT_MINUTES,
         metavar="MINUTES",
-        help="only transactions without a write for longer than this",
+        help="find only transactions that have been idle for longer than this",
     )
     add("--topic", help="search only this topic")
     add("--partition", type=int, help="with --topic: search only this partition")
@@ -277,7 +279,7 @@ async def _broker(client: "KafkaClient", broker_id: int | None) -> "Address | No
         return None
     brokers = await client.brokers()
     if broker_id not in brokers:
-        raise ToolError(f"There is no broker {broker_id}")
+        raise ToolError(f"Broker {broker_id} does not exist")
     return brokers[broker_id]
 
 

@@ -180,7 +180,7 @@ async def disconnect(harness: Harness, node: str, *others: str) -> Reconnect:
 
     async def reconnect() -> None:
         await network.join(node, others, harness.controllers)
-        harness.note(f"{node} connected again with {whom}")
+        harness.note(f"{node} reconnected to {whom}")
 
     return reconnect
 
@@ -229,7 +229,7 @@ async def advance(
     """
     by_ms = 1_000 * (seconds + 60 * (minutes + 60 * (hours + 24 * days)))
     if not 1 <= by_ms <= ADDED_MS_MAX:
-        raise ValueError(f"the time must be 1 ms to 36,500 days, is {by_ms / 1_000:g} s")
+        raise ValueError(f"the time must be between 1 ms and 36,500 days, got {by_ms / 1000:g} s")
     await harness.local.faults.advance(int(by_ms), clients=clients)
     passed = timedelta(milliseconds=int(by_ms))
     harness.note(f"{passed} passed for {'clients and ' * clients}stored data")

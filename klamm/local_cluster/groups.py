@@ -107,7 +107,7 @@ async def expel(harness: Harness, group: str) -> None:
 
 async def _take_partitions(harness: Harness, group: str, *, expels: bool) -> None:
     if not group or not await harness.local.faults.rebalance(group, expels=expels):
-        raise CommandError(f"There is no consumer group {group!r} with members.")
+        raise CommandError(f"Consumer group {group!r} does not exist or has no members.")
 
 
 async def coordinator(harness: Harness, group: str) -> str:

@@ -89,9 +89,9 @@ async def _run(request: Request, say: Say, serve_http: ServeHttp | None) -> None
         for line in describe(cluster):
             say(line)
         if serve_http is not None:
-            say(f"  page, HTTP API     {ends.enter_context(serve_http(supervisor.harness))}")
+            say(f"  console, HTTP API  {ends.enter_context(serve_http(supervisor.harness))}")
         if sys.stdout.isatty():
-            say("Ctrl-C stops it.")
+            say("Press Ctrl-C to stop it.")
 
     with ends:
         await supervisor.run(lambda node: say_ready(node, say), on_up)
@@ -111,11 +111,11 @@ def describe(cluster: LocalCluster) -> Iterator[str]:
     yield f"  bootstrap servers  {layout.bootstrap_servers}"
     yield f"  controllers, gRPC  {','.join(cluster.controller_addresses)}"
     if cluster.port_passed_over is not None:
-        yield f"  ports              any that are free: {cluster.port_passed_over} is in use"
+        yield f"  ports              picked at random, because {cluster.port_passed_over} is in use"
     scheme = "https" if layout.secure else "http"
     yield f"  metrics, health    {scheme}://{layout.brokers[0].http_address}/metrics (broker-1)"
     if layout.secure:
-        yield f"  clients' settings  {layout.directory / credentials.CLIENT_NAME}"
+        yield f"  client settings    {layout.directory / credentials.CLIENT_NAME}"
         yield f"   for librdkafka    {layout.directory / credentials.LIBRDKAFKA_NAME}"
     yield f"  logs               {layout.directory / 'logs'}"
 
@@ -149,7 +149,9 @@ def start_detached(request: Request, say: Say, serve_http: ServeHttp | None = No
     decided = _wait(is_decided, START_TIMEOUT_S)
     output = log_file.read_bytes()[begins_at:].decode(errors="replace").strip()
     if ended or not decided:
-        raise StartError(output.removeprefix("klamm: ") or f"It did not start; see {log_file}.")
+        raise StartError(
+            output.removeprefix("klamm: ") or f"The cluster failed to start; see {log_file}."
+        )
     return say(output)
 
 
@@ -229,7 +231,9 @@ def stop(directory: Path) -> bool:
         if not state.is_running(directory):
             return _stop_orphans(directory)
     if not _wait(lambda: not state.is_running(directory), 2 * STOP_TIMEOUT_S):
-        raise CommandError(f"The cluster in {directory} is still stopping; see its logs there.")
+        raise CommandError(
+            f"The cluster in {directory} is still shutting down; see its logs there."
+        )
     return True
 
 

@@ -72,9 +72,9 @@ async def records(harness: Harness, topic: str, *fields: str, text: bool = True)
     """
     fields = fields or ("value",)
     if unknown := [field for field in fields if field not in FIELDS]:
-        raise ValueError(f"records have no {unknown[0]}; they have {', '.join(FIELDS)}")
+        raise ValueError(f"unknown record field {unknown[0]}; the fields are {', '.join(FIELDS)}")
     if not await status.topics(harness, topic):
-        raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {topic}")
+        raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"topic {topic} does not exist")
     stored: list[StoredRecord] = []
     layout = harness.local.layout
     brokers = {broker.node_id: parse_address(broker.address) for broker in layout.brokers}
@@ -90,7 +90,7 @@ async def records(harness: Harness, topic: str, *fields: str, text: bool = True)
     try:
         return [_selected(record, fields, is_text=text) for record in stored]
     except UnicodeDecodeError as error:
-        raise ValueError(f"a record of {topic} is not text ({error}): use text=False") from None
+        raise ValueError(f"a record in {topic} is not text ({error}): use text=False") from None
 
 
 async def empty_partitions(harness: Harness) -> set[Place]:

@@ -141,7 +141,7 @@ class Supervisor:
         except (KlammError, TimeoutError) as error:
             return {"ok": False, "error": str(error) or "the command timed out"}
         except (ValueError, KeyError, TypeError):
-            return {"ok": False, "error": "not a request of the klamm command"}
+            return {"ok": False, "error": "not a valid request from the klamm command"}
         return {"ok": True}
 
     async def _carry_out(self, command: str, node: str, say: Say) -> None:
@@ -161,7 +161,7 @@ class Supervisor:
             case "down":
                 self.stop()
             case _:
-                raise CommandError(f"There is no command {command!r}.")
+                raise CommandError(f"Unknown command {command!r}.")
 
 
 def _write(writer: asyncio.StreamWriter, answer: dict[str, object]) -> None:
@@ -197,7 +197,7 @@ def send_command(directory: Path, command: str, node: str = "", say: Say = lambd
                 say(str(answer["waits_for"]))
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise NoSupervisorError(
-            f"No cluster is running in {directory}: `klamm up --dir {directory}` starts it."
+            f"No cluster is running in {directory}: start it with `klamm up --dir {directory}`."
         ) from error
     if not answer["ok"]:
         raise CommandError(str(answer["error"]))

@@ -38,7 +38,7 @@ async def timeline(harness: Harness, since: float = 0.0) -> str:
 
 def unused_faults(harness: Harness) -> list[str]:
     """A line for each fault that has affected no request."""
-    return [f"fault did not happen: {fault.fault}" for fault in harness.faults if not fault.hits]
+    return [f"fault was not triggered: {fault.fault}" for fault in harness.faults if not fault.hits]
 
 
 async def _decisions(harness: Harness) -> list[tuple[float, str]]:
@@ -53,6 +53,6 @@ async def _decisions(harness: Harness) -> list[tuple[float, str]]:
                     text = INDENT.join((decision.what, *decision.lines()))
                     events.append((decision.at_ms / 1_000, text))
     except (KlammError, TimeoutError) as error:
-        why = str(error) or "no controller responds"
+        why = str(error) or "no controller is responding"
         events.append((time.time(), f"later events are unknown: {why}"))
     return events

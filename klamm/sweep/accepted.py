@@ -48,16 +48,16 @@ def read_accepted(named: Path | None, directory: Path) -> list[Accepted]:
             return []
         raise ValueError(f"{path}: {error.strerror}") from None
     if len(data) > BYTES_MAX:
-        raise ValueError(f"{path}: can have at most {BYTES_MAX:,} bytes")
+        raise ValueError(f"{path}: must be at most {BYTES_MAX:,} bytes")
     for number, raw in enumerate(data.splitlines(), start=1):
         try:
             line = raw.decode("utf-8-sig").strip()
         except UnicodeDecodeError:
-            raise ValueError(f"{path}, line {number}: is not UTF-8") from None
+            raise ValueError(f"{path}, line {number}: not valid UTF-8") from None
         if line and not line.startswith("#"):
             parts = re.fullmatch(rf"(.+) \| ({'|'.join(HARMS)}) \| (.+)", line)
             if parts is None:
-                form = f"TEST | HARM | FAULT, with one of {', '.join(HARMS)} as HARM"
+                form = f"TEST | HARM | FAULT, where HARM is one of {', '.join(HARMS)}"
                 raise ValueError(f"{path}, line {number}: must be {form}")
             found.append(Accepted(*parts.groups()))
     return found

@@ -100,7 +100,7 @@ def run_once(programs: Programs, attempt: Attempt, output: IO[bytes] | None) -> 
             why = watch.why_to_stop() or f"after {attempt.limit_s:.0f} s"
             result.error = errors.Error(f"the command was stopped {why}")
         elif status != 0:
-            how = f"exit status {status}" if status > 0 else f"ended by signal {-status}"
+            how = f"exit status {status}" if status > 0 else f"killed by signal {-status}"
             result.error = errors.of_command(result.output, how)
         watch.finish(result)
         result.can_kill = False  # The command knows the address of only one broker.

@@ -43,7 +43,7 @@ def _batches(directory: Path, deadline_s: float) -> Iterator[Batch]:
     files = sorted(directory.glob("*.log"))
     size = sum(file.stat().st_size for file in files)
     if size > BYTES_MAX:
-        raise ValueError(f"a log can have {BYTES_MAX:,} bytes")
+        raise ValueError(f"a log exceeds the limit of {BYTES_MAX:,} bytes")
     for file in files:
         for header, data in iter_batches(file.read_bytes()):
             if time.monotonic() > deadline_s:

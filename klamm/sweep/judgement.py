@@ -127,7 +127,7 @@ def described(run: Run, data: Difference) -> list[str]:
     if any(fact.kind is FactKind.RESENT for fact in run.facts):
         lines.append("With enable.idempotence=true, brokers recognize a client's own retries.")
     if not data.has_all_input:
-        lines.append("The test has ended before it had written all its input.")
+        lines.append("The test ended before it had written all its input.")
     if data.uncommitted:
         lines.append(f"Input records that no group has committed: {data.uncommitted}.")
     elif data.uncommitted == 0 and (data.has_fewer or (run.error and not data.has_output)):
@@ -135,7 +135,7 @@ def described(run: Run, data: Difference) -> list[str]:
     for application in run.applications:
         if count := len(application.errors):
             often = "once" if count == 1 else f"{count} times"
-            lines.append(f"{application.name} has failed {often}, with {application.errors[0]}")
+            lines.append(f"{application.name} failed {often}, with {application.errors[0]}")
         if application.is_gone:
-            lines.append(f"{application.name} has ended for good.")
+            lines.append(f"{application.name} exited and did not come back.")
     return lines

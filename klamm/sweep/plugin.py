@@ -36,35 +36,42 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--klamm-sweep",
         action="store_true",
-        help="Repeat each test that uses a fixture of Klamm, with another fault each time, and "
-        "print which faults break the test.",
+        help=(
+            "Repeat each test that uses a Klamm fixture with a different fault each time, and "
+            "report which faults break it."
+        ),
     )
     for name, text in (
-        ("all", "Try the full list of faults, at all requests, instead of about ten."),
+        ("all", "Try the full list of faults on every request, instead of about ten."),
         ("exactly-once", "Count duplicates as findings."),
-        ("strict", "Count every failed run as a finding, also if no harm to records was seen."),
+        ("strict", "Count every failed run as a finding, even if no records were harmed."),
     ):
         group.addoption(f"--klamm-sweep-{name}", action="store_true", help=text)
     group.addoption(
         "--klamm-sweep-accepted",
         type=Path,
         metavar="FILE",
-        help="The findings that do not fail a test. By default klamm-accepted.txt, if it exists.",
+        help=(
+            "A file of accepted findings, which do not fail a test. Defaults to "
+            "klamm-accepted.txt, if it exists."
+        ),
     )
     group.addoption(
         "--klamm-sweep-timeout",
         type=float,
         default=TIMEOUT_S,
         metavar="SECONDS",
-        help=f"How long a test may take without faults, by default {TIMEOUT_S:g}.",
+        help=f"How long a test may take without faults, in seconds. Defaults to {TIMEOUT_S:g}.",
     )
     group.addoption(
         "--klamm-sweep-only",
         action="append",
         default=[],
         metavar="NAME",
-        help="Try only the faults of this API (Produce) or with this outcome (rebalance). Can be "
-        "given several times.",
+        help=(
+            "Try only the faults for this API (Produce) or with this outcome (rebalance). Can be "
+            "repeated."
+        ),
     )
     group.addoption(
         "--klamm-sweep-json", metavar="FILE", help="Also write the sweep's report to this file."
@@ -76,7 +83,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("klamm_sweep") or config.getoption("klamm_sweep_accepted"):
         _accepted(config)
     if not config.getoption("klamm_sweep_timeout") > 0:
-        raise pytest.UsageError("--klamm-sweep-timeout: must be more than 0")
+        raise pytest.UsageError("--klamm-sweep-timeout: must be positive")
     file = config.getoption("klamm_sweep_json")
     if file and (Path(file).is_dir() or not Path(file).parent.is_dir()):
         raise pytest.UsageError(
@@ -88,7 +95,7 @@ def pytest_configure(config: pytest.Config) -> None:
         if unknown := [name for name in only if name not in CHOICES]:
             known = ", ".join(CHOICES)
             raise pytest.UsageError(
-                f"--klamm-sweep-only: there is no {unknown[0]}; there are {known}"
+                f"--klamm-sweep-only: unknown value {unknown[0]}; choose from {known}"
             )
 
 
@@ -176,7 +183,7 @@ def pytest_sessionfinish(session: pytest.Session) -> Generator[None, Any, None]:
     if session.exitstatus == pytest.ExitCode.OK and _has_swept_nothing(config):
         session.exitstatus = pytest.ExitCode.NO_TESTS_COLLECTED
         fixtures = " or ".join(FIXTURES)
-        why = "all tests were left out" if _summaries(config) else f"no test uses {fixtures}"
+        why = "all tests were skipped" if _summaries(config) else f"no test uses {fixtures}"
         _say(config, f"Nothing was swept: {why}.")
 
 

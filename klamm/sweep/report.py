@@ -21,8 +21,8 @@ HEADINGS = {
     Harm.STUCK: "The consumer is stuck",
     Harm.INVENTED: "Records are invented",
     Harm.DOUBLED: "Records are written twice",
-    Harm.FAILED: "The test failed, and no harm to records was seen,",
-    Harm.NOTICED: "The test passed, with these facts,",
+    Harm.FAILED: "The test failed, though no records were harmed,",
+    Harm.NOTICED: "The test passed, with these observations,",
 }
 
 
@@ -101,13 +101,13 @@ class Report:
     def result(self) -> str:
         """The result in one line."""
         if self.unsuitable:
-            return f"left out, since {self.unsuitable}"
+            return f"skipped because {self.unsuitable}"
         counts = [_counted(len(self.findings), "finding")]
         counts += [f"{len(self.known)} accepted"] if self.known else []
         counts += [_counted(len(self.notes), "note")] if self.notes else []
         if self.unfinished:
             found = f"; {', '.join(counts)} in {self.done} of {len(self.planned)} faults"
-            return f"NOT FINISHED, since {self.unfinished}{found if self.planned else ''}"
+            return f"NOT FINISHED because {self.unfinished}{found if self.planned else ''}"
         return f"{', '.join(counts)} in {_counted(self.done, 'fault')}"
 
     def summary(self) -> Summary:
@@ -118,8 +118,10 @@ class Report:
         command's report, and the heading of each of pytest's."""
         lines = [f"Note: {self._in_full(one)}" for one in self.notes]
         lines += [f"Accepted: {line}" for line in self.known]
-        lines += [f"Accepted, but not found any more: {line}" for line in self.gone]
-        lines += [f"Not tried, since the request did not come: {t.what}" for t in self.without_hit]
+        lines += [f"Accepted, but no longer found: {line}" for line in self.gone]
+        lines += [
+            f"Not tried, because the request was never sent: {t.what}" for t in self.without_hit
+        ]
         lines += [f"FINDING: {self._in_full(one)}" for one in self.findings]
         if self.unconfirmed is not None:
             lines.append(f"Not confirmed: {self._in_full(self.unconfirmed)}")
@@ -140,7 +142,7 @@ class Report:
         lines += self._repetition(outcome)
         if outcome.is_finding:
             accepted = Accepted(self.test, outcome.harm, what)
-            lines += [f"To accept it, add this line to {FILE}:", f"  {accepted}"]
+            lines += [f"To accept this finding, add this line to {FILE}:", f"  {accepted}"]
         return "\n".join((f"{HEADINGS[outcome.harm]} if {what}.", *_indented(lines), ""))
 
     def _repetition(self, outcome: Outcome) -> list[str]:
@@ -149,15 +151,15 @@ class Report:
         if self.command:
             wanted = json.dumps(fault.to_dict(), ensure_ascii=False)
             words = ("klamm", "sweep", *self.options, "--fault", wanted, "--", *self.command)
-            return ["To run the test with this fault alone:", f"  {shlex.join(words)}"]
-        where, comment = "when the topic exists" if fault.topic else "at the beginning", ""
+            return ["To run the test with only this fault:", f"  {shlex.join(words)}"]
+        where, comment = "once the topic exists" if fault.topic else "at the beginning", ""
         if before > fault.after:
             where = f"to the first fixture that uses kafka, {where}"
         else:
             fault = replace(fault, after=fault.after - before)
         if (aim := outcome.trial.aim) and not before:
             comment = f"  # or, exactly: topic=NAME, after={aim.after}"
-        return [f"For a test with this fault, add {where}:", f"  {fault_line(fault)}{comment}"]
+        return [f"To write a test with this fault, add {where}:", f"  {fault_line(fault)}{comment}"]
 
     def to_dict(self) -> dict[str, object]:
         """The report as a dictionary, for JSON output."""

@@ -131,13 +131,19 @@ def difference(usual: Sequence[Run], run: Run, odd: int = 0) -> Difference:
             missing, extra = expected - values, values - expected
             doubled = [value for value in extra if value in expected]
             new = [value for value in extra if value not in expected]
-            lines += [f"{name} lacks {_some(missing)}."] if missing else []
+            lines += [f"{name} is missing {_some(missing)}."] if missing else []
             lines += [f"{name} has duplicates of {_some(doubled)}."] if doubled else []
-            lines += [f"{name} has {_some(new)}, unlike without the fault."] if new else []
+            lines += (
+                [f"{name} has {_some(new)}, which it does not have without the fault."]
+                if new
+                else []
+            )
             surplus += len(new) - missing.total()
             doubled_in |= {key} if doubled else set()
         elif more:
-            lines += [f"{name} has {values.total()} records, and otherwise {expected.total()}."]
+            lines += [
+                f"{name} has {values.total()} records, but {expected.total()} without the fault."
+            ]
             surplus += more
             doubled_in |= {key} if more > 0 else set()
     in_transactions = {

@@ -109,7 +109,7 @@ def search(report: Report, run: RunTest, settings: Settings, say: Callable[[str]
             return
         report.done = number
     missed = [trial.what for trial in report.without_hit if trial.is_first]
-    report.unfinished = f"this did not happen in two runs: {missed[0]}" if missed else ""
+    report.unfinished = f"the fault was not triggered in two runs: {missed[0]}" if missed else ""
 
 
 class _Search:
@@ -133,21 +133,21 @@ class _Search:
         report = self._report
         run, outcome = self._judged(trial, 1.0)
         if not run.hits and trial.is_first:
-            self._say("  it did not happen; once more")
+            self._say("  not triggered; trying again")
             run, outcome = self._judged(trial, AGAIN_FACTOR)
         if outcome and outcome.is_finding:
-            self._say(f"  {outcome.harm}; once more, to confirm it")
+            self._say(f"  {outcome.harm}; running again to confirm")
             report.unconfirmed = outcome  # Ctrl-C may come first.
             run, outcome = self._judged(trial, AGAIN_FACTOR)
         if outcome and (outcome.is_finding or (outcome.run.error and not run.hits)):
-            self._say("  once more without the fault")
+            self._say("  running again without the fault")
             # A failed run may leave something behind that lets all later runs fail.
             check = self._run(Attempt(None, AGAIN_FACTOR * self._limit_s, 0.0, self._usual))
             if failure := _failure(check):
                 report.without_fault = check
                 report.unfinished = (
-                    f"it now fails without faults, too: {failure}. Does a run leave something "
-                    "behind, such as a client that is not closed?"
+                    f"it now fails even without faults: {failure}. Does a run leave something "
+                    "behind, such as an unclosed client?"
                 )
                 return
         first, report.unconfirmed = report.unconfirmed, None
@@ -156,7 +156,7 @@ class _Search:
         elif outcome is not None:
             report.outcomes.append(outcome)
         elif first is not None:
-            facts = [*first.facts, "This did not happen again in a second run, with more time."]
+            facts = [*first.facts, "This did not happen again in a second run with more time."]
             report.outcomes.append(replace(first, is_finding=False, facts=facts))
         else:
             report.passed.append(trial.what)
@@ -169,18 +169,16 @@ class _Search:
 
 def _failure(run: Run) -> str:
     """What has gone wrong in a run without faults; or empty."""
-    crashed = (
-        f"{one.name} has ended with {one.errors[0]}" for one in run.applications if one.errors
-    )
+    crashed = (f"{one.name} exited with {one.errors[0]}" for one in run.applications if one.errors)
     return next(crashed, str(run.error or ""))
 
 
 def _why_no_trials(report: Report, usual: Sequence[Run]) -> str:
     if report.unchosen:
-        return "none of the chosen faults is possible with its requests; the full list has others"
+        return "none of the selected faults applies to its requests; the full list has others"
     if not usual[0].requests:
-        return "it has sent nothing to the cluster"
+        return "it sent nothing to the cluster"
     return (
-        "the code under test has not produced, fetched, committed or changed topics with a client "
-        "of its own; the fixture's calls get no faults"
+        "the code under test did not produce, fetch, commit or change topics with its own client; "
+        "faults are not injected into the fixture's calls"
     )

@@ -215,7 +215,7 @@ class _Plan:
         """The faults of a kind: at the first request about each subject, the last, the others."""
         if kind.then == PRODUCTION_LOG:
             if self._inputs:
-                what = "logs begin at a large offset, have gaps, and end with transaction markers"
+                what = "logs start at a large offset, have gaps, and end with transaction markers"
                 yield Trial(Fault(then=PRODUCTION_LOG, times=None), what, kind)
             return
         if kind.then == RESPONSE_LATE:
@@ -266,7 +266,7 @@ class _Plan:
                     times=None,
                 )
                 name = self._name(("topic", topic))
-                what = f"partition {min(numbers)} of {name} comes {LATE_MS / 1_000:g} s late"
+                what = f"partition {min(numbers)} of {name} arrives {LATE_MS / 1000:g} s late"
                 yield Trial(fault, what, fault)
 
     def _request(self, subject: Subject) -> str:
@@ -381,13 +381,13 @@ def _aim(before: Sequence[RecordedRequest], request: RecordedRequest, topic: str
 
 _SENTENCES = {
     RESPONSE_LOST: "the response to {request} is lost",
-    BROKER_KILLED: "a broker is killed when it has handled {request}",
+    BROKER_KILLED: "a broker is killed after handling {request}",
     REBALANCE: "the group rebalances {when} {request}",
     MEMBER_EXPELLED: "the consumer is expelled {when} {request}",
     APPLICATION_KILLED: "the application is killed {when} {request}",
     APPLICATION_STOPPED: "the application gets SIGTERM {when} {request}",
-    TOMBSTONE: "a tombstone comes before {request}",
-    UNDECODABLE: "a value that cannot be decoded comes before {request}",
+    TOMBSTONE: "a tombstone arrives before {request}",
+    UNDECODABLE: "an undecodable value arrives before {request}",
     NULL_HEADER: "the records of {request} have a header without a value",
 }
 

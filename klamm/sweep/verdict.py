@@ -57,7 +57,7 @@ _UNANSWERED = {
     RESPONSE_LOST: "the response to the first Produce was lost",
     RESPONSE_LATE: "the response to the first Produce was late",
     RESPONSE_HELD: "the response to the first Produce was held",
-    BROKER_KILLED: "the broker was killed when it had handled the first Produce",
+    BROKER_KILLED: "the broker was killed after handling the first Produce",
 }
 """What can happen after a request was carried out."""
 _ERRORS = (RESPONSE_LOST, BROKER_KILLED)
@@ -140,7 +140,7 @@ def facts(evidence: Evidence) -> list[Fact]:
         found[LINES_MAX:] = [Fact(FactKind.OTHER, f"… and {len(found) - LINES_MAX} more")]
     for why in dict.fromkeys(evidence.unread.values()):
         places = [str(place) for place, reason in evidence.unread.items() if reason == why]
-        found.append(Fact(FactKind.UNCHECKED, f"{NOT_LOOKED_AT} {some(places)}, since {why}."))
+        found.append(Fact(FactKind.UNCHECKED, f"{NOT_LOOKED_AT} {some(places)}, because {why}."))
     return found
 
 
@@ -248,8 +248,8 @@ def _open_transactions(topics: Mapping[str, _Topic], now_ms: int) -> Iterator[st
         if starts:
             yield (
                 f"The transaction of {name} (producer {producer_id}) has been open for "
-                f"{max(0, now_ms - since_ms) / 1_000:.1f} s. Consumers with read_committed get "
-                f"nothing from {some(starts)} on."
+                f"{max(0, now_ms - since_ms) / 1000:.1f} s. Consumers with read_committed receive "
+                f"nothing from {some(starts)} onward."
             )
 
 
@@ -268,8 +268,8 @@ def _of_commit(
             and start.offset < affected.offset
         ):
             yield (
-                f"The group {affected.group} could not commit offset {affected.offset} of "
-                f"{affected.topic}-{affected.partition}, since the request {why}. Its client "
+                f"Group {affected.group} could not commit offset {affected.offset} of "
+                f"{affected.topic}-{affected.partition}, because the request {why}. Its client "
                 f"{affected.client_id} then read again from offset {start.offset}."
             )
             return
@@ -291,7 +291,7 @@ def _never_read(topics: Mapping[str, _Topic], reads: Iterable[ReadStart]) -> Ite
             if len(unread) > 1:
                 which = f"offsets {unread[0]} to {unread[-1]}"
             yield (
-                f"Nobody has read {which} of {place}, but the group {group} has committed offset "
+                f"No consumer read {which} of {place}, but group {group} committed offset "
                 f"{committed}."
             )
 
@@ -372,14 +372,14 @@ def _repeated(
             where = "" if other.place == place else f" of {other.place}"
             if later_ms > 0:
                 sent_anew.append(
-                    f"{_text(content)} at offset {same[0]}, and an equal record is at offset "
+                    f"{_text(content)} at offset {same[0]}, and an identical record is at offset "
                     f"{other.record.offset}{where}, created {later_ms} ms later"
                 )
     if sent_anew:
-        more = f"; the same for {len(sent_anew) - 1} more" if len(sent_anew) > 1 else ""
+        more = f"; likewise for {len(sent_anew) - 1} more" if len(sent_anew) > 1 else ""
         yield Fact(FactKind.RESENT, f"{place} has {sent_anew[0]}{more}: {why}.")
     if twice:
-        text = f"{place} has records twice, {some(twice)}: {why}, and the client sent it again."
+        text = f"{place} has duplicate records, {some(twice)}: {why}, and the client sent it again."
         yield Fact(FactKind.RESENT, text)
 
 
@@ -395,9 +395,7 @@ def _refused(
     if missing:
         names = some([_text(_content(record)) for record in missing])
         if topic.is_whole:
-            yield Fact(
-                FactKind.MISSING, f"{affected.topic} does not have {names}: the Produce {why}."
-            )
+            yield Fact(FactKind.MISSING, f"{affected.topic} is missing {names}: the Produce {why}.")
         return
     first = sent[0]
     again = [
@@ -439,7 +437,7 @@ def _repeated_at_new_leader(topic: _Topic) -> Iterator[str]:
                 offsets = f"{one.record.offset} and {other.record.offset}"
                 twice[one.place].append(f"{_text(content)} twice, at offsets {offsets}")
     for place, texts in twice.items():
-        yield f"{place} has {some(texts)}: the leader has changed between them."
+        yield f"{place} has {some(texts)}: the leader changed between them."
 
 
 def _text(content: Content) -> str:

@@ -84,7 +84,7 @@ class Watch:
         applications = self._harness.applications
         is_over = bool(applications) and all(one.is_gone for one in applications)
         is_over &= self._attempt.needs_applications
-        return "because the application had ended for good" if is_over else ""
+        return "because the application had exited and did not come back" if is_over else ""
 
     def finish(self, run: Run) -> None:
         """Wait for the fault's effect, end the fault, and add to `run` what has happened in the
@@ -187,8 +187,8 @@ def _evidence(kafka: Cluster, read_s: float, is_wanted: Callable[[str], bool]) -
     try:
         topics = harness.run(status.topics(harness), read_s)
     except (KlammError, TimeoutError) as error:
-        why = str(error) or "no controller responds"
-        return Fact(FactKind.UNCHECKED, f"{NOT_LOOKED_AT} the data, since {why}.")
+        why = str(error) or "no controller is responding"
+        return Fact(FactKind.UNCHECKED, f"{NOT_LOOKED_AT} the data, because {why}.")
     # Internal topics first: a transaction that ends meanwhile is not open in the others.
     internal = [topic for topic in topics if topic.name.startswith("__")]
     others = [topic for topic in topics if topic not in internal and is_wanted(topic.name)]

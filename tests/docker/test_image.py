@@ -230,7 +230,7 @@ def test_one_container_with_several_nodes() -> None:
         "-eKAFKA_CREATE_TOPICS=orders:6:3",
     )
     docker("run", "-d", "--name", NAME, *ports, *variables, "klamm")
-    until(lambda: "page, HTTP API" in docker("logs", NAME), "the cluster to be up")
+    until(lambda: "console, HTTP API" in docker("logs", NAME), "the cluster to be up")
     assert httpx.get("http://localhost:9099/api/nodes", timeout=DEADLINE_S).status_code == 401
     with httpx.Client(
         base_url="http://localhost:9099/api",

@@ -88,7 +88,10 @@ def test_zookeeper_keeps_the_cluster_in_its_volume(up: Callable[[str], Project])
     project.run("rm", "--stop", "--force", "-v", "zookeeper")
     docker("run", "--rm", volume, "klamm", "mv", "/data/klamm-controller", "/data/lost")
     project.run("up", "-d", "zookeeper")
-    assert "deletes nothing: give the ZooKeeper service its former volume" in last_words("kafka")
+    assert (
+        "without deleting anything: restore the ZooKeeper service's original volume"
+        in last_words("kafka")
+    )
 
     project.run("down")
     docker("run", "--rm", volume, "klamm", "mv", "/data/lost", "/data/klamm-controller")

@@ -83,7 +83,7 @@ class Quorum:
         self.format(node, where, servers, *settings)
         self.start(node, where, "--override", "controller.quorum.auto.join.enable=true")
         log = where / "controller.log"
-        until(lambda: "joined the voters" in log.read_text(), f"controller {node} to join")
+        until(lambda: "joined the voter set" in log.read_text(), f"controller {node} to join")
 
     def change(self, what: str, node: int, *more: str, fails: bool = False) -> str:
         controllers = ",".join(self.addresses.values())

@@ -5,7 +5,7 @@ from pathlib import Path
 
 DISK_MIB = 64
 WAYS_OUT = ("delete_topic", "lower_retention", "delete_records")
-REFUSED = "disk full: writes are refused"
+REFUSED = "disk full: rejecting writes"
 CLIENT_SOURCE = Path(__file__).with_name("full_disk_client.py").read_text()
 """For `python -c`, with the bootstrap address and a step as arguments."""
 

@@ -39,7 +39,7 @@ def test_records_are_deleted_and_later_ones_are_new(kafka: Cluster) -> None:
     assert kafka.records("orders") == ["three"]
     kafka.advance(days=3, hours=23)
     assert kafka.records("orders") == []
-    with pytest.raises(ValueError, match="the time must be 1 ms to 36,500 days, is 0 s"):
+    with pytest.raises(ValueError, match="the time must be between 1 ms and 36,500 days, got 0 s"):
         kafka.advance()
 
 

@@ -59,7 +59,7 @@ def test_an_application_that_fails_is_started_again_a_few_times(kafka: Cluster) 
     kafka.until(lambda: not failing.is_running and not done.is_running)
     first = kafka.bootstrap_servers.partition(",")[0]
     assert (failing.output.split(), done.output) == ([first] * (RESTARTS_MAX + 1), "done\n")
-    assert "ended by itself, with exit status 3" in kafka.timeline()
+    assert "exited on its own with status 3" in kafka.timeline()
 
 
 def test_sigterm_reaches_the_children_and_a_reset_kills_all(kafka: Cluster, tmp_path: Path) -> None:

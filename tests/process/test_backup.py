@@ -264,6 +264,6 @@ def test_a_running_broker_that_is_newer_than_the_backup_keeps_its_records(
     assert broker is not None
     until(lambda: broker.poll() is not None or not partition.exists(), "the broker to stop")
     assert any(segment.stat().st_size for segment in partition.glob("*.log"))
-    assert "do not know its directory" in (tmp_path / "broker" / "broker.log").read_text()
+    assert "do not recognize its directory" in (tmp_path / "broker" / "broker.log").read_text()
     partition.rename(tmp_path / partition.name)
     nodes.start_broker()

@@ -164,11 +164,11 @@ def test_a_failover_is_explained(terminal: Terminal) -> None:
 
     while (why := reasons())["leader"]["request"] == "CreateTopics":
         pass  # A deadline for the whole test ends it.
-    assert why["leader"]["what"] == f"broker {leader} lost the connection"
+    assert why["leader"]["what"] == f"broker {leader} disconnected"
     assert why["replicas"]["what"] == "a client created explained"
     assert "retention.ms" in why
     told = terminal.type("events", "--since", "1m").stdout
-    steps = [f"the process of broker-{leader} was killed", f"broker {leader} lost the connection"]
+    steps = [f"the process of broker-{leader} was killed", f"broker {leader} disconnected"]
     assert told.index(steps[0]) < told.index(steps[1])
     assert f"explained-0: leader {leader} -> " in told
     offset = why["leader"]["offset"]
@@ -216,10 +216,10 @@ def test_a_node_is_paused_stopped_and_started(terminal: Terminal) -> None:
     terminal.type("resume", "broker-3")
     terminal.type("stop", "broker-3")
     assert terminal.file["brokers"][2]["pid"] is None
-    assert terminal.type("kill", "broker-3").stdout == "broker-3 is down already\n"
+    assert terminal.type("kill", "broker-3").stdout == "broker-3 is already down\n"
     terminal.type("start", "broker-3")
-    assert terminal.type("start", "broker-3").stdout == "broker-3 is running already\n"
-    assert "There is no broker-9" in terminal.type("kill", "broker-9", status=1).stderr
+    assert terminal.type("start", "broker-3").stdout == "broker-3 is already running\n"
+    assert "Unknown node broker-9" in terminal.type("kill", "broker-9", status=1).stderr
 
 
 def test_the_leadership_is_transferred(terminal: Terminal) -> None:
@@ -229,11 +229,11 @@ def test_the_leadership_is_transferred(terminal: Terminal) -> None:
     assert (done["former_leader_id"], done["leader_id"]) == (former, target)
     assert terminal.json("quorum", "describe")["leader_id"] == target
     refused = terminal.type("quorum", "transfer", "--to", "9", status=1).stderr
-    assert "controller 9 is not a voter; 101, 102, 103 are" in refused
+    assert "controller 9 is not a voter; the voters are 101, 102, 103" in refused
 
 
 def test_a_second_cluster_in_the_same_directory_is_refused(terminal: Terminal) -> None:
-    assert "is running in" in terminal.type("up", status=1).stderr
+    assert "is already running in" in terminal.type("up", status=1).stderr
 
 
 def test_up_names_a_port_in_use(terminal: Terminal, tmp_path: Path) -> None:

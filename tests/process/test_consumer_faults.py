@@ -103,7 +103,9 @@ def test_the_commit_of_an_expelled_member_is_refused(
 
 
 def test_a_group_without_members_is_named(kafka: Cluster) -> None:
-    with pytest.raises(CommandError, match="no consumer group 'nobody' with members"):
+    with pytest.raises(
+        CommandError, match="Consumer group 'nobody' does not exist or has no members"
+    ):
         kafka.expel("nobody")
 
 

@@ -55,7 +55,7 @@ def test_damaged_records_are_fetched_again(cluster: Running) -> None:
     assert path.read_bytes().startswith(whole)
     told = cluster.log(victim)
     assert "the metadata log was damaged" in told
-    assert "no vote until the log is complete" in told
+    assert "will not vote until the log is complete" in told
     cluster.fresh_topic("after", 3)
 
     async def has_its_vote_back() -> bool:

@@ -127,7 +127,7 @@ def test_with_auto_join_disks_can_be_replaced_in_turn(nodes: Nodes) -> None:
         wait_ready(node)
         after = nodes.voters()
         assert [voter for voter in NODES if after[voter] != before[voter]] == [node]
-    assert "it exists already: starting as an observer" in nodes.log(1)
+    assert "the cluster already exists: starting as an observer" in nodes.log(1)
 
 
 def test_initial_controllers_begin_a_cluster_together(nodes: Nodes) -> None:

@@ -110,7 +110,7 @@ async def test_a_cluster_is_upgraded_to_a_later_version(tmp_path: Path) -> None:
         await unregister_a_running_broker(cluster)
         versions.of[NodeKind.CONTROLLER] = other_version.PRESENT
         await nodes.stop_node("controller-3")
-        with pytest.raises(StartError, match=f"{other_version.FEATURE} 1 is in force"):
+        with pytest.raises(StartError, match=f"{other_version.FEATURE} 1 is finalized"):
             await nodes.start_node("controller-3")
     for path in (directory / "logs").glob("*.log"):
         assert "Traceback" not in path.read_text()
@@ -135,7 +135,7 @@ async def rolled(cluster: Cluster, versions: Versions) -> None:
         await cluster.upgrade()
     await cluster.unregister(2)
     await nodes.stop_node("controller-2")
-    with pytest.raises(ApiError, match="controller 102 does not respond"):
+    with pytest.raises(ApiError, match="controller 102 is not responding"):
         await cluster.upgrade()
     await nodes.start_node("controller-2")
 
@@ -157,7 +157,7 @@ async def unregister_a_running_broker(cluster: Cluster) -> None:
     log_file = cluster.cluster.node("broker-1").log_file
 
     async def stays_out() -> bool:
-        return "stays out of the cluster" in log_file.read_text()
+        return "will stay out of the cluster" in log_file.read_text()
 
     await cluster.cluster.until(stays_out, "the broker to see its removal", PROCESSES_S)
     await cluster.cluster.stop_node("broker-1")

@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.process, pytest.mark.kills]
 VICTIM, VICTIM_ID = "broker-1", 1
 TOPIC, PARTITIONS = "orders", 6
 VALUE = b"v" * 100_000
-REFUSED = "disk full: writes are refused"
+REFUSED = "disk full: rejecting writes"
 
 
 @pytest.fixture(scope="module")

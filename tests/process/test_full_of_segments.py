@@ -18,7 +18,7 @@ KEYS = {
 }
 """The configuration allows 100 MB of old segments, but the disk has only four."""
 
-FULL = "the disk is full, or no open file is left"
+FULL = "the disk is full or too many files are open"
 ROOM_BYTES = 2 * 1024 * 1024
 """Twice the size of a fetch."""
 

@@ -20,7 +20,7 @@ from tests.process.small_disks import fill, mount, small_disk, unmount
 
 pytestmark = pytest.mark.process
 
-FAILED = "a periodic decision of the controller failed request=NoOp"
+FAILED = "a periodic controller task failed request=NoOp"
 FULL = "broker_disk_full 1.0"
 
 

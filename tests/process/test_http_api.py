@@ -77,7 +77,7 @@ def test_a_killed_leader_is_replaced(api: httpx.Client) -> None:
     assert api.post("/wait", json={"topic": "orders", "leader_not": leader}).status_code == 204
     assert api.get("/topics/orders").json()[0]["leader"] != leader
     assert any(f"{leader} killed" in line for line in api.get("/timeline").json())
-    lost = f"{leader.replace('-', ' ')} lost the connection"
+    lost = f"{leader.replace('-', ' ')} disconnected"
     why = {fact["field"]: fact["decision"] for fact in api.get("/why/orders/0").json()}
     assert (why["leader"]["what"], why["replicas"]["request"]) == (lost, "CreateTopics")
     assert api.get("/why/orders/1").status_code == 404
@@ -118,7 +118,7 @@ def test_time_passes(api: httpx.Client, directory: str) -> None:
     assert values(directory) == []
     assert any("passed for clients and stored" in line for line in api.get("/timeline").json())
     refused = api.post("/advance", json={"clients": True})
-    assert (refused.status_code, "1 ms to 36,500 days" in refused.text) == (422, True)
+    assert (refused.status_code, "between 1 ms and 36,500 days" in refused.text) == (422, True)
 
 
 def test_errors_say_what_there_is(api: httpx.Client) -> None:

@@ -1,6 +1,6 @@
 """Writes and changes of the metadata go on while links stay cut, wherever they would in Kafka.
 
-The other cases are in "What was given up" in docs/explanation/failover.md.
+The other cases are in "Trade-offs" in docs/explanation/failover.md.
 """
 
 from collections.abc import Iterator

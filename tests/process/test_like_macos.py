@@ -52,6 +52,6 @@ def test_a_secure_cluster_loses_a_broker_and_keeps_its_records(klamm: Klamm) -> 
     klamm("produce", "orders", typed="three apples\n")
     assert klamm("kill", "broker-1") == "broker-1 killed\n"
     assert klamm("start", "broker-1") == "broker-1 started\n"
-    assert klamm("start", "broker-1") == "broker-1 is running already\n"
+    assert klamm("start", "broker-1") == "broker-1 is already running\n"
     read = klamm("consume", "orders", "--from-beginning", "--max-messages", "1")
     assert "three apples" in read

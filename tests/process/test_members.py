@@ -28,7 +28,7 @@ def test_the_first_controller_does_not_begin_a_new_cluster_with_an_empty_disk(
     quorum.start(1, tmp_path / "1")
     founder = quorum.processes.pop(1)
     assert founder.wait(PROCESSES_S) == 1
-    assert "would begin a new cluster" in (tmp_path / "1" / "controller.log").read_text()
+    assert "would start a new cluster" in (tmp_path / "1" / "controller.log").read_text()
     quorum.join(1, tmp_path / "1-new")
     assert quorum.voters() == [1, 2, 3]
 
@@ -67,7 +67,7 @@ def test_a_removed_controller_that_knows_it_does_not_start_without_its_vote_file
     data, log = tmp_path / "2" / "data", tmp_path / "2" / "controller.log"
     (data / "__cluster_metadata-0" / "quorum-state").unlink()
     quorum.start(2, tmp_path / "2")
-    says = "This controller is not a voter, and does not need its old data: empty"
+    says = "This controller is not a voter and does not need its old data: empty"
     until(lambda: says in log.read_text(), "it to say so")
     quorum.kill(2)
     shutil.rmtree(data)

@@ -29,7 +29,7 @@ KEYS = {
     "metadata.max.retention.bytes": "100000",
 }
 INSTALLED = "snapshot installed"
-TRIMMED = "the metadata log begins at a later snapshot"
+TRIMMED = "the metadata log now starts at a later snapshot"
 TRIES = 3
 DEADLINE_S = 90.0
 MS_A_CALL = 30_000

@@ -85,8 +85,8 @@ def test_the_command_asks_before_it_changes_files_and_refuses_a_majority(tmp_pat
         assert {survivor["log_start_offset"] > 0 for survivor in told["survivors"]} == {True}
         assert "A majority of the voters" in quorum.klamm(*recover, *pair, "--yes", fails=True)
         asked = quorum.klamm(*recover, *alone, typed="yes\n", fails=True)
-        assert "Type the cluster's id to continue" in asked
-        assert "That is not the cluster's id. Nothing was changed." in asked
+        assert "Type the cluster id to continue" in asked
+        assert "That is not the cluster id. Nothing was changed." in asked
         assert _everything(tmp_path) == before
         done = quorum.klamm(*recover, *alone, typed=f"{cluster_id}\n")
         assert "Node 3 is the only voter" in done

@@ -261,16 +261,18 @@ def test_mistakes_are_errors_that_say_what_there_is(kafka: Cluster) -> None:
     for wrong, message in (
         (
             {"node": "broker-9"},
-            "node: there is no broker-9; there are broker-1, broker-2, broker-3",
+            "node: unknown value broker-9; choose from broker-1, broker-2, broker-3",
         ),
         ({"node": "controller-1"}, "node: there is no controller-1"),
-        ({"topic": "ordres"}, "topic: there is no ordres; there are .*orders"),
-        ({"topic": "orders", "partition": 2}, "partition: there is no 2; there are 0, 1"),
+        ({"topic": "ordres"}, "topic: unknown value ordres; choose from .*orders"),
+        ({"topic": "orders", "partition": 2}, "partition: unknown value 2; choose from 0, 1"),
         ({"then": "NOT_LEADER"}, "then: there is no NOT_LEADER; .*NOT_LEADER_OR_FOLLOWER"),
     ):
         values: dict[str, Any] = {"then": "request lost", **wrong}
         with pytest.raises(ValueError, match=message):
             kafka.fault("Produce", **values)
     fault = kafka.fault("Produce", topic="orders", then="request lost")
-    with pytest.raises(TimeoutError, match="fault did not happen: Produce, topic orders: request"):
+    with pytest.raises(
+        TimeoutError, match="fault was not triggered: Produce, topic orders: request"
+    ):
         fault.wait(timeout=0.1)

@@ -195,7 +195,7 @@ def test_a_wrong_record_gets_an_error_and_others_are_stored(rest: httpx.Client) 
     ]
     receipts = produce(rest, "wrong", *wrong, *[{"value": value}] * 3_000)
     assert [row["error_code"] for row in receipts[:2]] == [40002, 40002]
-    assert "is not base64" in str(receipts[0]["message"])
+    assert "is not valid base64" in str(receipts[0]["message"])
     assert all(row["error_code"] != 200 and row["message"] for row in receipts[: len(wrong)])
     assert [row["offset"] for row in receipts[len(wrong) :]] == list(range(3_000))
 
@@ -308,7 +308,7 @@ def test_a_fault_with_a_lone_surrogate_is_refused_and_not_set(rest: httpx.Client
     fault = json.dumps({"client_id": "\ud800", "then": "request lost"})
     refused = rest.post(faults, content=fault, headers={"content-type": "application/json"})
     assert refused.status_code == 422
-    assert "client_id: must have no lone surrogate" in refused.text
+    assert "client_id: must not contain a lone surrogate" in refused.text
     assert rest.get(faults).json() == []
     assert rest.get(cluster).status_code == 200
 

@@ -86,7 +86,7 @@ def test_requests_without_authentication_or_authorization_are_refused(
         call(kafka, directory, None)
     address = kafka.harness.local.node("controller-1").layout.address
     assert app.run(["topics", "list", "--controller", address]) == 3
-    assert "requires TLS, but the client used plain text" in capsys.readouterr().err
+    assert "requires TLS, but the client used plaintext" in capsys.readouterr().err
 
 
 def test_commands_find_their_certificates(

@@ -110,7 +110,7 @@ def test_a_node_with_the_data_of_one_role_does_not_take_both(server: Server) -> 
     (server.file.parent / "data").mkdir()
     (server.file.parent / "data/meta.properties").touch()
     assert server.start().wait(PROCESSES_S) == 1
-    assert "has the data of a node with one role" in server.log.read_text()
+    assert "holds the data of a node with a single role" in server.log.read_text()
 
 
 def test_a_user_of_kafka_storage_is_the_first_to_log_in(server: Server) -> None:
@@ -189,8 +189,8 @@ def test_sigterm_to_all_processes_stops_the_broker_first(server: Server) -> None
         os.kill(pid, signal.SIGTERM)
     assert process.wait(PROCESSES_S) == 0, server.log.read_text()
     assert (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
-    _, broker_stops, _ = server.log.read_text().split("stopping: the parent")
-    assert "leaders moved away" in broker_stops
+    _, broker_stops, _ = server.log.read_text().split("shutting down: the parent")
+    assert "leadership moved to other brokers" in broker_stops
 
 
 def test_a_second_ctrl_c_kills_both_processes(server: Server) -> None:
@@ -200,7 +200,10 @@ def test_a_second_ctrl_c_kills_both_processes(server: Server) -> None:
         if b"controller" in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0"):
             os.kill(pid, signal.SIGSTOP)  # So the controlled shutdown has to wait.
     process.send_signal(signal.SIGINT)
-    until(lambda: "stopping: the parent" in server.log.read_text(), "the broker to begin its stop")
+    until(
+        lambda: "shutting down: the parent" in server.log.read_text(),
+        "the broker to begin its stop",
+    )
     process.send_signal(signal.SIGINT)
     assert process.wait(PROCESSES_S) == 1
     assert not server.nodes()

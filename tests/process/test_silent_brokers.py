@@ -18,7 +18,7 @@ from tests.process.commands import kafka_command, klamm, run_kafka_command
 
 pytestmark = pytest.mark.process
 
-UNKNOWN = "may have happened"
+UNKNOWN = "may have been applied"
 
 CREATE_GROUP = "--group shop --topic orders --reset-offsets --to-earliest --execute"
 

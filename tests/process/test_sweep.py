@@ -111,7 +111,7 @@ def test_it_finds_the_lost_response_and_how_to_repeat_it(tmp_path: Path) -> None
     assert "1 failed, 1 passed" in done.stdout.splitlines()[-1]
     told = done.stdout.partition("what breaks if Kafka fails")[2]
     assert "written twice if the response to the 1st Produce for orders-* is lost" in told
-    assert 'has records twice, "two pears" at offsets 1 and 2' in told
+    assert 'has duplicate records, "two pears" at offsets 1 and 2' in told
     assert "test_the_line" not in told
     assert LINE in told
 
@@ -122,7 +122,7 @@ def test_an_interrupted_sweep_tells_what_it_has_found(
 ) -> None:
     done = run(tmp_path, INTERRUPTED, "--klamm-sweep", *workers)
     assert done.returncode == pytest.ExitCode.INTERRUPTED, done.stdout + done.stderr
-    assert "NOT FINISHED, since it was interrupted" in done.stdout
+    assert "NOT FINISHED because it was interrupted" in done.stdout
     assert "Not confirmed: Records are lost if the 1st Produce for orders gets" in done.stdout
     assert [path.name for path in tmp_path.glob("klamm-*")] == [], "the cluster is closed"
 
@@ -133,7 +133,7 @@ def test_a_cluster_of_the_session_is_swept(tmp_path: Path) -> None:
     assert done.returncode == pytest.ExitCode.TESTS_FAILED, done.stdout + done.stderr
     assert "The sweep: 1 finding in 1 fault" in done.stdout
     assert (
-        "The consumer is stuck if a tombstone comes before the 1st Produce for orders."
+        "The consumer is stuck if a tombstone arrives before the 1st Produce for orders."
         in done.stdout
     )
     assert "shop.py:2: AttributeError: 'NoneType'" in done.stdout

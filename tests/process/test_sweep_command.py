@@ -141,7 +141,7 @@ def test_an_application_that_fails_is_named(tmp_path: Path) -> None:
         "until test -e ran && rm ran; do sleep 0.01; done; until test -e ran; do sleep 0.01; done"
     )
     done = run(tmp_path, *failing, "--", "sh", "-c", waits, status=2)
-    assert "has ended with exit status 3: no database" in done.stdout
+    assert "exited with exit status 3: no database" in done.stdout
 
 
 def test_a_command_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None:
@@ -156,7 +156,10 @@ def test_a_run_ends_when_the_application_is_gone() -> None:
     attempt = Attempt(None, PROCESSES_S, usual=[Run(applications=[kept])])
     with running_cluster(1, "", 0) as (kafka, variables):
         result = run_once(Programs(kafka, variables, ["sleep", "1000"], ["true"]), attempt, None)
-    assert str(result.error) == "the command was stopped because the application had ended for good"
+    assert (
+        str(result.error)
+        == "the command was stopped because the application had exited and did not come back"
+    )
     assert result.applications[0].is_gone
 
 
@@ -194,7 +197,7 @@ def test_an_interruption_leaves_no_process(tmp_path: Path, number: signal.Signal
         process.send_signal(number)
         told, complaint = process.communicate(timeout=PROCESSES_S)
     assert process.returncode == INTERRUPTED, told + complaint
-    assert told.endswith("NOT FINISHED, since it was interrupted\n")
+    assert told.endswith("NOT FINISHED because it was interrupted\n")
     nodes = [node["pid"] for node in (*cluster["controllers"], *cluster["brokers"])]
     assert not running(child, *nodes)
 
@@ -202,11 +205,11 @@ def test_an_interruption_leaves_no_process(tmp_path: Path, number: signal.Signal
 @pytest.mark.parametrize(
     ("words", "why"),
     [
-        (["--", "no-such-program"], "there is no command no-such-program"),
+        (["--", "no-such-program"], "command not found: no-such-program"),
         (["--fault", "{", "--", "true"], "--fault"),
-        (["--fault", '{"then": "lost"}', "--", "true"], "there is no lost"),
-        (["--application", "no-such-shop -v", "--", "true"], "there is no command no-such-shop"),
-        (["--only", "Metadata", "--", "true"], "there is no Metadata; there are Produce"),
+        (["--fault", '{"then": "lost"}', "--", "true"], "unknown value lost"),
+        (["--application", "no-such-shop -v", "--", "true"], "command not found: no-such-shop"),
+        (["--only", "Metadata", "--", "true"], "unknown value Metadata; choose from Produce"),
         (["--accepted", "none.txt", "--", "true"], "none.txt: No such file"),
         ([], "Missing argument"),
     ],

@@ -67,11 +67,13 @@ def test_records_have_keys_headers_places_and_bytes(kafka: Cluster) -> None:
     assert kafka.records("orders", "headers")[:2] == [[("from", "web"), ("from", "shop")], []]
     assert kafka.records("orders", text=False) == [b"a plum", b"\xff", None]
     assert abs(kafka.records("orders", "timestamp")[0] / 1_000 - time.time()) < PROCESSES_S
-    with pytest.raises(ValueError, match=r"a record of orders is not text .*: use text=False"):
+    with pytest.raises(ValueError, match=r"a record in orders is not text .*: use text=False"):
         kafka.records("orders")
-    with pytest.raises(ValueError, match="records have no colour; they have value, key, headers"):
+    with pytest.raises(
+        ValueError, match="unknown record field colour; the fields are value, key, headers"
+    ):
         kafka.records("orders", "colour")
-    with pytest.raises(ApiError, match="there is no topic bills"):
+    with pytest.raises(ApiError, match="topic bills does not exist"):
         kafka.records("bills")
 
 
@@ -128,7 +130,7 @@ def test_nodes_can_be_paused_and_restarted(kafka: Cluster) -> None:
     assert "__consumer_offsets" not in told
     for line in (f"{former} paused", f"{former} resumed", "a client created while-it-hangs"):
         assert line in told
-    assert told.index("broker-2 stopped") < told.rindex("broker 2 was ready")
+    assert told.index("broker-2 stopped") < told.rindex("broker 2 became ready")
 
 
 def test_topics_are_changed_while_the_former_active_controller_is_cut_off(kafka: Cluster) -> None:
@@ -168,7 +170,7 @@ def test_requests_can_be_refused_delayed_and_lost(kafka: Cluster) -> None:
     with kafka.cut(leader, "clients"), pytest.raises(RuntimeError, match="not acknowledged"):
         kafka.produce("orders", "lost", delivery_timeout_ms=500, request_timeout_ms=400)
     assert kafka.records("orders")[:3] == ["tried again", "late", "without it"]
-    with pytest.raises(ValueError, match="api: there is no Prodduce; there are Produce"):
+    with pytest.raises(ValueError, match="api: unknown value Prodduce; choose from Produce"):
         kafka.refuse("Prodduce", "NOT_LEADER_OR_FOLLOWER")
 
 
@@ -273,7 +275,7 @@ async def test_the_asynchronous_fixture(async_kafka: AsyncCluster) -> None:
 
 def test_the_messages_for_mistakes_list_valid_values(kafka: Cluster) -> None:
     with pytest.raises(
-        CommandError, match="There is no broker-9 here; there are controller-1"
+        CommandError, match="Unknown node broker-9; the nodes are controller-1"
     ) as no:
         kafka.kill("broker-9")
     assert not isinstance(no.value, StartError)
@@ -328,10 +330,10 @@ def test_a_failed_test_shows_the_clusters_events(tmp_path: Path) -> None:
     assert "1 failed" in done.stdout, done.stdout + done.stderr
     before, _, told = done.stdout.partition("what happened to the Kafka cluster")
     assert "what went wrong with the data" in before
-    assert 'has records twice, "two pears"' in before
+    assert 'has duplicate records, "two pears"' in before
     assert "a client created orders" in told
     assert "broker-1 stopped" in told
-    assert "fault did not happen: JoinGroup, group shop: request lost" in told
+    assert "fault was not triggered: JoinGroup, group shop: request lost" in told
 
 
 def test_a_cluster_takes_its_directory_as_text_and_numbers_in_its_config(tmp_path: Path) -> None:

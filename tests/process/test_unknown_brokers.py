@@ -16,7 +16,7 @@ from tests.process.running import Running, running
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
 
-UNKNOWN = "the controllers do not know its directory"
+UNKNOWN = "the controllers do not recognize its directory"
 ORDERS = ["three apples", "two pears"]
 
 

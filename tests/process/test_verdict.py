@@ -44,7 +44,7 @@ def test_the_data_tells_what_went_wrong(kafka: Cluster, monkeypatch: pytest.Monk
     with kafka.paused(kafka.leader("orders")):
         open_, unread = examine_data(kafka)
     assert "The transaction of shop (producer " in open_
-    assert open_.endswith("get nothing from offset 4 of orders-0 on.")
+    assert open_.endswith("receive nothing from offset 4 of orders-0 onward.")
     assert unread == (
-        "Nobody has read offsets 0 to 1 of orders-0, but the group bills has committed offset 3."
+        "No consumer read offsets 0 to 1 of orders-0, but group bills committed offset 3."
     )

@@ -27,7 +27,7 @@ from tests.process.namespaces.trial import Trial
 pytestmark = pytest.mark.process
 
 FAULT_S = 6.0
-SAID = f"{other_version.FEATURE} 1 is in force, and this version does not support the feature"
+SAID = f"but this version does not support the feature {other_version.FEATURE}"
 
 
 @pytest.mark.system

@@ -24,7 +24,7 @@ NEW = "the disk is new"
 SAYS = "no leader for a long time: a majority of the voters must run"
 KEEP = "If one of them still has its log, keep that disk"
 RESTART = "restart all controllers to begin a new cluster"
-OTHER_DISK = "a node has a voter's id and another disk"
+OTHER_DISK = "a node has a voter's id but a different disk"
 TOPICS = [f"kept-{number}" for number in range(5)]
 
 

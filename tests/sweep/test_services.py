@@ -31,19 +31,19 @@ TELLING_FAULTS = {
 
 REFUSED = "the Produce got TOPIC_AUTHORIZATION_FAILED."
 VERDICTS = {
-    "billing": "billing could not commit offset 1 of orders-0, since the request got "
+    "billing": "billing could not commit offset 1 of orders-0, because the request got "
     "GROUP_AUTHORIZATION_FAILED. Its client billing then read again from offset 0.",
-    "export": 'export does not have "alice": the Produce got NOT_ENOUGH_REPLICAS.',
+    "export": 'export is missing "alice": the Produce got NOT_ENOUGH_REPLICAS.',
     "ledger": '"opened" at offset 2, after later records, "credited" and "closed": its first '
     "Produce got NOT_ENOUGH_REPLICAS.",
-    "payments": '"alice: 5 €" at offset 0, and an equal record is at offset 1, created ',
-    "receipts": f' does not have "alice": {REFUSED}',
-    "shipping": "-0, since the request got REBALANCE_IN_PROGRESS. Its client shipping then read "
+    "payments": '"alice: 5 €" at offset 0, and an identical record is at offset 1, created ',
+    "receipts": f' is missing "alice": {REFUSED}',
+    "shipping": "-0, because the request got REBALANCE_IN_PROGRESS. Its client shipping then read "
     "again from offset 0.",
-    "signups": f' does not have "alice": {REFUSED}',
+    "signups": f' is missing "alice": {REFUSED}',
     "tenants": "",
-    "thumbnails": f'thumbnails does not have "cat.png": {REFUSED}',
-    "transfers": f' does not have "5 €": {REFUSED}',
+    "thumbnails": f'thumbnails is missing "cat.png": {REFUSED}',
+    "transfers": f' is missing "5 €": {REFUSED}',
 }
 """What is said about the data after that. Of topics, nothing is said."""
 

@@ -80,7 +80,7 @@ class Bounds:
         fields = decode_json(data)
         check_version(fields, _DATA_VERSION)
         if not fields.keys() >= _KEYS:
-            raise ValueError(f"keys are missing, there are only {', '.join(sorted(fields))}")
+            raise ValueError(f"required keys are missing; found only {', '.join(sorted(fields))}")
         end, epoch, ceiling = (_number(fields[key]) for key in _NUMBERS)
         if epoch > EPOCH_MAX or ceiling > EPOCH_MAX + EPOCH_STRIDE:
             raise ValueError(f"the epochs {epoch} and {ceiling} are too large")

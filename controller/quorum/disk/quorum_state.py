@@ -45,10 +45,10 @@ def parse_state(data: bytes) -> SavedState:
     fields = decode_json(data, _KEYS)
     check_version(fields, _DATA_VERSION)
     if not fields.keys() >= _KEYS:
-        raise ValueError(f"keys are missing, there are only {', '.join(sorted(fields))}")
+        raise ValueError(f"required keys are missing; found only {', '.join(sorted(fields))}")
     leader, epoch, voted = (_number(fields[key]) for key in _NUMBERS)
     if not 0 <= epoch <= EPOCH_MAX:
-        raise ValueError(f"leaderEpoch is {epoch}")
+        raise ValueError(f"invalid leaderEpoch {epoch}")
     disk = parse_uuid(str(fields["votedDirectoryId"]))
     voted_for = ReplicaKey(
         node_id=NodeId(voted),
@@ -66,6 +66,6 @@ def _number(value: object) -> int:
         raise ValueError("leaderId, leaderEpoch and votedId must be numbers")
     if not NO_NODE <= value <= _NODE_ID_MAX:
         raise ValueError(
-            f"leaderId, leaderEpoch and votedId must be from -1 to 2147483647, not {value}"
+            f"leaderId, leaderEpoch and votedId must be between -1 and 2147483647, got {value}"
         )
     return value

@@ -43,8 +43,8 @@ RESTORING = "restoring"
 """The name of a file that marks a restore in progress. While it exists, the node does not start."""
 
 NEW_DISK = (
-    "the disk is new, and may have replaced one that was wiped: it has no vote until it has copied "
-    "the leader's log, or all other voters have responded that their logs are empty too"
+    "the disk is new and may have replaced a wiped one: this node will not vote until it has "
+    "copied the leader's log, or all other voters have reported that their logs are empty too"
 )
 NO_VOTE_YET = Epoch(0)
 
@@ -194,14 +194,14 @@ class _StartupRecovery:
             self._notices += self._found.notices
             return log
         self._notices += (
-            f"the metadata log's torn tail was truncated: {cut}" for cut in _cuts(log)
+            f"truncated a torn write at the end of the metadata log: {cut}" for cut in _cuts(log)
         )
         # Reconcile first: what a snapshot contains is not lost, even if the log lacks it.
         self._found = reconcile(self._snapshots, log, self._mark_damaged)
         self._notices += self._found.notices
         if known is not None and log.end_offset < known:
             self._mark_damaged(
-                f"the metadata log ends at offset {log.end_offset}, and was durable up to {known}"
+                f"the metadata log ends at offset {log.end_offset}, but was durable up to {known}"
             )
         return log
 
@@ -210,7 +210,7 @@ class _StartupRecovery:
         self._mark_damaged(f"the metadata log was damaged: {error}")
         lenient = replace(self._config, on_corruption=OnCorruption.TRUNCATE)
         log = Log.open(self._files, self._directory, lenient)
-        self._notices += (f"truncated, to be fetched again: {cut}" for cut in _cuts(log))
+        self._notices += (f"truncated, will be fetched again: {cut}" for cut in _cuts(log))
         log.flush()
         log.abandon()
         return Log.open(self._files, self._directory, self._config)
@@ -227,7 +227,9 @@ class _StartupRecovery:
             )
         first = not self._damaged
         self._damaged = True
-        self._notices.append(f"{what}; this voter has no vote until it has fetched it again")
+        self._notices.append(
+            f"{what}; this voter will not vote until it has fetched the records again"
+        )
         if first:
             known = self._file.bounds
             self._file.write_now(replace(known, recovery_reason=known.recovery_reason or what))
@@ -241,12 +243,12 @@ class _StartupRecovery:
             if data is None and never_voted and chain.end_offset == LOG_START:
                 return SavedState()
             if data is None:
-                raise ValueError("it is missing, although this directory had one")
+                raise ValueError("it is missing, although this directory used to have one")
             saved = parse_state(data)
             if saved.epoch < max(chain.last_epoch, bounds.epoch):
                 raise ValueError(
-                    f"it is an old copy of epoch {saved.epoch}, but epoch "
-                    f"{max(chain.last_epoch, bounds.epoch)} has begun"
+                    f"it is a stale copy from epoch {saved.epoch}, but epoch "
+                    f"{max(chain.last_epoch, bounds.epoch)} has already started"
                 )
         except LaterVersionError as error:
             raise _of_a_later_version(path, error) from error
@@ -258,15 +260,15 @@ class _StartupRecovery:
         ceiling = self._file.bounds.epoch_ceiling
         if not self._is_voter(latest_voters(self._files, self._directory)):
             raise StartError(
-                f"{what}. This controller is not a voter, and does not need its old data: empty "
-                f"{self._root}, and it fetches everything again."
+                f"{what}. This controller is not a voter and does not need its old data: empty "
+                f"{self._root}, and it will fetch everything again."
             )
         if self._known is None or chain.last_epoch > ceiling:
             raise StartError(
                 f"{what}. This voter may have forgotten a vote, and there is no "
-                f"{self._root / QUORUM_BOUNDS} to say in which epochs it did not vote. Restore "
-                "the file, or empty the directory, so that the node fetches everything again and "
-                "has no vote until it is added again."
+                f"{self._root / QUORUM_BOUNDS} to show which epochs are safe. Restore the file, "
+                "or empty the directory: the node will then fetch everything again, and will not "
+                "vote until it is added back."
             )
         epoch = Epoch(ceiling + 1)
         if epoch > EPOCH_MAX:
@@ -288,7 +290,9 @@ class _StartupRecovery:
 
 
 def _of_a_later_version(path: Path, error: LaterVersionError) -> StartError:
-    return StartError(f"{path} is of a later version: {error}. Start the version that wrote it.")
+    return StartError(
+        f"{path} was written by a newer version: {error}. Run the version that wrote it."
+    )
 
 
 def _cuts(log: Log) -> tuple[str, ...]:

@@ -307,7 +307,7 @@ class LogStore:
         except OSError as error:
             if error.errno in NO_ROOM:
                 return  # The former bounds stay, as after a kill. They claim less, never more.
-            raise StorageError(f"cannot write beside {self._log.directory}: {error}") from error
+            raise StorageError(f"cannot write next to {self._log.directory}: {error}") from error
 
     async def _writing(self, what: Awaitable[None], needed_bytes: int = 0) -> None:
         """Await a write, and convert its OSError to StorageError. With `needed_bytes`, a full disk
@@ -317,7 +317,7 @@ class LogStore:
         except OSError as error:
             if needed_bytes and error.errno in NO_ROOM:
                 raise NoSpaceError(str(self._log.directory), needed_bytes, error) from error
-            raise StorageError(f"cannot write in {self._log.directory}: {error}") from error
+            raise StorageError(f"cannot write to {self._log.directory}: {error}") from error
 
     def _append(self, batches: Buffer) -> None:
         with _disk("check", "the free space"):
@@ -339,7 +339,7 @@ class LogStore:
                     found += batch.voters
                     at = Offset(batch.base_offset + batch.count)
         except (CorruptBatchError, ValueError, StorageError) as error:
-            raise StartError(f"the metadata log cannot be read at {at}: {error}.") from error
+            raise StartError(f"the metadata log cannot be read at offset {at}: {error}.") from error
         return found
 
 

@@ -122,10 +122,10 @@ async def _check(snapshots: SnapshotFiles, snapshot_id: OffsetAndEpoch) -> bool 
         with suppress(OSError):
             if snapshot_id not in snapshots.list():  # It was deleted meanwhile.
                 return None
-        _log.error("a snapshot is damaged; it is not served", reason=str(error))
+        _log.error("a snapshot is damaged and will not be served", reason=str(error))
         return False
     except OSError as error:
-        _log.warning("a snapshot could not be verified; it is not served", reason=str(error))
+        _log.warning("a snapshot could not be verified and will not be served", reason=str(error))
         return None
     return True
 

@@ -281,14 +281,16 @@ def _verify(data: bytes) -> None:
         for header, batch in iter_batches(data):
             _check(
                 verify_checksum(batch, header=header),
-                "batches: checksum at offset",
+                "batches: invalid checksum at offset",
                 header.base_offset,
             )
             _check(is_epoch_intact(header), "batches: epoch", header.leader_epoch)
             size += header.size_bytes
     except CorruptBatchError as error:
         raise ValueError(f"batches: {error}") from error
-    _check(size == len(data), "batches: bytes after the last whole one", len(data) - size)
+    _check(
+        size == len(data), "batches: trailing bytes after the last complete batch", len(data) - size
+    )
 
 
 def end_to_wire(end: OffsetAndEpoch) -> pb.OffsetAndEpoch:

@@ -70,9 +70,9 @@ LEARNED_ENDPOINTS_MAX = 32
 """The most endpoints learned from peers, of controllers that the log does not name."""
 
 _WRONG_PEER = {
-    Refusal.INCONSISTENT_CLUSTER_ID: "another cluster responds at a voter's address",
-    Refusal.INVALID_VOTER_KEY: "another node responds at a voter's address",
-    Refusal.DUPLICATE_VOTER: "a voter uses this node's id, too",
+    Refusal.INCONSISTENT_CLUSTER_ID: "a different cluster is responding at a voter's address",
+    Refusal.INVALID_VOTER_KEY: "a different node is responding at a voter's address",
+    Refusal.DUPLICATE_VOTER: "another voter is using this node's id",
 }
 
 Post = Callable[[Event], None]
@@ -408,10 +408,10 @@ class _Peer:
                 await call.write(wire)
                 answer = await call.read()
             if not isinstance(answer, pb.FetchSnapshotResponse):
-                raise ValueError("the stream of a snapshot ended")
+                raise ValueError("the snapshot stream ended")
             response = _count_and_decode(answer)
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError, TimeoutError, ValueError) as error:
-            _log.debug("cannot fetch a chunk of a snapshot", peer=self.node_id, reason=str(error))
+            _log.debug("failed to fetch a snapshot chunk", peer=self.node_id, reason=str(error))
             call.cancel()
             self._post(RequestFailed(self.node_id, request))
             return
@@ -434,7 +434,7 @@ class _Peer:
         """Log only the first of a series of denied requests."""
         denied = error.code() is grpc.StatusCode.PERMISSION_DENIED
         if denied and not self._is_denied:
-            _log.warning("a voter refuses this node as a peer", reason=error.details())
+            _log.warning("a voter rejected this node as a peer", reason=error.details())
         self._is_denied = denied
 
     @property

@@ -67,7 +67,7 @@ async def _ask(connect: Connect, address: str, timeout_ms: int) -> pb.DescribeQu
     except grpc.aio.AioRpcError as error:
         raise ApiError(
             ErrorCode.REQUEST_TIMED_OUT,
-            f"no controller responds at {address} ({error.code().name}, within {timeout_ms} ms)",
+            f"no controller responded at {address} ({error.code().name}, within {timeout_ms} ms)",
         ) from error
     finally:
         await channel.close()

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 FETCH_AGE_MS_MAX = 3_000
 """Somewhat more than Kafka's controller.quorum.fetch.timeout.ms."""
 
-app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="The controllers' quorum.")
+app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="The controller quorum.")
 
 REPLICATION_COLUMNS = (
     "NodeId",
@@ -54,11 +54,11 @@ def describe(
         bool, typer.Option("--replication", help="Show only the replicas and their lag.")
     ] = False,
     human_readable: Annotated[
-        bool, typer.Option("--human-readable", help="Print readable times.")
+        bool, typer.Option("--human-readable", help="Print times in a human-readable format.")
     ] = False,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Describe the quorum with its leader and replicas, as Kafka's tool does.
+    """Describe the quorum's leader and replicas, as Kafka's tool does.
 
     \b
     klamm quorum describe --status
@@ -102,7 +102,7 @@ def transfer(
 ) -> None:
     """Transfer the quorum's leadership to another controller, without waiting for a timeout.
 
-    The transfer is refused if the controller is not a voter, does not respond, or lags behind.
+    The transfer is rejected if the controller is not a voter, is not responding, or is lagging.
 
     \b
     klamm quorum transfer --to controller-2
@@ -123,10 +123,10 @@ def transfer(
     if format_ is Output.JSON:
         output.write_json(output.message_json(answer))
     elif answer.former_leader_id == answer.leader_id:
-        typer.echo(f"The leader is {leader} already, in epoch {answer.leader_epoch}.")
+        typer.echo(f"{leader} is already the leader, in epoch {answer.leader_epoch}.")
     else:
         typer.echo(
-            f"The leader was {former}; {leader} leads epoch {answer.leader_epoch}, after "
+            f"Leadership moved from {former} to {leader} in epoch {answer.leader_epoch}, after "
             f"{answer.took_ms} ms."
         )
 
@@ -217,7 +217,7 @@ def replication_text(replicas: list[dict[str, Any]], *, human_readable: bool) ->
             str(replica["lag"]),
             show(replica["last_fetch_timestamp"]),
             show(replica["last_caught_up_timestamp"]),
-            replica["status"] + (" (recovering, no vote)" if replica["recovering"] else ""),
+            replica["status"] + (" (recovering, not voting)" if replica["recovering"] else ""),
             *([replica["name"] or "-"] if named else []),
         )
         for replica in replicas

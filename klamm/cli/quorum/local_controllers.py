@@ -55,11 +55,11 @@ def add(network: Network, directory: Path, timeout_s: float, write: Write) -> No
     except ApiError as error:
         raise ApiError(
             error.code,
-            f"{error.message} {name} runs, but is not a voter. Try again with `klamm quorum add "
-            f"--id {name}`, or stop it with `klamm quorum remove --id {name}`.",
+            f"{error.message} {name} is running but is not a voter. Try again with `klamm quorum "
+            f"add --id {name}`, or stop it with `klamm quorum remove --id {name}`.",
         ) from error
     write(answer)
-    typer.echo(f"{name} is a voter now, and part of the local cluster.", err=True)
+    typer.echo(f"{name} is now a voter and part of the local cluster.", err=True)
 
 
 def is_local_process(directory: Path, node_id: int) -> bool:
@@ -90,7 +90,7 @@ def remove(
         write(ask(network, where, request, timeout_s))
     name = controller_name(node_id)
     lifecycle.change_controllers(where.directory, "remove", name)
-    typer.echo(f"{name} is stopped; its directory {where.directory / name} is kept.", err=True)
+    typer.echo(f"{name} was stopped; its directory {where.directory / name} was kept.", err=True)
 
 
 def ask(

@@ -41,10 +41,10 @@ def create(
     path = where / PROPERTIES
     if (where / LAYOUT_NAME).exists():
         raise CommandError(
-            f"{where} is the directory of a whole cluster of `klamm up`; choose a new one."
+            f"{where} is the directory of a cluster started with `klamm up`; choose a new one."
         )
     if path.exists():
-        raise CommandError(f"{path} exists already; choose another directory.")
+        raise CommandError(f"{path} already exists; choose another directory.")
     address = _with_free_port(listen)
     keys = {
         "process.roles": "controller",

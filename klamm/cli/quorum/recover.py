@@ -18,7 +18,7 @@ def recover(
     directories: Annotated[
         list[Path],
         typer.Option(
-            "--dir", help="The data directory of a remaining controller. Can be repeated."
+            "--dir", help="The data directory of a surviving controller. Can be repeated."
         ),
     ],
     voter: Annotated[
@@ -26,7 +26,7 @@ def recover(
         typer.Option(
             "--voter",
             min=0,
-            help="The id of the new voter. [default: the controller with the best log]",
+            help="The id of the new voter. [default: the controller with the most complete log]",
         ),
     ] = None,
     dry_run: Annotated[
@@ -37,9 +37,9 @@ def recover(
 ) -> None:
     """Recover the quorum if a majority of the voters is permanently lost.
 
-    Stop all controllers first. The command compares the logs of the remaining controllers, and
-    shows what may be lost. Then the controller with the best log becomes the only voter, in a new
-    epoch that fences all other controllers. These can join again with empty directories.
+    Stop all controllers first. The command compares the logs of the surviving controllers and shows
+    what may be lost. Then the controller with the most complete log becomes the only voter, in a
+    new epoch that fences all other controllers. The others can rejoin with empty directories.
 
     \b
     klamm quorum recover --dir DIR/controller-3/data --dry-run
@@ -58,7 +58,7 @@ def restore(
         typer.Option("--from", help="A backup, or a snapshot: OFFSET-EPOCH.checkpoint."),
     ],
     directory: Annotated[
-        Path, typer.Option("--dir", help="A directory that is empty, or only formatted.")
+        Path, typer.Option("--dir", help="An empty or freshly formatted directory.")
     ],
     id_: Annotated[int, typer.Option("--id", min=0, help="The controller's node.id.")] = 1,
     listen: Annotated[
@@ -66,7 +66,7 @@ def restore(
         typer.Option(
             "--listen",
             metavar="HOST:PORT",
-            help="The address to listen on. Port 0 stands for any free port.",
+            help="The address to listen on. Port 0 picks a free port.",
         ),
     ] = "127.0.0.1:0",
     override: Annotated[
@@ -77,11 +77,11 @@ def restore(
     ] = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Create a new controller with the metadata of a backup. It is the only voter.
+    """Create a new controller from a metadata backup, as the only voter.
 
     An empty directory is formatted with the cluster id of the backup, and with --id, --listen and
-    --override. A directory of `kafka-storage format` keeps its cluster id. The backup is verified
-    before anything is written. Other controllers can then join with empty directories.
+    --override. A directory formatted with `kafka-storage format` keeps its cluster id. The backup
+    is verified before anything is written. Other controllers can then join with empty directories.
 
     \b
     klamm metadata restore --from monday.backup --dir new --id 1 --listen localhost:9093

@@ -22,7 +22,7 @@ CHANGE_S = 30.0
 """How long a new voter may take to catch up."""
 
 IdOption = Annotated[
-    str, typer.Option("--id", metavar="ID|NAME", help="The controller's node.id, or its name.")
+    str, typer.Option("--id", metavar="ID|NAME", help="The controller's node.id or name.")
 ]
 DryRunOption = Annotated[
     bool, typer.Option("--dry-run", help="Only show how many failures the quorum would tolerate.")
@@ -54,21 +54,23 @@ def add(
         typer.Option(
             "--id",
             metavar="ID|NAME",
-            help="The controller's node.id, or its name. [default: start a new controller in the "
-            "local cluster]",
+            help=(
+                "The controller's node.id or name. [default: start a new controller in the local "
+                "cluster]"
+            ),
         ),
     ] = None,
     readmit: Annotated[
         bool,
         typer.Option(
             "--readmit",
-            help="Add the controller even if its disk was removed from the voters before.",
+            help="Add the controller even if its disk was previously removed from the voter set.",
         ),
     ] = False,
     dry_run: DryRunOption = False,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Add a controller to the voters. Without --id, start a new one in the local cluster.
+    """Add a controller to the voter set. Without --id, start a new one in the local cluster.
 
     With --id, the controller must be running and following the quorum. It becomes a voter when it
     has caught up. With `controller.quorum.auto.join.enable=true`, it adds itself.
@@ -82,7 +84,7 @@ def add(
     if id_ is None:
         if where.directory is None or dry_run:
             raise typer.BadParameter(
-                "--id is required, except for a new controller of a local cluster"
+                "--id is required, except when adding a new controller to a local cluster"
             )
         local_controllers.add(
             connection.network,
@@ -102,7 +104,7 @@ def remove(
     dry_run: DryRunOption = False,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Remove a controller from the voters.
+    """Remove a controller from the voter set.
 
     In a local cluster, the controller is also stopped. Elsewhere, it continues as an observer until
     you stop it. The leader can be removed, too: it resigns when the change is committed.
@@ -133,7 +135,7 @@ def replace(
 ) -> None:
     """Replace a voter's lost disk. The controller with the new disk must have caught up.
 
-    The old disk is removed from the voters before the new one is added. If the command is
+    The old disk is removed from the voter set before the new one is added. If the command is
     interrupted in between, run it again.
 
     \b
@@ -155,7 +157,7 @@ def update(
 
     Normally, a controller reports its address to the leader: from `advertised.listeners`, its entry
     in `controller.quorum.voters`, or `listeners`. The leader checks the new address first. The
-    change is refused if the controller does not respond there.
+    change is rejected if the controller does not respond there.
 
     \b
     klamm quorum update --id 2 --controller HOST:PORT --endpoint controller-2.example:9093
@@ -233,7 +235,7 @@ def change_text(
         f"after:  {tolerance_text(answer.after)}",
     ]
     if answer.refusal:
-        lines.append(f"It would be refused: {answer.refusal}.")
+        lines.append(f"The change would be rejected: {answer.refusal}.")
     elif dry_run:
         lines.append(f"The voters would be {voters}. Nothing was changed.")
     else:
@@ -246,4 +248,4 @@ def tolerance_text(tolerance: "admin.FaultTolerance") -> str:
     healthy = f"{voters}, {tolerance.healthy} healthy"
     if tolerance.can_lose < 0:
         return f"{healthy}: no majority"
-    return f"{healthy}: {tolerance.can_lose} more may fail"
+    return f"{healthy}: {tolerance.can_lose} more can fail"

@@ -231,7 +231,7 @@ def _bootstrap_servers(
     if not servers and all(settings[key].text is None for key in named):
         problems.add(
             "controller.quorum.voters (ID@HOST:PORT,…) or controller.quorum.bootstrap.servers "
-            "(HOST:PORT,…) is required, to find the controllers."
+            "(HOST:PORT,…) is required to find the controllers."
         )
     return servers
 
@@ -270,7 +270,7 @@ def _inter_broker(
             listener for listener in bound if protocol.value in (None, listener.security_protocol)
         ]
         if bound and not fits:
-            problems.add(node.setting_error(protocol, "no listener has this protocol"))
+            problems.add(node.setting_error(protocol, "no listener uses this protocol"))
         return fits[0].name if fits else ""
     name = settings.text("inter.broker.listener.name").upper()
     for key, listeners in (("listeners", bound), ("advertised.listeners", advertised)):

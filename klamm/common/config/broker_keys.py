@@ -13,12 +13,13 @@ BROKER_KEYS: KeyTable = table(
     _broker.text(
         "broker.rack",
         None,
-        "The broker's rack. Replicas of a partition are distributed over racks.",
+        "The broker's rack. The replicas of a partition are spread across racks.",
     ),
     _broker.text(
         "inter.broker.listener.name",
         None,
-        "The listener that brokers use to connect to each other. Unset: the first of listeners.",
+        "The listener that brokers use to connect to each other. Defaults to the first entry in "
+        "listeners.",
     ),
     _broker.text(
         "security.inter.broker.protocol",
@@ -29,25 +30,25 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "broker.heartbeat.interval.ms",
         2_000,
-        "The interval of heartbeats to the controller.",
+        "The interval between heartbeats to the controller.",
         low=1,
     ),
     _broker.integer(
         "initial.broker.registration.timeout.ms",
         60_000,
-        "A broker that cannot register within this time stops.",
+        "A broker that cannot register within this time shuts down.",
         low=1,
     ),
     _broker.flag(
         "controlled.shutdown.enable",
         True,
-        "Whether a broker hands over its partitions after SIGTERM, before it stops.",
+        "Whether a broker hands over its partitions before it shuts down on SIGTERM.",
     ),
     _broker.integer(
         "klamm.controlled.shutdown.timeout.ms",
         10_000,
-        "How long a stopping broker waits for the controller to move the leadership of its "
-        "partitions. Kafka waits five minutes.",
+        "How long a broker that is shutting down waits for the controller to move the leadership "
+        "of its partitions. Kafka waits five minutes.",
     ),
     _broker.flag(
         "auto.create.topics.enable",
@@ -58,25 +59,25 @@ BROKER_KEYS: KeyTable = table(
         "klamm.create.topics",
         None,
         "Topics that the broker creates before it serves clients, if they do not exist: "
-        "NAME:PARTITIONS:REPLICAS[:CLEANUP_POLICY],… KAFKA_CREATE_TOPICS sets it, too.",
+        "NAME:PARTITIONS:REPLICAS[:CLEANUP_POLICY],… Can also be set with KAFKA_CREATE_TOPICS.",
     ),
     _broker.integer(
         "klamm.create.topics.min.brokers",
         1,
-        "How many brokers must be unfenced before those topics are created. Brokers that come "
+        "How many brokers must be unfenced before those topics are created. Brokers that join "
         "later lead none of their partitions.",
         low=1,
     ),
-    _shared.integer("num.partitions", 1, "The default number of partitions of a topic.", low=1),
+    _shared.integer("num.partitions", 1, "The default number of partitions per topic.", low=1),
     _shared.integer(
-        "default.replication.factor", 1, "The default number of replicas of a partition.", low=1
+        "default.replication.factor", 1, "The default number of replicas per partition.", low=1
     ),
     _broker.flag(
         "klamm.forward.topic.defaults",
         False,
-        "Whether CreateTopics gets num.partitions and default.replication.factor from this broker, "
-        "as with ZooKeeper, and not from the active controller. The image sets it for a broker "
-        "with zookeeper.connect.",
+        "Whether CreateTopics takes num.partitions and default.replication.factor from this "
+        "broker, as it does with ZooKeeper, rather than from the active controller. The Docker "
+        "image sets it for brokers that have zookeeper.connect.",
     ),
     # The listener and its limits.
     _broker.integer(
@@ -85,61 +86,62 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "socket.listen.backlog.size",
         50,
-        "The maximum number of connections that wait to be accepted.",
+        "The maximum number of connections waiting to be accepted.",
         low=1,
     ),
     _broker.integer(
         "socket.send.buffer.bytes",
         -1,
-        "SO_SNDBUF of connections; -1 keeps the system's default, which adapts itself.",
+        "The SO_SNDBUF of connections; -1 uses the operating system's default, which is tuned "
+        "automatically.",
         low=-1,
     ),
     _broker.integer(
         "socket.receive.buffer.bytes",
         102_400,
-        "SO_RCVBUF of connections; -1 keeps the system's default.",
+        "The SO_RCVBUF of connections; -1 uses the operating system's default.",
         low=-1,
     ),
     _broker.integer(
         "max.connections",
         INT_MAX,
-        "The maximum number of client connections. Connections of brokers are always accepted if "
-        "they have a separate listener.",
+        "The maximum number of client connections. Connections from brokers are always accepted "
+        "if they use a separate listener.",
     ),
     _broker.integer(
-        "max.connections.per.ip", INT_MAX, "The maximum number of connections from an IP address."
+        "max.connections.per.ip", INT_MAX, "The maximum number of connections per IP address."
     ),
     _broker.text(
         "max.connections.per.ip.overrides",
         "",
-        "Different limits for some IP addresses: ADDRESS:CONNECTIONS,…",
+        "Overrides of the limit for individual IP addresses: ADDRESS:CONNECTIONS,…",
     ),
     _broker.integer(
         "max.connection.creation.rate",
         INT_MAX,
-        "The maximum rate of new connections per second, from all clients together. Connections "
-        "above this rate are delayed.",
+        "The maximum rate of new connections per second, across all clients. Connections above "
+        "this rate are delayed.",
         low=1,
     ),
     _broker.integer(
         "quota.window.num",
         11,
-        "The number of windows over which the use of quotas is measured.",
+        "The number of windows over which quota usage is measured.",
         low=1,
     ),
     _broker.integer(
-        "quota.window.size.seconds", 1, "The length of each window of quota.window.num.", low=1
+        "quota.window.size.seconds", 1, "The length of each of the quota.window.num windows.", low=1
     ),
     _broker.long(
         "connections.max.idle.ms",
         600_000,
-        "Connections are closed after this time without a request; -1 disables it.",
+        "Connections that are idle for this long are closed; -1 disables the timeout.",
         low=-1,
     ),
     _broker.integer(
         "queued.max.requests",
         500,
-        "The maximum number of received requests that wait to be processed. At this limit, the "
+        "The maximum number of received requests waiting to be processed. At this limit, the "
         "broker stops reading requests.",
         low=1,
     ),
@@ -147,7 +149,7 @@ BROKER_KEYS: KeyTable = table(
         "queued.max.request.bytes",
         268_435_456,
         "The memory limit for large requests, including requests that are still being received. "
-        "At this limit, the broker waits before it reads more. -1 stands for no limit, which is "
+        "At this limit, the broker waits before it reads more. -1 means no limit, which is "
         "Kafka's default.",
         low=-1,
     ),
@@ -169,9 +171,9 @@ BROKER_KEYS: KeyTable = table(
     _broker.long(
         "klamm.log.reserved.bytes",
         64 * MIB,
-        "The disk space that records of clients may not use, so that nodes can start and topics "
-        "can be deleted on a full disk. 16 KiB are added for each partition. The reserve is at "
-        "most an eighth of the disk.",
+        "The disk space that client records may not use, so that nodes can still start and topics "
+        "can be deleted when the disk is full. Each partition adds 16 KiB. The reserve never "
+        "exceeds an eighth of the disk.",
         low=4 * MIB,
     ),
     _broker.text(
@@ -216,7 +218,7 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "offsets.retention.minutes",
         10_080,
-        "How long the offsets of a group without members are kept.",
+        "How long the offsets of an empty group are retained.",
         low=1,
     ),
     _broker.long(
@@ -239,7 +241,7 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "group.max.session.timeout.ms", 1_800_000, "The maximum session timeout of a member."
     ),
-    _broker.integer("group.max.size", INT_MAX, "The maximum number of members of a group.", low=1),
+    _broker.integer("group.max.size", INT_MAX, "The maximum number of members in a group.", low=1),
     _broker.integer(
         "group.consumer.heartbeat.interval.ms",
         5_000,
@@ -257,31 +259,31 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "group.consumer.min.heartbeat.interval.ms",
         5_000,
-        "The minimum of a group's consumer.heartbeat.interval.ms. `klamm up` sets 1.",
+        "The minimum allowed value of a group's consumer.heartbeat.interval.ms. `klamm up` sets 1.",
         low=1,
     ),
     _broker.integer(
         "group.consumer.max.heartbeat.interval.ms",
         15_000,
-        "The maximum of a group's consumer.heartbeat.interval.ms.",
+        "The maximum allowed value of a group's consumer.heartbeat.interval.ms.",
         low=1,
     ),
     _broker.integer(
         "group.consumer.min.session.timeout.ms",
         45_000,
-        "The minimum of a group's consumer.session.timeout.ms. `klamm up` sets 1.",
+        "The minimum allowed value of a group's consumer.session.timeout.ms. `klamm up` sets 1.",
         low=1,
     ),
     _broker.integer(
         "group.consumer.max.session.timeout.ms",
         60_000,
-        "The maximum of a group's consumer.session.timeout.ms.",
+        "The maximum allowed value of a group's consumer.session.timeout.ms.",
         low=1,
     ),
     _broker.integer(
         "group.consumer.max.size",
         INT_MAX,
-        "The maximum number of members of a group in the consumer protocol.",
+        "The maximum number of members in a group that uses the consumer protocol.",
         low=1,
     ),
     # Transactions.
@@ -326,7 +328,7 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "transactional.id.expiration.ms",
         604_800_000,
-        "A transactional id expires if it is not used for this time.",
+        "A transactional id expires if it is unused for this long.",
         low=1,
     ),
     _broker.integer(
@@ -338,21 +340,21 @@ BROKER_KEYS: KeyTable = table(
     _broker.flag(
         "transaction.partition.verification.enable",
         True,
-        "Whether a partition leader verifies with the coordinator that a transaction is ongoing, "
+        "Whether a partition leader verifies with the coordinator that a transaction is ongoing "
         "before it accepts the first records (KIP-890).",
     ),
     # Replication.
     _broker.text(
         "replica.selector.class",
         None,
-        "With Kafka's RackAwareReplicaSelector, consumers with client.rack read from a follower in "
-        "that rack. Unset: consumers read from the leader. `klamm up` sets it.",
+        "With Kafka's RackAwareReplicaSelector, consumers with client.rack read from a follower "
+        "in that rack. If unset, consumers read from the leader. `klamm up` sets it.",
         allowed=(RACK_AWARE,),
     ),
     _broker.long(
         "replica.lag.time.max.ms",
         30_000,
-        "A follower that has not caught up for this time is removed from the ISR.",
+        "A follower that has not caught up for this long is removed from the ISR.",
         low=1,
     ),
     _broker.integer(

@@ -53,14 +53,14 @@ def security_of(name: str, rows: Iterable[Given]) -> LinkSecurity:
     for key, kafkas in _OF_LIBRDKAFKA.items():
         if key in given:
             raise StartError(
-                f"{name} is for librdkafka. This command needs a configuration for Kafka's tools, "
-                f"where {key} is {kafkas}."
+                f"{name} is a librdkafka configuration. This command needs a configuration for "
+                f"Kafka's Java tools, where {key} is {kafkas}."
             )
 
     def one_of(key: str, default: str, allowed: tuple[str, ...]) -> str:
         found = given.get(key, Given(key, default, "")).text.upper()
         if found not in allowed:
-            raise StartError(f"{name}: {key} must be one of {', '.join(allowed)}, is {found}.")
+            raise StartError(f"{name}: {key} must be one of {', '.join(allowed)}, got {found}.")
         return found
 
     protocol = one_of("security.protocol", "PLAINTEXT", SECURITY_PROTOCOLS)
@@ -73,7 +73,7 @@ def security_of(name: str, rows: Iterable[Given]) -> LinkSecurity:
     listener = Listener(name=_NAME, host="", port=0, security_protocol=protocol)
     found = login(settings, listener, Problems())
     if found is not None and not found.user:
-        problems.add("sasl.jaas.config must have a username and a password.")
+        problems.add("sasl.jaas.config must contain a username and a password.")
     if problems.sentences:
         raise StartError(f"{name}: {' '.join(problems.sentences)}")
     tls = tls_config(settings, _NAME) if protocol.endswith("SSL") else None

@@ -26,8 +26,8 @@ _metrics = Definer(Scope.CLIENT_METRICS, effect=False)
 
 CLIENT_METRICS_KEYS: KeyTable = table(
     _metrics.integer("interval.ms", 300_000, "The interval at which clients send metrics."),
-    _metrics.members("metrics", "", "Prefixes of the metrics' names."),
-    _metrics.members("match", "", "The clients, as NAME=PATTERN,…"),
+    _metrics.members("metrics", "", "The metric name prefixes."),
+    _metrics.members("match", "", "The clients to match, as NAME=PATTERN,…"),
 )
 
 

@@ -153,14 +153,14 @@ def _voters(
         servers = node.bootstrap_servers(settings, (), problems)
         if not servers:
             problems.add(
-                "controller.quorum.voters is required: ID@HOST:PORT,… of every controller; or, "
-                "to join a quorum, controller.quorum.bootstrap.servers: HOST:PORT,… of some "
-                "controllers."
+                "controller.quorum.voters is required: list every controller as ID@HOST:PORT,… To "
+                "join an existing quorum, set controller.quorum.bootstrap.servers to the "
+                "HOST:PORT,… of some controllers instead."
             )
         return (), servers
     unknown = all(voter.voter_id != node_id for voter in voters)
     if voters and unknown and settings["node.id"].value is not None:
-        problems.add(node.setting_error(setting, f"does not name this node, node.id={node_id}"))
+        problems.add(node.setting_error(setting, f"does not include this node, node.id={node_id}"))
     return voters, ()
 
 

@@ -15,8 +15,8 @@ CONTROLLER_KEYS: KeyTable = table(
     _controller.integer(
         "controller.quorum.fetch.timeout.ms",
         2_000,
-        "A follower that cannot fetch from the leader for this time starts an election. A leader "
-        "that has no majority of followers for 1.5 times as long resigns.",
+        "A follower that cannot fetch from the leader for this long starts an election. A leader "
+        "that does not hear from a majority for 1.5 times as long resigns.",
         low=10,
     ),
     _controller.integer(
@@ -27,22 +27,23 @@ CONTROLLER_KEYS: KeyTable = table(
     _inert.integer(
         "controller.quorum.append.linger.ms",
         25,
-        "In Kafka, the time to wait for more records before an append. Klamm flushes records at "
-        "once, and groups those that arrive during a flush.",
+        "In Kafka, the time to wait for more records before an append. Klamm flushes records "
+        "immediately, and batches those that arrive during a flush.",
     ),
     _controller.flag(
         "controller.quorum.auto.join.enable",
         False,
-        "Whether a controller asks to become a voter when it has copied the log (KIP-853). With a "
-        "new disk, it replaces the voter with its id, once that is silent. A disk that was removed "
-        "from the voters does not join again.",
+        "Whether a controller asks to become a voter once it has copied the log (KIP-853). A "
+        "controller with a new disk replaces the voter with the same id once that voter has gone "
+        "silent. A disk that was removed from the voter set does not rejoin.",
     ),
     _controller.flag(
         "klamm.quorum.begin.alone",
         False,
         "Whether a controller that is the only configured voter creates a new cluster if its "
-        "directory is empty. By default, it does so only in a directory of `kafka-storage format`: "
-        "the cluster may have grown since, and its first node may have lost its disk.",
+        "directory is empty. By default, it does so only in a directory formatted with "
+        "`kafka-storage format`: the cluster may have grown since, and its first node may have "
+        "lost its disk.",
     ),
     _controller.integer(
         "broker.session.timeout.ms",
@@ -53,10 +54,10 @@ CONTROLLER_KEYS: KeyTable = table(
     _controller.integer(
         "klamm.liveness.port",
         9_193,
-        "A second port on the controller listener's host, on which brokers are pinged; 0 stands "
-        "for any free port. If this key is not set, any free port is also taken on localhost, and, "
-        "with a warning, if the default is in use. If a broker cannot reach this port, the loss of "
-        "its machine is noticed only after broker.session.timeout.ms.",
+        "A second port on the controller listener's host, used for pings with brokers; 0 picks a "
+        "free port. If this key is not set, a free port is also picked on localhost and, with a "
+        "warning, when the default port is in use. If a broker cannot reach this port, the loss "
+        "of its machine is detected only after broker.session.timeout.ms.",
         high=65_535,
     ),
     _controller.integer(
@@ -75,21 +76,21 @@ CONTROLLER_KEYS: KeyTable = table(
         "metadata.log.segment.min.bytes", 8_388_608, "The minimum segment size.", low=14
     ),
     _inert.long(
-        "metadata.log.segment.ms", 604_800_000, "A new segment begins after this time.", low=1
+        "metadata.log.segment.ms", 604_800_000, "A new segment is rolled after this time.", low=1
     ),
     _controller.long(
         "metadata.max.retention.bytes",
         104_857_600,
         "The maximum size of the metadata log and its snapshots. Above this size, the oldest "
         "snapshots are deleted, together with the log before the oldest remaining snapshot. The "
-        "newest snapshot is kept. -1 stands for no limit.",
+        "newest snapshot is kept. -1 means no limit.",
         low=-1,
     ),
     _controller.long(
         "metadata.max.retention.ms",
         604_800_000,
         "Snapshots are deleted if their last record is older than this, except for the newest "
-        "one. -1 stands for no limit.",
+        "one. -1 means no limit.",
         low=-1,
     ),
     _controller.long(
@@ -110,13 +111,13 @@ CONTROLLER_KEYS: KeyTable = table(
     _controller.integer(
         "controller.quota.window.num",
         11,
-        "A client can save up its unused controller_mutation_rate for this number of windows.",
+        "The number of windows over which a client can accumulate unused controller_mutation_rate.",
         low=1,
     ),
     _controller.integer(
         "controller.quota.window.size.seconds",
         1,
-        "The length of each window of controller.quota.window.num.",
+        "The length of each of the controller.quota.window.num windows.",
         low=1,
     ),
     _controller.flag(
@@ -135,7 +136,7 @@ CONTROLLER_KEYS: KeyTable = table(
         "leader.imbalance.per.broker.percentage",
         10,
         "Leadership is moved back to a broker if other brokers lead more than this percentage of "
-        "the partitions whose preferred replica it is.",
+        "the partitions for which it is the preferred replica.",
     ),
 )
 

@@ -141,7 +141,7 @@ def lockouts(values: Mapping[str, str]) -> list[str]:
         overrides = {}
     found = []
     if is_zero("max.connections"):
-        found.append("max.connections must be positive, got 0: no client could connect.")
+        found.append("max.connections must be positive, got 0: no client would be able to connect.")
     if is_zero("max.connections.per.ip") and not any(overrides.values()):
         found.append(
             "max.connections.per.ip can be set to zero only if max.connections.per.ip.overrides "
@@ -164,7 +164,7 @@ def connections_by_address(text: str) -> Mapping[str, int]:
                 raise ValueError(count)
             found[str(ip_address(address.strip("[]")))] = int(count)
         except ValueError:
-            raise ValueError(f"has {part!r}, but must have ADDRESS:CONNECTIONS") from None
+            raise ValueError(f"must be a list of ADDRESS:CONNECTIONS, got {part!r}") from None
     return found
 
 

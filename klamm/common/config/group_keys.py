@@ -49,7 +49,7 @@ GROUP_KEYS: KeyTable = table(
     _inert.integer(
         "consumer.assignment.interval.ms",
         1_000,
-        "The shortest time between two assignments. Klamm never waits.",
+        "The minimum time between two assignments. Klamm never waits.",
     ),
     _group.integer(
         SHARE_SESSION_TIMEOUT,
@@ -93,30 +93,30 @@ GROUP_KEYS: KeyTable = table(
     _group.text(
         SHARE_ISOLATION,
         "read_uncommitted",
-        "Whether the share group gets records of transactions only after their commit.",
+        "Whether the share group receives transactional records only after they are committed.",
         allowed=("read_committed", "read_uncommitted"),
     ),
     _group.flag(
         SHARE_RENEW,
         True,
-        "Whether members of the share group can renew their locks of records (KIP-1222).",
+        "Whether members of the share group can renew their record locks (KIP-1222).",
     ),
     _inert.integer(
         "share.assignment.interval.ms",
         1_000,
-        "The shortest time between two assignments. Klamm never waits.",
+        "The minimum time between two assignments. Klamm never waits.",
     ),
     _group.text(
         DEAD_LETTER_TOPIC,
         "",
-        "The dead-letter topic, for records that the share group could not process (KIP-1191). "
-        "Empty: the group has no dead-letter topic.",
+        "The dead-letter topic, for records that the share group could not process (KIP-1191). If "
+        "empty, the group has no dead-letter topic.",
     ),
     _group.flag(
         DEAD_LETTER_COPY,
         False,
         "Whether the key and value of a failed record are copied to the dead-letter topic. "
-        "Otherwise, the dead-letter record only has headers that tell where the original is.",
+        "Otherwise, the dead-letter record only has headers that point to the original.",
     ),
 )
 
@@ -152,7 +152,7 @@ def offset_reset(text: str) -> str | int:
         return text
     strategy, _, duration = text.partition(":")
     if strategy != "by_duration" or (before_ms := duration_ms(duration)) < 0:
-        raise ValueError(f"{text} is no strategy")
+        raise ValueError(f"{text} is not a valid strategy")
     return before_ms
 
 

@@ -38,11 +38,11 @@ def parse_topics(text: str, replicas_max: int = REPLICAS_MAX) -> tuple[InitialTo
     topics = tuple(_topic(entry, replicas_max) for entry in re.split(r"[,\s]+", text) if entry)
     names = [topic.name for topic in topics]
     if twice := [name for name in names if names.count(name) > 1]:
-        raise ValueError(f"{twice[0]} is given twice")
+        raise ValueError(f"{twice[0]} is listed twice")
     if len(topics) > TOPICS_MAX:
-        raise ValueError(f"{TOPICS_MAX:,} topics are allowed, and these are {len(topics):,}")
+        raise ValueError(f"at most {TOPICS_MAX:,} topics are allowed, got {len(topics):,}")
     if (partitions := sum(topic.partitions for topic in topics)) > PARTITIONS_MAX:
-        raise ValueError(f"{PARTITIONS_MAX:,} partitions are allowed, and these are {partitions:,}")
+        raise ValueError(f"at most {PARTITIONS_MAX:,} partitions are allowed, got {partitions:,}")
     return topics
 
 
@@ -52,7 +52,7 @@ def _topic(entry: str, replicas_max: int) -> InitialTopic:
         raise ValueError(f"{entry} must be {_FORM}")
     policy = others[2] if len(others) == 3 else None
     if policy not in (None, "compact", "delete"):
-        raise ValueError(f"{entry}: CLEANUP_POLICY must be compact or delete, is {policy!r}")
+        raise ValueError(f"{entry}: CLEANUP_POLICY must be compact or delete, got {policy!r}")
     return InitialTopic(
         name=name,
         partitions=_number(entry, "PARTITIONS", others[0], PARTITIONS_MAX),
@@ -63,6 +63,6 @@ def _topic(entry: str, replicas_max: int) -> InitialTopic:
 
 def _number(entry: str, what: str, text: str, most: int) -> int:
     if not (text.isascii() and text.isdecimal() and 1 <= int(text) <= most):
-        one_each = ", one for each broker" if what == "REPLICAS" and most != REPLICAS_MAX else ""
-        raise ValueError(f"{entry}: {what} must be 1 to {most:,}{one_each}, is {text!r}")
+        one_each = ", one per broker" if what == "REPLICAS" and most != REPLICAS_MAX else ""
+        raise ValueError(f"{entry}: {what} must be between 1 and {most:,}{one_each}, got {text!r}")
     return int(text)

@@ -189,7 +189,7 @@ def _key(row: str) -> ConfigKey:
         name=name,
         kind=Kind(kind),
         default=default[0] if default else "" if kind == "list" else None,
-        doc="Known from Kafka; no effect so far.",
+        doc="Accepted for compatibility with Kafka; currently has no effect.",
         scope=Scope.BROKER,
         effect=False,
     )

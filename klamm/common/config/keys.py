@@ -99,7 +99,7 @@ class ConfigKey:
             case Kind.BOOLEAN:
                 return "true or false"
             case Kind.INT | Kind.LONG:
-                return f"a whole number {self._range()}"
+                return f"an integer {self._range()}"
             case Kind.DOUBLE:
                 return f"a number {self._range()}"
             case Kind.STRING | Kind.PASSWORD:

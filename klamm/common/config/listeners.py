@@ -57,7 +57,7 @@ def parse_address(text: str) -> tuple[str, int]:
     """Parse `host:port`."""
     match = _ADDRESS.fullmatch(text.strip())
     if match is None:
-        raise ValueError(f"must be HOST:PORT, is {text!r}")
+        raise ValueError(f"must be HOST:PORT, got {text!r}")
     return match.group(1).strip("[]"), _port(match.group(2), text)
 
 
@@ -73,7 +73,7 @@ def parse_bootstrap_servers(text: str) -> list[tuple[str, int]]:
     addresses = []
     for server in map(str.strip, text.split(",")):
         if not server:
-            raise ValueError(f"must be HOST:PORT,… without an empty address, is {text!r}")
+            raise ValueError(f"must be HOST:PORT,… with no empty address, got {text!r}")
         address = server.rpartition("://")[2]
         is_local = address.startswith(":") and address[1:].isdecimal()
         addresses.append(parse_address(f"localhost{address}" if is_local else address))
@@ -87,7 +87,9 @@ def parse_protocol_map(texts: tuple[str, ...]) -> dict[str, str]:
         name, colon, protocol = text.partition(":")
         if not colon or not name or protocol not in SECURITY_PROTOCOLS:
             allowed = ", ".join(SECURITY_PROTOCOLS)
-            raise ValueError(f"must be NAME:PROTOCOL of {allowed}, has {text!r}")
+            raise ValueError(
+                f"must be NAME:PROTOCOL, where PROTOCOL is one of {allowed}, got {text!r}"
+            )
         by_name[name.upper()] = protocol
     return by_name
 
@@ -107,21 +109,23 @@ def parse_listeners(
     listeners = tuple(_listener(text, protocols, controller_names) for text in texts)
     names = [listener.name for listener in listeners]
     if twice := sorted({name for name in names if names.count(name) > 1}):
-        raise ValueError(f"must name each listener once, but has {', '.join(twice)} twice")
+        raise ValueError(f"must list each listener once, but lists {', '.join(twice)} twice")
     ports = [(listener.host, listener.port) for listener in listeners if listener.port != 0]
     if are_bound and len(set(ports)) != len(ports):
-        raise ValueError("must have a different port for each listener")
+        raise ValueError("must use a different port for each listener")
     return listeners
 
 
 def _listener(text: str, protocols: dict[str, str], controller_names: tuple[str, ...]) -> Listener:
     match = _LISTENER.fullmatch(text.strip())
     if match is None:
-        raise ValueError(f"must be a list of NAME://HOST:PORT, has {text!r}")
+        raise ValueError(f"must be a list of NAME://HOST:PORT, got {text!r}")
     name = match.group(1).upper()
     protocol = protocols.get(name, "PLAINTEXT" if name in controller_names else "")
     if not protocol:
-        raise ValueError(f"has {name}, which has no protocol in listener.security.protocol.map")
+        raise ValueError(
+            f"includes {name}, which has no protocol in listener.security.protocol.map"
+        )
     return Listener(
         name=name,
         host=match.group(2).strip("[]"),
@@ -145,23 +149,23 @@ def parse_voters(texts: tuple[str, ...]) -> tuple[QuorumVoter, ...]:
     voters = tuple(_voter(text) for text in texts)
     ids = [voter.voter_id for voter in voters]
     if twice := sorted({node_id for node_id in ids if ids.count(node_id) > 1}):
-        raise ValueError(f"must name each voter once, but has {', '.join(map(str, twice))} twice")
+        raise ValueError(f"must list each voter once, but lists {', '.join(map(str, twice))} twice")
     return tuple(sorted(voters, key=lambda voter: voter.voter_id))
 
 
 def _voter(text: str) -> QuorumVoter:
     match = _VOTER.fullmatch(text.strip())
     if match is None:
-        raise ValueError(f"must be a list of ID@HOST:PORT, has {text!r}")
+        raise ValueError(f"must be a list of ID@HOST:PORT, got {text!r}")
     try:
         host, port = parse_address(match.group(2))
     except ValueError:
-        raise ValueError(f"must be a list of ID@HOST:PORT, has {text!r}") from None
+        raise ValueError(f"must be a list of ID@HOST:PORT, got {text!r}") from None
     return QuorumVoter(voter_id=NodeId(int(match.group(1))), host=host, port=port)
 
 
 def _port(text: str, whole: str) -> int:
     port = int(text)
     if not 0 <= port <= PORT_MAX:
-        raise ValueError(f"must have ports from 0 to {PORT_MAX}, has {whole!r}")
+        raise ValueError(f"must use ports between 0 and {PORT_MAX}, got {whole!r}")
     return port

@@ -40,10 +40,12 @@ def parse_arguments(argv: Sequence[str]) -> Arguments:
     invalid."""
     parser = argparse.ArgumentParser(
         prog="kafka-server-start",
-        description="Runs a controller, a broker, or both, until SIGTERM.",
-        epilog="With -daemon as the first argument, the node runs in the background. "
-        "The keys are Kafka's. Environment variables KAFKA_* set them, too. See "
-        "docs/reference/configuration.md.",
+        description="Run a controller, a broker, or both, until SIGTERM.",
+        epilog=(
+            "With -daemon as the first argument, the node runs in the background. The "
+            "configuration keys are the same as Kafka's, and can also be set with KAFKA_* "
+            "environment variables. See docs/reference/configuration.md."
+        ),
     )
     parser.add_argument("file", nargs="?", type=Path, help="a Kafka .properties file")
     parser.add_argument(
@@ -51,12 +53,12 @@ def parse_arguments(argv: Sequence[str]) -> Arguments:
         action="append",
         default=[],
         metavar="KEY=VALUE",
-        help="set a key, which overrides file and environment; can be repeated",
+        help="set a key, overriding the file and the environment; can be repeated",
     )
     parser.add_argument(
         "--end-with-stdin",
         action="store_true",
-        help="stop when standard input is closed, which happens when the parent process ends",
+        help="shut down when standard input is closed, which happens when the parent process exits",
     )
     # Only for the child processes of `klamm.server`.
     parser.add_argument("--signals-to-parent", action="store_true", help=argparse.SUPPRESS)
@@ -103,7 +105,7 @@ def with_former_directory(given: tuple[Given, ...]) -> tuple[Given, ...]:
     else:
         had_both = os.path.exists(f"{own}/{META_PROPERTIES}")
     if had_both:
-        return (*given, Given("log.dirs", own, "the node's former roles"))
+        return (*given, Given("log.dirs", own, "the node's previous roles"))
     return given
 
 
@@ -127,10 +129,10 @@ def read_text(path: Path) -> str:
     try:
         data = path.read_bytes()
     except OSError as error:
-        raise StartError(f"Cannot read the configuration {path}: {error.strerror}.") from error
+        raise StartError(f"Cannot read the configuration file {path}: {error.strerror}.") from error
     if len(data) > CONFIG_FILE_BYTES_MAX:
         raise StartError(
-            f"The configuration {path} has {len(data):,} bytes; the limit is "
+            f"The configuration file {path} is {len(data):,} bytes; the limit is "
             f"{CONFIG_FILE_BYTES_MAX:,}."
         )
     try:

@@ -32,7 +32,7 @@ def setting_error(setting: Setting, sentence: str) -> str:
 def node_id(settings: Settings, problems: Problems) -> NodeId:
     setting = settings["node.id"]
     if setting.text is None:
-        problems.add("node.id is required: a whole number, unique in the cluster.")
+        problems.add("node.id is required: an integer that is unique in the cluster.")
     return NodeId(setting.value) if isinstance(setting.value, int) else NO_NODE
 
 
@@ -40,12 +40,13 @@ def cluster_id(settings: Settings, problems: Problems) -> str:
     text = settings.text("cluster.id")
     if not text:
         problems.add(
-            "cluster.id is required: 1 to 64 characters of [A-Za-z0-9_-], the same on all nodes. "
-            "Set CLUSTER_ID, or --override cluster.id=…; `kafka-storage random-uuid` creates one."
+            "cluster.id is required: 1 to 64 characters from [A-Za-z0-9_-], the same on all "
+            "nodes. Set CLUSTER_ID, or --override cluster.id=…; `kafka-storage random-uuid` "
+            "generates one."
         )
     elif not CLUSTER_ID.fullmatch(text):
         problems.add(
-            setting_error(settings["cluster.id"], "must be 1 to 64 characters of [A-Za-z0-9_-]")
+            setting_error(settings["cluster.id"], "must be 1 to 64 characters from [A-Za-z0-9_-]")
         )
     return text
 
@@ -113,9 +114,9 @@ def listeners(
     if every and not bound:
         names = ", ".join(controller_names)
         sentence = (
-            f"has no listener for controllers ({names})"
+            f"has no controller listener ({names})"
             if role == "controller"
-            else f"has only listeners for controllers ({names})"
+            else f"has only controller listeners ({names})"
         )
         problems.add(setting_error(settings["listeners"], sentence))
     advertised = parse("advertised.listeners", settings.members("advertised.listeners"))
@@ -151,7 +152,9 @@ def _check_advertised(
     of_controllers = {member.upper() for member in settings.members("controller.listener.names")}
     for listener in advertised:
         if listener.host in {"0.0.0.0", "::"}:  # noqa: S104 - compared, not bound
-            problems.add(setting_error(setting, f"others cannot connect to {listener}"))
+            problems.add(
+                setting_error(setting, f"other nodes and clients cannot connect to {listener}")
+            )
         if names and listener.name not in names | of_controllers:
             problems.add(setting_error(setting, f"{listener.name} is not in listeners"))
 

@@ -19,21 +19,21 @@ NODE_KEYS: KeyTable = table(
     _node.text(
         "cluster.id",
         None,
-        "The cluster's id, with 1 to 64 characters of [A-Za-z0-9_-]. All nodes must have the same "
-        "id. Required. The environment variable CLUSTER_ID sets it, too.",
+        "The cluster id: 1 to 64 characters from [A-Za-z0-9_-], the same on all nodes. Required. "
+        "Can also be set with the CLUSTER_ID environment variable.",
     ),
     _node.members(
         "listeners",
         None,
-        "The addresses to listen on, as NAME://HOST:PORT,… An empty host stands for all "
-        "interfaces, and port 0 for any free port. Unset: PLAINTEXT://:9092 for a broker, "
+        "The addresses to listen on, as NAME://HOST:PORT,… An empty host means all interfaces, "
+        "and port 0 picks a free port. Defaults to PLAINTEXT://:9092 for a broker and "
         "CONTROLLER://:9093 for a controller.",
     ),
     _node.members(
         "advertised.listeners",
         None,
-        "The address of each listener that is advertised to clients and other nodes. Unset: the "
-        "addresses in listeners, with this machine's name for an empty host.",
+        "The address advertised to clients and other nodes for each listener. Defaults to the "
+        "addresses in listeners, with this machine's host name in place of an empty host.",
     ),
     _node.members(
         "listener.security.protocol.map",
@@ -43,7 +43,7 @@ NODE_KEYS: KeyTable = table(
     _node.members(
         "controller.listener.names",
         "CONTROLLER",
-        "The names of the controllers' listeners. gRPC uses the first one.",
+        "The names of the controller listeners. gRPC uses the first one.",
     ),
     _node.members(
         "controller.quorum.voters",
@@ -75,22 +75,25 @@ NODE_KEYS: KeyTable = table(
         "1,000. With a shorter backoff, Klamm finds a restarted node sooner.",
     ),
     _node.members(
-        "log.dirs", None, "Data directories. Klamm uses only the first one. Unset: log.dir."
+        "log.dirs",
+        None,
+        "The data directories. Klamm uses only the first one. Defaults to log.dir.",
     ),
     _node.text("log.dir", "/tmp/klamm-logs", "The data directory if log.dirs is unset."),  # noqa: S108
     _node.text(
-        "metadata.log.dir", None, "The directory of the metadata log. Unset: the first of log.dirs."
+        "metadata.log.dir",
+        None,
+        "The directory of the metadata log. Defaults to the first entry in log.dirs.",
     ),
     _node.text(
         "klamm.http.host",
         "127.0.0.1",
-        "The address for /metrics, /livez and /readyz. An empty value stands for all interfaces.",
+        "The address for /metrics, /livez and /readyz. An empty value means all interfaces.",
     ),
     _node.integer(
         "klamm.http.port",
         0,
-        "The port for /metrics, /livez and /readyz. 0 stands for any free port, which the log "
-        "shows.",
+        "The port for /metrics, /livez and /readyz. 0 picks a free port, which is logged.",
         high=65_535,
     ),
     _node.flag(
@@ -103,8 +106,8 @@ NODE_KEYS: KeyTable = table(
     _node.flag(
         "klamm.fast.failover.enable",
         True,
-        "Replace a node that was killed, is frozen or is cut off in about a second. With false on "
-        "all nodes, only Apache Kafka's timeouts apply: broker.session.timeout.ms and "
+        "Whether a node that is killed, frozen or cut off is replaced within about a second. If "
+        "false on all nodes, only Apache Kafka's timeouts apply: broker.session.timeout.ms and "
         "controller.quorum.fetch.timeout.ms.",
     ),
     _node.text(
@@ -122,8 +125,8 @@ NODE_KEYS: KeyTable = table(
     _node.text(
         "klamm.profile",
         "kafka",
-        "Selects the defaults of timeouts and intervals: kafka for Kafka's values, fast for short "
-        "values that suit tests on one machine.",
+        "Selects the default timeouts and intervals: kafka for Kafka's values, fast for short "
+        "values suited to tests on one machine.",
         allowed=("kafka", "fast"),
     ),
 )

@@ -13,28 +13,28 @@ from klamm.common.config.topic_keys import TOPIC_KEYS
 _HEAD = """\
 # Configuration
 
-Klamm has the names, types and defaults of Kafka's keys. Its own keys begin with `klamm.`.
+Klamm uses the same key names, types and defaults as Kafka. Its own keys start with `klamm.`.
 
 A node reads these sources; later ones override earlier ones:
 
 1. the `.properties` file on its command line,
 2. environment variables: `KAFKA_` and the key in capitals, with `_` for `.`, `__` for `_`, and
-   `___` for `-`. `KAFKA_CFG_…` and `CLUSTER_ID` work, too,
+   `___` for `-`. `KAFKA_CFG_…` and `CLUSTER_ID` also work,
 3. `--override KEY=VALUE`.
 
-A node with misspelt keys or invalid values does not start, and reports all of them at once. Brokers
-and controllers can share a file: they ignore each other's keys.
+A node with misspelled keys or invalid values refuses to start, and reports all of them at once.
+Brokers and controllers can share a file: they ignore each other's keys.
 
 This page is generated from the tables in `klamm/common/config` by `make docs`.
 """
 
 _DYNAMIC = """\
-## Change running brokers
+## Reconfigure running brokers
 
-`kafka-configs --alter --entity-type brokers` changes keys while brokers run: for one broker with
-`--entity-name ID`, for all brokers with `--entity-default`. A new value takes effect at once, and
-survives restarts until it is deleted. A value for one broker overrides the value for all brokers,
-which overrides the broker's file.
+`kafka-configs --alter --entity-type brokers` changes keys without a restart: for one broker with
+`--entity-name ID`, for all brokers with `--entity-default`. A new value takes effect immediately,
+and survives restarts until it is deleted. A value for one broker overrides the value for all
+brokers, which overrides the broker's file.
 
 """
 
@@ -53,22 +53,22 @@ def reference_markdown() -> str:
         sections.append(f"## {title}\n\n{sentence}\n\n{_markdown_table(keys)}")
     effective = [key for key in TOPIC_KEYS.values() if key.effect]
     sections.append(
-        "## Topics\n\nKeys of a single topic (`klamm topics create -c KEY=VALUE`). They "
-        f"override the defaults of the nodes.\n\n{_markdown_table(effective)}"
+        "## Topics\n\nPer-topic keys (`klamm topics create -c KEY=VALUE`). They override the "
+        f"nodes' defaults.\n\n{_markdown_table(effective)}"
     )
     sections.append(
-        "## Groups\n\nKeys of a single group (`kafka-configs --alter --group NAME --add-config "
-        "KEY=VALUE`). They override the defaults of the brokers, within their limits.\n\n"
-        f"{_markdown_table([key for key in GROUP_KEYS.values() if key.effect])}"
+        "## Groups\n\nPer-group keys (`kafka-configs --alter --group NAME --add-config "
+        "KEY=VALUE`). They override the brokers' defaults, within their "
+        f"limits.\n\n{_markdown_table([key for key in GROUP_KEYS.values() if key.effect])}"
     )
     sections.append(_DYNAMIC + _dynamic_keys())
     sections.append(
-        "## Keys without effect\n\n"
-        "Klamm accepts these keys of Kafka, since existing files have them, but they have no "
-        "effect. A node logs which of them are set.\n\n"
+        "## Keys that have no effect\n\n"
+        "Klamm accepts these Kafka keys so that existing files work, but ignores them. A node logs "
+        "which of them are set.\n\n"
         f"On nodes: {_names(ALL_KEYS)}.\n\nOn topics: {_names(TOPIC_KEYS)}.\n\n"
         f"On groups: {_names(GROUP_KEYS)}.\n\n"
-        f"On subscriptions to clients' metrics, which no broker collects: "
+        "On client metrics subscriptions, which no broker collects: "
         f"{_names(CLIENT_METRICS_KEYS)}.\n"
     )
     return "\n".join(sections)
@@ -84,9 +84,9 @@ def _dynamic_keys() -> str:
         "`min.insync.replicas` can be set only for all brokers, and "
         "`unclean.leader.election.enable` has an effect only if it is set for all brokers.\n\n"
         f"These keys are accepted and shown, but have no effect: {others}. The same goes for keys "
-        "that Klamm does not know. Klamm refuses changes to keys that it reads only when a node "
+        "that Klamm does not know. Klamm rejects changes to keys that it reads only when a node "
         "starts, among them `listeners` and all the TLS and SASL keys that Kafka can change. New "
-        "certificates in the same files are loaded at once.\n"
+        "certificates in the same files are loaded immediately.\n"
     )
 
 

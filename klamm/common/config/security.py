@@ -137,8 +137,8 @@ def listener_security(
     tls = tls_config(settings, listener.name) if protocol.endswith("SSL") else None
     if tls is not None and not tls.has_identity:
         problems.add(
-            f"{listener.name} is {protocol}: ssl.keystore.location is required, a file with this "
-            "node's private key and certificates."
+            f"{listener.name} is {protocol}: ssl.keystore.location must be set to a file with "
+            "this node's private key and certificates."
         )
     sasl = _sasl(settings, listener, problems) if protocol.startswith("SASL") else None
     return ListenerSecurity(tls=tls, sasl=sasl)
@@ -191,10 +191,10 @@ def controller_tls(
     if protocol.startswith("SASL"):
         key = settings["listener.security.protocol.map"]
         sentence = (
-            f"{name} is a listener of controllers, which support PLAINTEXT and SSL, but not SASL. "
-            f"On all nodes, map it as {name}:SSL with ssl.client.auth=required, so that nodes "
-            f"authenticate with certificates, or as {name}:PLAINTEXT on a trusted network. The "
-            "brokers' listeners can keep SASL"
+            f"{name} is a controller listener, and controllers support PLAINTEXT and SSL but not "
+            f"SASL. On all nodes, map it as {name}:SSL with ssl.client.auth=required, so that "
+            f"nodes authenticate with certificates, or as {name}:PLAINTEXT on a trusted network. "
+            "The brokers' listeners can keep SASL"
         )
         problems.add(setting_error(key, sentence))
     if not protocol.endswith("SSL"):
@@ -216,7 +216,7 @@ def _check_grpc(settings: Settings, config: TlsConfig, problems: Problems, *, se
         "ssl.endpoint.identification.algorithm": (not config.checks_hosts, "https"),
         "ssl.enabled.protocols": (set(config.versions) != set(TLS_VERSIONS), "TLSv1.2,TLSv1.3"),
         "ssl.cipher.suites": (bool(config.ciphers), ""),
-        "ssl.client.auth": (serves and config.client_auth == "requested", "required, or none"),
+        "ssl.client.auth": (serves and config.client_auth == "requested", "required or none"),
     }
     for key, (is_wrong, allowed) in cannot.items():
         if is_wrong:
@@ -227,13 +227,13 @@ def _check_grpc(settings: Settings, config: TlsConfig, problems: Problems, *, se
             problems.add(setting_error(settings.of_listener(name, key), sentence))
     if serves and not config.has_identity:
         problems.add(
-            f"{name} is SSL: ssl.keystore.location is required, a file with this node's private "
+            f"{name} is SSL: ssl.keystore.location must be set to a file with this node's private "
             "key and certificates."
         )
     trusts = config.truststore_location or config.truststore_certificates
     if serves and config.client_auth == "required" and not trusts:
         problems.add(
-            f"{name} requires client certificates: ssl.truststore.location is required, a file "
+            f"{name} requires client certificates: ssl.truststore.location must be set to a file "
             "with the authorities that sign them."
         )
 
@@ -271,8 +271,8 @@ def check_nodes_known(
     if authorizer and are_nodes_strangers(authorizer, tls) and not authorizer.allows_without_acls:
         problems.add(
             "authorizer.class.name: nodes must authenticate to controllers. Set the protocol of "
-            "the controllers' listener to SSL, and ssl.client.auth=required; or allow everything "
-            f"to everybody who can reach it: super.users={ANONYMOUS}."
+            "the controller listener to SSL, and ssl.client.auth=required; or give full access to "
+            f"anyone who can reach it: super.users={ANONYMOUS}."
         )
 
 
@@ -292,9 +292,9 @@ def login(settings: Settings, listener: Listener, problems: Problems) -> Login |
     user, password = options.get("username"), options.get("password")
     if not user or password is None:
         problems.add(
-            f"{listener.name} is the listener between brokers, and uses {mechanism}: "
-            f"listener.name.{listener.name.lower()}.{mechanism.lower()}.sasl.jaas.config must have "
-            "a username and a password."
+            f"{listener.name} is the inter-broker listener and uses {mechanism}: "
+            f"listener.name.{listener.name.lower()}.{mechanism.lower()}.sasl.jaas.config must "
+            "contain a username and a password."
         )
     return Login(mechanism=mechanism, user=user or "", password=password or "")
 
@@ -304,8 +304,8 @@ def _sasl(settings: Settings, listener: Listener, problems: Problems) -> SaslCon
     mechanisms = enabled.value if isinstance(enabled.value, tuple) else ()
     if not mechanisms:
         problems.add(
-            f"{listener.name} is {listener.security_protocol}: sasl.enabled.mechanisms is "
-            f"required, some of {', '.join(MECHANISMS)}."
+            f"{listener.name} is {listener.security_protocol}: sasl.enabled.mechanisms must be "
+            f"set to one or more of {', '.join(MECHANISMS)}."
         )
 
     def whole(key: str, mechanism: str = "") -> int:
@@ -349,7 +349,7 @@ def _oauth(settings: Settings, listener: str, problems: Problems) -> OauthConfig
             problems.add(f"{listener} supports OAUTHBEARER: sasl.oauthbearer.{key} is required.")
     url = str(of("jwks.endpoint.url").value or "")
     if url and not url.startswith(("https://", "http://", "file://")):
-        problems.add(setting_error(of("jwks.endpoint.url"), "must begin with https:// or file://"))
+        problems.add(setting_error(of("jwks.endpoint.url"), "must start with https:// or file://"))
     audiences = of("expected.audience").value
     skew, refresh = of("clock.skew.seconds").value, of("jwks.endpoint.refresh.ms").value
     return OauthConfig(

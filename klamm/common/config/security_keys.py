@@ -21,7 +21,7 @@ TLS_VERSIONS = ("TLSv1.2", "TLSv1.3")
 _node = Definer(Scope.NODE)
 _broker = Definer(Scope.BROKER)
 
-_TYPE = "Klamm detects PEM, PKCS#12 and JKS itself."
+_TYPE = "Klamm detects PEM, PKCS#12 and JKS automatically."
 
 _MATERIAL = (
     _node.text(
@@ -32,21 +32,21 @@ _MATERIAL = (
     ),
     _node.password("ssl.keystore.password", "The password of a PKCS#12 or JKS keystore."),
     _node.password("ssl.key.password", "The password of an encrypted private key in a PEM file."),
-    _node.password("ssl.keystore.key", "The private key as PEM, in place of a file."),
+    _node.password("ssl.keystore.key", "The private key in PEM format, instead of a file."),
     _node.text(
         "ssl.keystore.certificate.chain", None, "The certificates for ssl.keystore.key, as PEM."
     ),
     _node.text(
         "ssl.truststore.location",
         None,
-        "The file with the trusted certificate authorities, as PEM, PKCS#12 or JKS. Unset: the "
-        "authorities that the operating system trusts.",
+        "The file with the trusted certificate authorities, as PEM, PKCS#12 or JKS. Defaults to "
+        "the authorities that the operating system trusts.",
     ),
     _node.password("ssl.truststore.password", "The password of a PKCS#12 or JKS truststore."),
     _node.text(
         "ssl.truststore.certificates",
         None,
-        "The trusted certificate authorities as PEM, in place of a file.",
+        "The trusted certificate authorities in PEM format, instead of a file.",
     ),
     _node.text("ssl.keystore.type", None, _TYPE, allowed=STORE_TYPES),
     _node.text("ssl.truststore.type", None, _TYPE, allowed=STORE_TYPES),
@@ -64,17 +64,17 @@ SECURITY_KEYS: KeyTable = table(
     _node.members(
         "ssl.enabled.protocols",
         "TLSv1.2,TLSv1.3",
-        "The supported versions of TLS.",
+        "The enabled TLS versions.",
         allowed=TLS_VERSIONS,
     ),
     _node.members(
-        "ssl.cipher.suites", None, "The ciphers for TLS 1.2, with the names of OpenSSL or IANA."
+        "ssl.cipher.suites", None, "The cipher suites for TLS 1.2, by their OpenSSL or IANA names."
     ),
     _node.text(
         "ssl.endpoint.identification.algorithm",
         "https",
-        "With https, the certificates of other nodes must have the name of their host. An empty "
-        "value disables this check.",
+        "With https, the certificates of other nodes must match their host names. An empty value "
+        "disables this check.",
     ),
     _node.text(
         "ssl.principal.mapping.rules",
@@ -114,7 +114,7 @@ SECURITY_KEYS: KeyTable = table(
     _broker.integer(
         "connection.failed.authentication.delay.ms",
         100,
-        "The delay of the response to a failed authentication.",
+        "How long to delay the response to a failed authentication.",
     ),
     _node.text(
         "sasl.oauthbearer.jwks.endpoint.url",
@@ -133,29 +133,29 @@ SECURITY_KEYS: KeyTable = table(
         "The allowed clock skew between this node and the token's issuer.",
     ),
     _node.text(
-        "sasl.oauthbearer.sub.claim.name", "sub", "The claim of a token that has the user name."
+        "sasl.oauthbearer.sub.claim.name", "sub", "The token claim that holds the user name."
     ),
     _node.long(
         "sasl.oauthbearer.jwks.endpoint.refresh.ms",
         3_600_000,
-        "The interval at which the public keys are fetched again.",
+        "The interval at which the public keys are refreshed.",
         low=1,
     ),
     _node.text(
         "authorizer.class.name",
         None,
-        "Enables ACLs: an operation is denied unless an ACL allows it. Unset: everybody may do "
-        "everything.",
+        "Enables ACLs: an operation is denied unless an ACL allows it. If unset, all operations "
+        "are allowed.",
         allowed=AUTHORIZERS,
     ),
     _node.text(
         "super.users",
         None,
-        "Users who may do everything, separated by semicolons: User:alice;User:CN=broker.",
+        "Users with full access, separated by semicolons: User:alice;User:CN=broker.",
     ),
     _node.flag(
         "allow.everyone.if.no.acl.found",
         False,
-        "Whether everybody may use resources that have no ACLs.",
+        "Whether everyone can access resources that have no ACLs.",
     ),
 )

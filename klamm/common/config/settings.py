@@ -36,7 +36,7 @@ _REFUSED_PREFIXES = {
     "sasl.login.callback.": "Klamm does not support callbacks",
     "sasl.kerberos.": "Klamm does not support GSSAPI yet",
     "authorizer.": "Klamm does not support this authorizer yet",
-    "listener.name.": "only security keys can be set for a single listener",
+    "listener.name.": "only security keys can be set per listener",
     "zookeeper.": "Klamm does not use ZooKeeper",
     "create.topic.policy.": "Klamm does not support policies yet",
     "alter.config.policy.": "Klamm does not support policies yet",

@@ -19,13 +19,13 @@ SHARE_KEYS: KeyTable = table(
     _broker.integer(
         "group.share.min.heartbeat.interval.ms",
         5_000,
-        "The minimum of a group's share.heartbeat.interval.ms. `klamm up` sets 1.",
+        "The minimum allowed value of a group's share.heartbeat.interval.ms. `klamm up` sets 1.",
         low=1,
     ),
     _broker.integer(
         "group.share.max.heartbeat.interval.ms",
         15_000,
-        "The maximum of a group's share.heartbeat.interval.ms.",
+        "The maximum allowed value of a group's share.heartbeat.interval.ms.",
         low=1,
     ),
     _broker.integer(
@@ -37,13 +37,13 @@ SHARE_KEYS: KeyTable = table(
     _broker.integer(
         "group.share.min.session.timeout.ms",
         45_000,
-        "The minimum of a group's share.session.timeout.ms. `klamm up` sets 1.",
+        "The minimum allowed value of a group's share.session.timeout.ms. `klamm up` sets 1.",
         low=1,
     ),
     _broker.integer(
         "group.share.max.session.timeout.ms",
         60_000,
-        "The maximum of a group's share.session.timeout.ms.",
+        "The maximum allowed value of a group's share.session.timeout.ms.",
         low=1,
     ),
     _broker.integer(
@@ -57,14 +57,15 @@ SHARE_KEYS: KeyTable = table(
     _broker.integer(
         "group.share.min.record.lock.duration.ms",
         15_000,
-        "The minimum of a group's share.record.lock.duration.ms. `klamm up` sets 1000.",
+        "The minimum allowed value of a group's share.record.lock.duration.ms. `klamm up` sets "
+        "1000.",
         low=1_000,
         high=30_000,
     ),
     _broker.integer(
         "group.share.max.record.lock.duration.ms",
         60_000,
-        "The maximum of a group's share.record.lock.duration.ms.",
+        "The maximum allowed value of a group's share.record.lock.duration.ms.",
         low=30_000,
         high=3_600_000,
     ),
@@ -78,14 +79,14 @@ SHARE_KEYS: KeyTable = table(
     _broker.integer(
         "group.share.min.delivery.count.limit",
         2,
-        "The minimum of a group's share.delivery.count.limit.",
+        "The minimum allowed value of a group's share.delivery.count.limit.",
         low=2,
         high=5,
     ),
     _broker.integer(
         "group.share.max.delivery.count.limit",
         10,
-        "The maximum of a group's share.delivery.count.limit.",
+        "The maximum allowed value of a group's share.delivery.count.limit.",
         low=5,
         high=25,
     ),
@@ -100,28 +101,28 @@ SHARE_KEYS: KeyTable = table(
     _broker.integer(
         "group.share.min.partition.max.record.locks",
         100,
-        "The minimum of a group's share.partition.max.record.locks.",
+        "The minimum allowed value of a group's share.partition.max.record.locks.",
         low=100,
         high=2_000,
     ),
     _broker.integer(
         "group.share.max.partition.max.record.locks",
         4_000,
-        "The maximum of a group's share.partition.max.record.locks.",
+        "The maximum allowed value of a group's share.partition.max.record.locks.",
         low=2_000,
         high=10_000,
     ),
     _broker.integer(
         "group.share.max.size",
         200,
-        "The maximum number of members of a share group.",
+        "The maximum number of members in a share group.",
         low=1,
         high=1_000,
     ),
     _broker.integer(
         "group.share.max.share.sessions",
         2_000,
-        "The maximum number of members of share groups that fetch from a broker.",
+        "The maximum number of share group members that can fetch from one broker.",
         low=1,
     ),
     _broker.flag(
@@ -133,6 +134,6 @@ SHARE_KEYS: KeyTable = table(
     _broker.text(
         "errors.deadletterqueue.topic.name.prefix",
         "dlq.",
-        "The required prefix of the names of dead-letter topics.",
+        "The required prefix for dead-letter topic names.",
     ),
 )

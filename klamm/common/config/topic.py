@@ -128,7 +128,8 @@ def _violation(name: str, value: str | None) -> str | None:
         return f"Null value not supported for : {name}"
     if len(value) > TOPIC_CONFIG_VALUE_CHARACTERS_MAX:
         return (
-            f"{name} may have {TOPIC_CONFIG_VALUE_CHARACTERS_MAX} characters, but has {len(value)}"
+            f"{name} must be at most {TOPIC_CONFIG_VALUE_CHARACTERS_MAX} characters, got "
+            f"{len(value)}"
         )
     return value_violation(key, value)
 

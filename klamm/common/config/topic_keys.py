@@ -53,7 +53,7 @@ TOPIC_KEYS: KeyTable = table(
         low=1,
     ),
     _topic.long("flush.ms", LONG_MAX, "The maximum time until a record is flushed to disk."),
-    _topic.integer("index.interval.bytes", 4_096, "The size of records between two index entries."),
+    _topic.integer("index.interval.bytes", 4_096, "The number of bytes between two index entries."),
     _topic.long(
         "max.compaction.lag.ms",
         LONG_MAX,
@@ -63,7 +63,7 @@ TOPIC_KEYS: KeyTable = table(
     _topic.integer(
         "max.message.bytes",
         1_048_588,
-        "The maximum size of a batch, as the producer has compressed it.",
+        "The maximum size of a batch, after compression by the producer.",
     ),
     _topic.text(
         "message.timestamp.type",
@@ -96,16 +96,18 @@ TOPIC_KEYS: KeyTable = table(
         "The minimum number of in-sync replicas for writes with acks=all.",
         low=1,
     ),
-    _inert.flag("preallocate", False, "Whether to allocate a segment's file at its creation."),
+    _inert.flag(
+        "preallocate", False, "Whether to preallocate a segment's file when it is created."
+    ),
     _topic.long(
         "retention.bytes",
         -1,
-        "The maximum size of a partition, beyond which old segments are deleted; a negative number "
-        "stands for no limit.",
+        "The maximum size of a partition, beyond which old segments are deleted; a negative "
+        "number means no limit.",
         low=-LONG_MAX,
     ),
     _topic.long(
-        "retention.ms", 604_800_000, "How long records are kept; -1 stands for no limit.", low=-1
+        "retention.ms", 604_800_000, "How long records are kept; -1 means no limit.", low=-1
     ),
     _topic.integer("segment.bytes", 1_073_741_824, "The maximum size of a segment.", low=MIB),
     _topic.integer(
@@ -121,7 +123,7 @@ TOPIC_KEYS: KeyTable = table(
     _topic.long(
         "segment.jitter.ms", 0, "The maximum random time that is subtracted from segment.ms."
     ),
-    _topic.long("segment.ms", 604_800_000, "A new segment begins after this time.", low=1),
+    _topic.long("segment.ms", 604_800_000, "A new segment is rolled after this time.", low=1),
     _topic.flag(
         "unclean.leader.election.enable",
         False,
@@ -141,7 +143,7 @@ TOPIC_KEYS: KeyTable = table(
     _inert.integer(
         "max.decompressed.message.bytes",
         DECOMPRESSED_BYTES_MAX,
-        "The maximum size of a batch when it is decompressed.",
+        "The maximum size of a batch after decompression.",
         low=1,
         high=DECOMPRESSED_BYTES_MAX,
     ),
@@ -153,16 +155,18 @@ TOPIC_KEYS: KeyTable = table(
     _inert.flag(
         "remote.storage.enable",
         False,
-        "Whether to use tiered storage (KIP-405). Klamm has none, and refuses `true`.",
+        "Whether to use tiered storage (KIP-405). Klamm does not support it and rejects `true`.",
     ),
-    _inert.flag("remote.log.copy.disable", False, "Whether tiered storage gets no new segments."),
+    _inert.flag(
+        "remote.log.copy.disable", False, "Whether to stop copying new segments to tiered storage."
+    ),
     _inert.flag(
         "remote.log.delete.on.disable",
         False,
         "Whether records in tiered storage are deleted when it is disabled.",
     ),
     _inert.long(
-        "remote.copy.lag.ms", 0, "The age from which segments are copied to tiered storage.", low=-1
+        "remote.copy.lag.ms", 0, "The age at which segments are copied to tiered storage.", low=-1
     ),
     _inert.long(
         "remote.copy.lag.bytes",
@@ -173,14 +177,13 @@ TOPIC_KEYS: KeyTable = table(
     _inert.long(
         "local.retention.ms",
         -2,
-        "The retention.ms of local segments with tiered storage; -2 stands for the topic's value.",
+        "The retention.ms of local segments with tiered storage; -2 means the topic's value.",
         low=-2,
     ),
     _inert.long(
         "local.retention.bytes",
         -2,
-        "The retention.bytes of local segments with tiered storage; -2 stands for the topic's "
-        "value.",
+        "The retention.bytes of local segments with tiered storage; -2 means the topic's value.",
         low=-2,
     ),
 )

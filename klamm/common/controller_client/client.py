@@ -408,7 +408,7 @@ class ControllerClient:
             if quorum.responder_id == quorum.leader_id and quorum.leader_id in voters:
                 return quorum
             self.controllers.avoid(node)
-            raise UnreachableError(f"no leader has described the quorum within {timeout_ms} ms")
+            raise UnreachableError(f"no leader described the quorum within {timeout_ms} ms")
 
         return await self._query(call, timeout_ms)
 
@@ -652,12 +652,15 @@ class ControllerClient:
                 raise UnreachableError(why) from error
             if isinstance(error, CommitUnknownError):
                 raise
-            why = f"the response was lost; the change may have happened ({error})"
+            why = f"the response was lost; the change may have been applied ({error})"
             raise CommitUnknownError(why) from error
         except DefiniteError as error:
             if unknown is None or effect is _Effect.NONE:
                 raise
-            why = f"an earlier attempt may have taken effect ({unknown}); the last failed: {error}"
+            why = (
+                f"an earlier attempt may have taken effect ({unknown}); the last attempt failed: "
+                f"{error}"
+            )
             raise CommitUnknownError(why) from error
 
     async def _ask_leader(
@@ -805,7 +808,7 @@ async def _next(call: "Stream[Response]", silence_ms_max: int) -> Response:
     except grpc.aio.AioRpcError as error:
         raise from_call(error) from None
     if not isinstance(response, Message):
-        raise ConnectionLostError("the stream ended too early")
+        raise ConnectionLostError("the stream ended unexpectedly")
     return cast("Response", response)
 
 

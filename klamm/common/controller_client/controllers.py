@@ -203,7 +203,7 @@ class Controllers:
         self._no_leader_reasons.pop(address, None)
         if address not in self._tls_errors:
             self._tls_errors[address] = ""
-            check = asyncio.create_task(self._explain(address), name=f"check TLS of {address}")
+            check = asyncio.create_task(self._explain(address), name=f"TLS check of {address}")
             self._checks.add(check)
             check.add_done_callback(self._checks.discard)
 
@@ -258,8 +258,8 @@ class Controllers:
                 return await asyncio.shield(self._search)
         except TimeoutError:
             why = next(filter(None, self._no_leader_reasons.values()), "") or (
-                f"asked {', '.join(self._nodes)}. A majority of the controllers must run, and be "
-                "reachable"
+                f"tried {', '.join(self._nodes)}. A majority of the controllers must be running "
+                "and reachable"
             )
             raise UnreachableError(f"no active controller within {timeout_ms} ms: {why}") from None
 
@@ -416,7 +416,7 @@ class Controllers:
         if len(self._nodes) >= NODES_MAX:
             self._drop_one()
         self._nodes[address] = self._new_node(address)
-        _log.info("learned the address of a controller", node=node_id, address=address)
+        _log.info("discovered a controller's address", node=node_id, address=address)
 
     def _drop_one(self) -> None:
         """Drop the oldest learned address; one of those given at the start only if there is no

@@ -37,7 +37,7 @@ class RefusedItemsError(KlammError):
     def __init__(self, errors: Sequence[ItemError], item_count: int) -> None:
         listed = "; ".join(map(str, errors[:ITEMS_IN_MESSAGE_MAX]))
         more = "; …" if len(errors) > ITEMS_IN_MESSAGE_MAX else ""
-        super().__init__(f"{len(errors)} of {item_count} items refused: {listed}{more}")
+        super().__init__(f"{len(errors)} of {item_count} items were rejected: {listed}{more}")
         self.errors = tuple(errors)
 
 

@@ -113,17 +113,21 @@ class Fault:
             if field.name in _NUMBERS:
                 _check_number(field.name, value, *_NUMBERS[field.name])
             elif not isinstance(value, str) or not 0 < len(value) <= TEXT_CHARACTERS_MAX:
-                limit = f"must be text of 1 to {TEXT_CHARACTERS_MAX:,} characters"
-                raise InvalidFaultError(field.name, f"{limit}, is {value!r}")
+                limit = f"must be a string of 1 to {TEXT_CHARACTERS_MAX:,} characters"
+                raise InvalidFaultError(field.name, f"{limit}, got {value!r}")
             elif any("\ud800" <= character <= "\udfff" for character in value):
-                raise InvalidFaultError(field.name, f"must have no lone surrogate, is {value!r}")
+                raise InvalidFaultError(
+                    field.name, f"must not contain a lone surrogate, got {value!r}"
+                )
         if self.api is not None:
             check_known("api", self.api, _APIS)
             named = selectors(_APIS[self.api])
             for name in SELECTORS:
                 if getattr(self, name) is not None and name not in named:
-                    has = f"they have {', '.join(sorted(named))}" if named else "nor anything else"
-                    raise InvalidFaultError(name, f"{self.api} requests have none; {has}")
+                    valid = ", ".join(sorted(named)) or "none"
+                    raise InvalidFaultError(
+                        name, f"does not apply to {self.api} requests; valid selectors: {valid}"
+                    )
         self._check_outcome()
 
     def _check_outcome(self) -> None:
@@ -132,7 +136,7 @@ class Fault:
         if self.when is not None:
             if not self.is_of_consumers:
                 having = ", ".join(map(repr, (*OF_GROUPS, *OF_APPLICATIONS)))
-                raise InvalidFaultError("when", f"is only for {having}")
+                raise InvalidFaultError("when", f"applies only to {having}")
             check_known("when", self.when, (BEFORE, AFTER))
         if self.then in ODD_RECORDS and self.api != "Produce":
             raise InvalidFaultError("api", f"must be Produce for {self.then!r}")
@@ -143,7 +147,9 @@ class Fault:
                     raise InvalidFaultError(name, why)
         if (self.delay_ms is not None) != self.is_late:
             late = f"{REQUEST_LATE!r} and {RESPONSE_LATE!r}"
-            raise InvalidFaultError("delay_ms", f"is needed for {late}, and only for these")
+            raise InvalidFaultError(
+                "delay_ms", f"is required for {late}, and allowed only for them"
+            )
 
     @classmethod
     def from_dict(cls, values: Mapping[str, object]) -> "Fault":
@@ -156,7 +162,7 @@ class Fault:
         for name in values:
             check_known(name, name, known)
         if "then" not in values:
-            raise InvalidFaultError("then", f"is missing: {', '.join(OUTCOMES)}, or an error")
+            raise InvalidFaultError("then", f"is required: {', '.join(OUTCOMES)}, or an error")
         given: dict[str, Any] = dict(values)
         return cls(**given)
 
@@ -218,9 +224,11 @@ def check_known(field: str, value: object, known: Collection[object]) -> None:
     """
     if value not in known:
         there_are = ", ".join(map(str, known)) or "none"
-        raise InvalidFaultError(field, f"there is no {value}; there are {there_are}")
+        raise InvalidFaultError(field, f"unknown value {value}; choose from {there_are}")
 
 
 def _check_number(field: str, value: object, low: int, high: int) -> None:
     if type(value) is not int or not low <= value <= high:
-        raise InvalidFaultError(field, f"must be a number from {low} to {high:,}, is {value!r}")
+        raise InvalidFaultError(
+            field, f"must be a number between {low} and {high:,}, got {value!r}"
+        )

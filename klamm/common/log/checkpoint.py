@@ -87,7 +87,7 @@ def read_whole(files: Files, path: Path) -> bytes | None:
     try:
         if file.size > CHECKPOINT_BYTES_MAX:
             raise CorruptCheckpointError(
-                f"{path} has {file.size} bytes, more than {CHECKPOINT_BYTES_MAX}"
+                f"{path} is {file.size} bytes, which exceeds the limit of {CHECKPOINT_BYTES_MAX}"
             )
         return file.read_at(0, file.size)
     finally:
@@ -142,10 +142,10 @@ def _rows(files: Files, path: Path, columns: int) -> list[list[str]] | None:
     except ValueError as error:
         raise CorruptCheckpointError(f"{path} is damaged: {error}") from error
     if lines[-1] != "" or lines[0] != _VERSION or len(lines) < 3:
-        raise CorruptCheckpointError(f"{path} is truncated, or does not have version {_VERSION}")
+        raise CorruptCheckpointError(f"{path} is truncated or does not have version {_VERSION}")
     rows = [line.split(" ") for line in lines[2:-1]]
     if _number(path, lines[1]) != len(rows):
-        raise CorruptCheckpointError(f"{path} has {len(rows)} entries, not {lines[1]!r}")
+        raise CorruptCheckpointError(f"{path} has {len(rows)} entries, expected {lines[1]!r}")
     for row in rows:
         if len(row) != columns:
             raise CorruptCheckpointError(

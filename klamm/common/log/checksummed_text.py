@@ -47,7 +47,7 @@ def decode_json(data: bytes, kafkas_keys: frozenset[str] | None = None) -> dict[
     except ValueError as error:
         raise ValueError(f"it is not valid JSON: {error}") from error
     except RecursionError as error:
-        raise ValueError("it is JSON with too many levels") from error
+        raise ValueError("its JSON is nested too deeply") from error
     if not isinstance(fields, dict):
         raise ValueError("it is not a JSON object")
     if fields.keys() == kafkas_keys:
@@ -91,9 +91,9 @@ def check_version(fields: dict[str, object], known: int) -> None:
     """
     version = fields.get("data_version")
     if isinstance(version, int) and version > known:
-        raise LaterVersionError(f"its data_version is {version}, only {known} is known")
+        raise LaterVersionError(f"its data_version is {version}, but only {known} is supported")
     if version != known:
-        raise ValueError(f"its data_version is {version}, only {known} is known")
+        raise ValueError(f"its data_version is {version}, but only {known} is supported")
 
 
 def _json_checksum(body: bytes) -> bytes:

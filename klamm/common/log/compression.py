@@ -104,8 +104,8 @@ def _decompress_within(
             if _OUTPUT_IS_FULL not in str(error):
                 raise CompressionError(str(error)) from error
             if len(output) == limit:
-                raise CompressionError(f"holds more than {limit} bytes") from error
-    raise AssertionError("the output reaches the limit first")
+                raise CompressionError(f"decompresses to more than {limit} bytes") from error
+    raise AssertionError("the output exceeds the limit")
 
 
 def _compress_lz4(data: bytes | memoryview, level: int | None) -> bytes:
@@ -159,7 +159,9 @@ def _decompress_block(block: bytes | memoryview, limit: int) -> bytes:
     try:
         size = cramjam.snappy.decompress_raw_len(block)
         if size > limit:
-            raise CompressionError(f"holds {size} bytes, more than {limit}")
+            raise CompressionError(
+                f"decompresses to {size} bytes, which exceeds the limit of {limit}"
+            )
         return bytes(cramjam.snappy.decompress_raw(block))
     except cramjam.DecompressionError as error:
         raise CompressionError(str(error)) from error

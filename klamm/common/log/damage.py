@@ -29,7 +29,7 @@ def base_offset_at(segment: Segment, position: int) -> Offset:
     start, expected = _batch_in_order(segment, position)
     for at, header in segment.walk(start) if position else ():
         if at + header.size_bytes > position:
-            raise CorruptLogError(str(segment.path), at, f"no batch begins at byte {position}")
+            raise CorruptLogError(str(segment.path), at, f"no batch starts at byte {position}")
         expected = header.next_offset
         if at + header.size_bytes == position:
             break

@@ -257,14 +257,14 @@ class OffsetIndex(_Index):
         """
         positions = self._columns[self._POSITIONS]
         if positions and not 0 < positions[0] <= positions[-1] < log_bytes:
-            raise CorruptIndexError(f"an entry points outside of {log_bytes} bytes")
+            raise CorruptIndexError(f"an entry points beyond the log's {log_bytes} bytes")
 
     def _entry(self, numbers: tuple[int, int] | None) -> OffsetEntry | None:
         if numbers is None:
             return None
         offset, position = numbers
         if position <= 0:  # The first batch never has an entry.
-            raise CorruptIndexError(f"an entry has the position {position}")
+            raise CorruptIndexError(f"an entry has the invalid position {position}")
         return OffsetEntry(Offset(self._base_offset + offset), position)
 
 

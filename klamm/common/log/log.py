@@ -281,7 +281,7 @@ class Log:
     def _take_back(self, active: Segment, size_bytes: int) -> None:
         """Undo an append for which there was not enough disk space, including new segments."""
         segments, end = self._segments, self.end_offset
-        with self._disk, self._failure.writing("take back a part of an append to"):
+        with self._disk, self._failure.writing("roll back a partial append to"):
             segments.remove_after(active)
             segments.durable_end = min(segments.durable_end, end)
             if active.end_offset == end:

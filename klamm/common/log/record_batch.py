@@ -189,10 +189,13 @@ def changed_header(data: bytes, **fields: int) -> bytes:
 
 def _why_none(header: BatchHeader) -> str:
     if header.magic != MAGIC:
-        return f"magic {header.magic}, only {MAGIC} is known"
+        return f"unsupported magic {header.magic}, expected {MAGIC}"
     if header.batch_length < _LENGTH_MIN:
-        return f"a batch length of {header.batch_length}, below {_LENGTH_MIN}"
-    return f"offsets {header.base_offset} and {header.last_offset_delta} more"
+        return f"batch length {header.batch_length} is below the minimum of {_LENGTH_MIN}"
+    return (
+        f"invalid offsets: base offset {header.base_offset}, last offset delta "
+        f"{header.last_offset_delta}"
+    )
 
 
 def verify_checksum(
@@ -264,7 +267,7 @@ def headers_in_order(
             raise CorruptBatchError(f"a batch is truncated after {position} bytes")
         if header.base_offset != offset:
             raise CorruptBatchError(
-                f"a batch begins at offset {header.base_offset}, expected {offset}"
+                f"a batch starts at offset {header.base_offset}, expected {offset}"
             )
         if header.leader_epoch < epoch:
             raise CorruptBatchError(

@@ -97,7 +97,7 @@ def control_key(kind: ControlType) -> bytes:
 def control_type(key: bytes | None) -> int:
     """The type in the key of a control record. It may be one that `ControlType` does not have."""
     if key is None or len(key) < _CONTROL_KEY.size:
-        raise CorruptBatchError(f"a control record with the key {key!r}")
+        raise CorruptBatchError(f"invalid control record key {key!r}")
     kind: int = _CONTROL_KEY.unpack_from(key)[1]
     return kind
 
@@ -142,7 +142,7 @@ def iter_records(
             order, or a timestamp exceeds an int64. Raised when the invalid record is reached.
     """
     if not 0 <= count <= len(data) // RECORD_BYTES_MIN:
-        raise CorruptBatchError(f"{count} records in {len(data)} bytes")
+        raise CorruptBatchError(f"{count} records cannot fit in {len(data)} bytes")
     data = bytes(data)
     last_offset = base_offset + last_offset_delta
     next_offset: int = base_offset
@@ -152,14 +152,16 @@ def iter_records(
             length, position = read_varint(data, position)
             end = position + length
             if length < 0 or end > len(data):
-                raise CorruptBatchError(f"a record of {length} bytes at byte {position}")
+                raise CorruptBatchError(f"invalid record length {length} at byte {position}")
             record, position = _record(data, position, end, base_offset, base_timestamp_ms)
             if position != end:
-                raise CorruptBatchError(f"a record ends at byte {position}, not at {end}")
+                raise CorruptBatchError(f"a record ends at byte {position}, expected {end}")
             if not next_offset <= record.offset <= last_offset:
-                raise CorruptBatchError(f"offset {record.offset}, not {next_offset} or later")
+                raise CorruptBatchError(
+                    f"got offset {record.offset}, expected at least {next_offset}"
+                )
             if not -INT64_MAX - 1 <= record.timestamp_ms <= INT64_MAX:
-                raise CorruptBatchError(f"the timestamp {record.timestamp_ms} is out of range")
+                raise CorruptBatchError(f"timestamp {record.timestamp_ms} is out of range")
             next_offset = record.offset + 1
             yield record
     except (IndexError, UnicodeDecodeError) as error:
@@ -167,7 +169,7 @@ def iter_records(
             f"a record is truncated, or a name is not UTF-8: {error}"
         ) from error
     if position != len(data):
-        raise CorruptBatchError(f"{len(data) - position} bytes after the last record")
+        raise CorruptBatchError(f"{len(data) - position} trailing bytes after the last record")
 
 
 def _record(
@@ -252,7 +254,7 @@ def read_varint(data: bytes, position: int) -> tuple[int, int]:
         value |= (byte & 0x7F) << (7 * at)
         if byte < 0x80 and value <= _UINT64_MAX:
             return (value >> 1) ^ -(value & 1), position + at + 1
-    raise CorruptBatchError(f"a varint of more than 64 bits at byte {position}")
+    raise CorruptBatchError(f"the varint at byte {position} is longer than 64 bits")
 
 
 def _bytes(data: bytes, position: int) -> tuple[bytes | None, int]:

@@ -84,7 +84,11 @@ class Cut:
     nothing is lost that was acknowledged, but that cannot be checked."""
 
     def __str__(self) -> str:
-        what = "a torn tail" if self.followed_by is None else f"and offset {self.followed_by} on"
+        what = (
+            "a torn write at the end of the log"
+            if self.followed_by is None
+            else f"and everything from offset {self.followed_by}"
+        )
         where = f"{self.bytes_cut} bytes from byte {self.position} of {self.path}"
         return f"{where}, {what}: {self.reason}"
 
@@ -359,9 +363,9 @@ class Recoverer:
             raise CorruptLogError(
                 str(segment.path),
                 damage.position,
-                f"{damage.reason}; whole batches follow from offset {followed_by}, so this is not "
-                "a torn tail, and truncating the log would lose durable records. Restore the file, "
-                "or remove the directory, so that the node fetches everything again",
+                f"{damage.reason}; complete batches follow from offset {followed_by}, so this is "
+                "not a torn write, and truncating the log would lose durable records. Restore the "
+                "file, or remove the directory so that the node fetches everything again",
             )
         self._remove_from(at + 1)
         if damage.position == segment.size_bytes:
@@ -405,7 +409,7 @@ class Recoverer:
                     path=str(segment.path),
                     position=0,
                     bytes_cut=size_bytes,
-                    reason="the segment before it does not reach up to it",
+                    reason="the previous segment ends before it starts",
                     followed_by=segment.base_offset if size_bytes else None,
                     unfinished=self._is_unflushed,
                 )

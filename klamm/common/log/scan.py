@@ -78,14 +78,14 @@ class Scan:
         """Check the next batch. Returns its header, or what is wrong with it."""
         left = self._segment.size_bytes - self.position
         if left < HEADER_BYTES:
-            reason = f"{left} bytes are left, less than a header"
+            reason = f"only {left} bytes remain, too few for a header"
             return Damage(self.position, reason, unfinished=True)
         try:
             header = peek_header(self._view(HEADER_BYTES))
         except CorruptBatchError as error:
             return Damage(self.position, str(error))
         if header.size_bytes > left:
-            reason = f"a batch of {header.size_bytes} bytes, of which {left} are there"
+            reason = f"only {left} bytes of a {header.size_bytes}-byte batch are present"
             return Damage(self.position, reason, unfinished=header.base_offset == self.offset)
         wrong = self._wrong_with(header)
         return header if wrong is None else Damage(self.position, wrong)
@@ -95,19 +95,22 @@ class Scan:
         is_whole = verify_checksum(batch)
         self.is_lost = not is_whole and is_lost(batch)
         if not is_whole and not self.is_lost:
-            return "the checksum does not match the bytes"
+            return "the checksum does not match the data"
         if header.base_offset != self.offset:
-            return f"a batch begins at offset {header.base_offset}, expected {self.offset}"
+            return f"a batch starts at offset {header.base_offset}, expected {self.offset}"
         if header.last_offset - self._segment.base_offset > RELATIVE_OFFSET_MAX:
-            return f"offset {header.last_offset} is more than a segment holds"
+            return f"offset {header.last_offset} is out of range for this segment"
         if self._epochs_checksummed and not is_epoch_intact(header):
-            return f"epoch {header.leader_epoch}, and {header.base_sequence} under the checksum"
+            return (
+                f"epoch {header.leader_epoch} differs from the checksummed epoch "
+                f"{header.base_sequence}"
+            )
         if self._known_epochs is not None:
             known = self._known_epochs.latest_at(self.offset)
             if header.leader_epoch != known:
-                return f"epoch {header.leader_epoch}, and {known} in the checkpoint"
+                return f"epoch {header.leader_epoch} differs from epoch {known} in the checkpoint"
         elif header.leader_epoch < self.epoch:
-            return f"epoch {header.leader_epoch} after {self.epoch}"
+            return f"epoch {header.leader_epoch} follows epoch {self.epoch}"
         return None
 
     def _view(self, size: int) -> memoryview:

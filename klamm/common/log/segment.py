@@ -218,7 +218,7 @@ class Segment:
                     if error.position == position:
                         raise
                 return position
-        raise CorruptLogError(str(self.path), self.size_bytes, f"no batch holds offset {offset}")
+        raise CorruptLogError(str(self.path), self.size_bytes, f"no batch contains offset {offset}")
 
     def whole_batches_end(self, start: int, limit: int) -> int:
         """The end of the last batch that ends at or before `limit`, from the batch at `start` on.
@@ -331,18 +331,18 @@ class Segment:
             if len(window) < at + HEADER_BYTES:
                 window, window_start, at = self.read_some(position, window_bytes), position, 0
             if len(window) < HEADER_BYTES:
-                raise self._damage_at(position, before, "a truncated header")
+                raise self._damage_at(position, before, "a header is truncated")
             try:
                 header = peek_header(window, at)
             except CorruptBatchError as error:
                 raise self._damage_at(position, before, str(error)) from error
             if position + header.size_bytes > end:
-                reason = f"only a part of the batch's {header.size_bytes} bytes is in the file"
+                reason = f"the file contains only part of the batch's {header.size_bytes} bytes"
                 raise self._damage_at(position, before, reason)
             if not 0 <= header.last_offset - self.base_offset <= RELATIVE_OFFSET_MAX:
                 raise self._damage_at(position, before, f"unexpected offset {header.last_offset}")
             if expected is not None and header.base_offset != expected:
-                reason = f"a batch begins at offset {header.base_offset}, expected {expected}"
+                reason = f"a batch starts at offset {header.base_offset}, expected {expected}"
                 raise self._damage_at(position, before, reason)
             yield position, header
             before, position, expected = position, position + header.size_bytes, header.next_offset
@@ -352,7 +352,7 @@ class Segment:
         its length and its offsets. If its checksum does not confirm them, that batch is damaged."""
         data = self.read_some(before, position - before)
         if data and not verify_checksum(data) and not is_placeholder(data):
-            return CorruptLogError(str(self.path), before, "the checksum does not match the bytes")
+            return CorruptLogError(str(self.path), before, "the checksum does not match the data")
         return CorruptLogError(str(self.path), position, reason)
 
     def truncate(self, position: int, to: Offset) -> None:
@@ -515,7 +515,7 @@ class Segment:
         if self.end_offset != end_offset:
             found, self._indexes, self.end_offset = self.end_offset, None, end_offset
             raise CorruptLogError(
-                str(self.path), position, f"ends at offset {found}, not at {end_offset}"
+                str(self.path), position, f"ends at offset {found}, expected {end_offset}"
             )
 
     def cut_tail(self, position: int) -> None:
@@ -596,7 +596,7 @@ class Segment:
         elif not header.base_offset <= offset <= header.last_offset or (
             header.base_offset < offset and offset in self._memo
         ):
-            reason = f"a batch begins at offset {header.base_offset}, expected {offset}"
+            reason = f"a batch starts at offset {header.base_offset}, expected {offset}"
         elif header.leader_epoch != epoch:
             reason = f"offset {offset} has epoch {header.leader_epoch}, expected {epoch}"
         if reason:

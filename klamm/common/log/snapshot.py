@@ -223,10 +223,10 @@ def _verifying(file: File, path: Path) -> Iterator[int]:
         for header, batch in _batches(file):
             if header.base_offset != offset:
                 raise CorruptBatchError(
-                    f"a batch begins at offset {header.base_offset}, expected {offset}"
+                    f"a batch starts at offset {header.base_offset}, expected {offset}"
                 )
             if not verify_checksum(batch) or not is_epoch_intact(header):
-                raise CorruptBatchError(f"the batch at offset {offset} has a wrong checksum")
+                raise CorruptBatchError(f"the batch at offset {offset} has an invalid checksum")
             if kind == ControlType.SNAPSHOT_FOOTER:
                 raise CorruptBatchError("there is a batch after the footer")
             kind = _kind(header, batch)

@@ -32,7 +32,7 @@ def timestamps_of(batch: memoryview, limit: int) -> set[int]:
     header = peek_header(batch)
     data, position = bytes(decompressed(batch, header, limit)), 0
     if not 0 <= header.records_count <= len(data) // RECORD_BYTES_MIN:
-        raise CorruptBatchError(f"{header.records_count} records in {len(data)} bytes")
+        raise CorruptBatchError(f"{header.records_count} records cannot fit in {len(data)} bytes")
     deltas = set()
     try:
         for _ in range(header.records_count):

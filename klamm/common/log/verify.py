@@ -26,13 +26,13 @@ def find_damage(
     try:
         for header, batch in iter_batches(data):
             if not verify_checksum(batch, header=header):
-                return position, "the checksum does not match the bytes"
+                return position, "the checksum does not match the data"
             if expected is None and not header.base_offset <= start < header.next_offset:
-                return position, f"a batch begins at offset {header.base_offset}, expected {start}"
+                return position, f"a batch starts at offset {header.base_offset}, expected {start}"
             if expected is not None and header.base_offset != expected:
                 return (
                     position,
-                    f"a batch begins at offset {header.base_offset}, expected {expected}",
+                    f"a batch starts at offset {header.base_offset}, expected {expected}",
                 )
             if header.leader_epoch < epoch or (epochs_checksummed and not is_epoch_intact(header)):
                 return (
@@ -40,7 +40,10 @@ def find_damage(
                     f"epoch {header.leader_epoch} does not match the epoch of its batch",
                 )
             if epochs is not None and header.next_offset > epochs.end_offset:
-                return position, f"a batch ends at {header.next_offset}, behind the log"
+                return (
+                    position,
+                    f"a batch ends at offset {header.next_offset}, beyond the end of the log",
+                )
             if epochs is not None and header.leader_epoch != epochs.epoch_at(
                 Offset(header.last_offset)
             ):

@@ -80,7 +80,7 @@ def read_data(data: bytes, name: str = "") -> Backup:
         )
     if named not in (None, end):
         raise CorruptSnapshotError(
-            f"its name says {_format_end(named)}, but its header {_format_end(end)}"
+            f"its name says {_format_end(named)}, but its header says {_format_end(end)}"
         )
     reader, count = SnapshotReader(end), 0
     for header, batch in iter_batches(data):
@@ -88,7 +88,7 @@ def read_data(data: bytes, name: str = "") -> Backup:
         count = header.next_offset
         if header.leader_epoch != end.epoch:
             raise CorruptSnapshotError(
-                f"its header says {_format_end(end)}, but a batch has another epoch"
+                f"its header says {_format_end(end)}, but a batch has a different epoch"
             )
     image = reader.finish()
     return Backup(
@@ -111,7 +111,7 @@ def _origin(data: bytes) -> Origin | None:
         return None
     origin = header.backup
     if not CLUSTER_ID.fullmatch(origin.cluster_id):
-        raise CorruptSnapshotError(f"{origin.cluster_id[:80]!r} is not a cluster id")
+        raise CorruptSnapshotError(f"{origin.cluster_id[:80]!r} is not a valid cluster id")
     if not (0 <= origin.end_offset <= OFFSET_MAX and 0 <= origin.epoch <= EPOCH_MAX):
         raise CorruptSnapshotError(
             f"invalid end of the log: offset {origin.end_offset}, epoch {origin.epoch}"

@@ -130,9 +130,8 @@ def replay_record(delta: MetadataDelta, record: Record) -> None:
         why = lacking(supported(), decoded.name, decoded.level)
         if why is not None:
             raise UnknownRecordError(
-                f"from offset {record.offset} of the metadata log on, {decoded.name} "
-                f"{decoded.level} is in force, and this version {why}: start the version that "
-                "wrote it"
+                f"the metadata log finalizes {decoded.name} {decoded.level} at offset "
+                f"{record.offset}, but this version {why}: run the version that wrote it"
             )
 
 
@@ -148,8 +147,8 @@ def check_controls(batch: memoryview, known: frozenset[ControlType]) -> None:
         kind = control_type(record.key)
         if kind not in known:
             raise UnknownRecordError(
-                f"the control record at offset {record.offset} is of type {kind}, which this "
-                "version does not know: start a later version"
+                f"the control record at offset {record.offset} has type {kind}, which this "
+                "version does not recognize: run a newer version"
             )
 
 
@@ -256,7 +255,7 @@ def from_proto(message: pb.MetadataRecord) -> MetadataRecord:
         case "no_op":
             return NoOpRecord()
         case _:
-            raise ValueError("this version does not know this kind of record")
+            raise ValueError("this version does not recognize the record type")
 
 
 def endpoint_to_proto(endpoint: Endpoint) -> pb.Endpoint:

@@ -74,10 +74,10 @@ class MetadataLoader:
                 continue
             if header.base_offset != end.offset:
                 raise CorruptBatchError(
-                    f"a batch begins at offset {header.base_offset}, expected {end.offset}"
+                    f"a batch starts at offset {header.base_offset}, expected {end.offset}"
                 )
             if not verify_checksum(batch, header=header):
-                raise CorruptBatchError(f"the batch at offset {end.offset} has a wrong checksum")
+                raise CorruptBatchError(f"the batch at offset {end.offset} has an invalid checksum")
             if header.is_control:
                 check_controls(batch, CONTROLS_OF_THE_LOG)
             else:

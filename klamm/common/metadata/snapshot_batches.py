@@ -116,14 +116,14 @@ class SnapshotReader:
         at = self._at
         if header.size_bytes != len(batch):
             raise CorruptBatchError(
-                f"got {len(batch)} bytes of a batch of {header.size_bytes} bytes"
+                f"got only {len(batch)} bytes of a {header.size_bytes}-byte batch"
             )
         if self._complete:
             raise CorruptBatchError("there is a batch after the footer")
         if header.base_offset != at:
             raise CorruptBatchError(f"got offset {header.base_offset}, expected {at}")
         if not verify_checksum(batch) or not is_epoch_intact(header):
-            raise CorruptBatchError(f"the batch at offset {at} has a wrong checksum")
+            raise CorruptBatchError(f"the batch at offset {at} has an invalid checksum")
         if header.is_control:
             self._take_control(batch)
         elif at == 0:
@@ -146,8 +146,8 @@ class SnapshotReader:
             header = pb.SnapshotHeaderRecord.FromString(first.value or b"")
             if header.version:
                 raise UnknownRecordError(
-                    f"{format_name(self._id)} is of version {header.version} of the format, which "
-                    "this version does not know: start a later version"
+                    f"{format_name(self._id)} has format version {header.version}, which this "
+                    "version does not support: run a newer version"
                 )
             self.header = header
             self.last_timestamp_ms = header.last_contained_log_timestamp_ms
@@ -172,7 +172,7 @@ def read_header(first_batch: bytes | memoryview) -> pb.SnapshotHeaderRecord:
         CorruptBatchError: This is not a batch.
     """
     if len(first_batch) < HEADER_BYTES:
-        raise CorruptBatchError("the file is empty, or too short")
+        raise CorruptBatchError("the file is empty or too short")
     reader = SnapshotReader(OffsetAndEpoch(Epoch(0), Offset(0)))
     size = peek_header(first_batch).size_bytes
     reader.take(memoryview(first_batch)[:size])

@@ -14,9 +14,9 @@ def violation(name: str) -> str | None:
     if not name:
         return "the name is empty"
     if name in (".", ".."):
-        return f"the name may not be {name!r}"
+        return f"the name must not be {name!r}"
     if len(name) > NAME_CHARACTERS_MAX:
-        return f"the name has {len(name)} characters; {NAME_CHARACTERS_MAX} are allowed"
+        return f"the name must be at most {NAME_CHARACTERS_MAX} characters, got {len(name)}"
     if not _LEGAL_NAME.fullmatch(name):
         return (
             f"'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' "

@@ -81,7 +81,7 @@ class KafkaLink(asyncio.BufferedProtocol):
                         raise
         except TimeoutError as error:
             raise ConnectionError(
-                f"{host}:{port} did not connect within {timeout_ms} ms"
+                f"could not connect to {host}:{port} within {timeout_ms} ms"
             ) from error
         return link
 
@@ -131,7 +131,8 @@ class KafkaLink(asyncio.BufferedProtocol):
             correlation_id, body = header.read_response_header(key, version, frame)
             if correlation_id != self._correlation_id:
                 raise MalformedFrameError(
-                    f"the response has correlation id {correlation_id}, not {self._correlation_id}"
+                    f"the response has correlation id {correlation_id}, expected "
+                    f"{self._correlation_id}"
                 )
             return codec.decode_response(key, version, body)
         except MalformedFrameError as error:
@@ -151,7 +152,7 @@ class KafkaLink(asyncio.BufferedProtocol):
         chosen = SaslHandshakeRequest(mechanism=login.mechanism)
         answer = await self.ask(ApiKey.SASL_HANDSHAKE, 1, chosen, timeout_ms)
         if answer.error_code:
-            offered = ", ".join(answer.mechanisms) or "no passwords here"
+            offered = ", ".join(answer.mechanisms) or "the listener does not accept passwords"
             raise PermissionError(
                 f"the broker supports {offered or 'no password'}, not {login.mechanism}"
             )

@@ -78,8 +78,8 @@ def warn_of_plain_text(listeners: Iterable[Listener]) -> None:
     ]
     if open_:
         _log.warning(
-            "listening without TLS: anybody who can reach these ports can read the traffic. "
-            "Use the protocol SSL or SASL_SSL, or listen on localhost",
+            "listening without TLS: anyone who can reach these ports can read the traffic. Use "
+            "the protocol SSL or SASL_SSL, or listen on localhost",
             listeners=", ".join(open_),
         )
 
@@ -138,15 +138,21 @@ def _explain(listener: Listener, error: OSError) -> str:
     where = f"{format_address(listener.host or '*', listener.port)}, listener {listener.name}"
     match error.errno:
         case errno.EADDRINUSE:
-            why = "the port is in use. Stop the process that uses it, or set another port"
+            why = "the port is in use. Stop the process using it, or set a different port"
         case errno.EACCES:
-            why = "this user may not use the port. Set one above 1023"
+            why = "this user is not permitted to use the port. Set a port above 1023"
         case errno.EADDRNOTAVAIL:
-            why = "this machine does not have the address. Set one that it has, or none for all"
+            why = (
+                "the address does not belong to this machine. Set one of its addresses, or an "
+                "empty host for all interfaces"
+            )
         case socket.EAI_AGAIN if isinstance(error, socket.gaierror):
-            why = "the host cannot be resolved, because no name server responds. Set an IP address"
+            why = (
+                "the host cannot be resolved because no name server is responding. Set an IP "
+                "address"
+            )
         case _ if isinstance(error, socket.gaierror):
-            why = "the host is unknown. Set another"
+            why = "the host is unknown. Set a different host"
         case _:
-            why = f"{os.strerror(error.errno) if error.errno else error}. Set another"
-    return f"Cannot listen on {where}: {why} in the key listeners."
+            why = f"{os.strerror(error.errno) if error.errno else error}. Set a different address"
+    return f"Cannot listen on {where}: {why} (see the `listeners` setting)."

@@ -108,7 +108,9 @@ def _decode(
     key = (api_key, api_version, direction)
     reader, bytes_max = _readers.get(key) or _make_reader(key)
     if len(body) > bytes_max:
-        raise MalformedFrameError(f"{_describe(*key)}: {len(body)} bytes are over {bytes_max}")
+        raise MalformedFrameError(
+            f"{_describe(*key)}: {len(body)} bytes exceed the limit of {bytes_max}"
+        )
     try:
         return reader(body, [], elements_max)
     except READ_ERRORS as error:

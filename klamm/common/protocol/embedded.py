@@ -30,7 +30,7 @@ class Embedded(Generic[Message]):
         """Raises: MalformedFrameError: The struct is invalid, or has a later version."""
         version = int.from_bytes(data[:VERSION_BYTES], signed=True)
         if len(data) < VERSION_BYTES or not 0 <= version <= self._last_version:
-            raise MalformedFrameError(f"{self._cls.__name__}: version {version}")
+            raise MalformedFrameError(f"{self._cls.__name__}: unsupported version {version}")
         reader = self._readers.get(version)
         if reader is None:
             layout = layout_of(self._cls, version, self._is_flexible)

@@ -14,7 +14,7 @@ class UnsupportedVersionError(DefiniteError):
     """The API or version is unknown. Nothing was done."""
 
     def __init__(self, api_key: int, api_version: int) -> None:
-        super().__init__(f"API key {api_key} in version {api_version} is not supported")
+        super().__init__(f"version {api_version} of API key {api_key} is not supported")
         self.api_key = api_key
         self.api_version = api_version
 

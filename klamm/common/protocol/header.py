@@ -54,11 +54,13 @@ def read_request_header(frame: memoryview) -> RequestHeader:
         if length >= 0:
             end = position + length
             if end > len(frame):
-                raise MalformedFrameError(f"client_id has {length} bytes of {len(frame)}")
+                raise MalformedFrameError(
+                    f"client_id length {length} exceeds the frame of {len(frame)} bytes"
+                )
             client_id = str(frame[position:end], "utf-8")
             position = end
         elif length != -1:
-            raise MalformedFrameError(f"client_id has the length {length}")
+            raise MalformedFrameError(f"invalid client_id length {length}")
         api = API_KEYS.get(api_key)
         if api is not None and api_version >= api.flexible_version and api_version in api.versions:
             position = _skip_tags(frame, position)

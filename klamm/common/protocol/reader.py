@@ -103,7 +103,7 @@ class _ReaderGenerator:
         self._run.flush()
         self._trace("the end")
         with source.block("if pos != size:"):
-            source.line("raise bad(f'{size - pos} bytes follow the message')")
+            source.line("raise bad(f'{size - pos} trailing bytes after the message')")
         source.line(f"return {message}")
         return source.compile("read", "data, at, elements_max", description)
 
@@ -179,7 +179,7 @@ class _ReaderGenerator:
             self._source.line(f"{target} = None")
         with self._source.block("else:"):
             self._source.line(
-                f"raise bad(f'{{{present}}} says neither that a struct is nor is not')"
+                f"raise bad(f'invalid presence marker {{{present}}} for a nullable struct')"
             )
 
     def _length(self, is_flexible: bool, classic: str, most: int | None = None) -> str:
@@ -195,7 +195,9 @@ class _ReaderGenerator:
             self._source.line(f"{n}, pos = finish_uvarint(data, {n}, pos)")
             if most is not None:
                 with self._source.block(f"if {n} > {most + 1}:"):
-                    self._source.line(f"raise bad(f'{{{n} - 1}} bytes are over {most}')")
+                    self._source.line(
+                        f"raise bad(f'length {{{n} - 1}} exceeds the limit of {most}')"
+                    )
         self._source.line(f"{n} -= 1")
         return n
 
@@ -204,10 +206,10 @@ class _ReaderGenerator:
         with self._source.block(f"if {n} < 0:"):
             if field.is_nullable:
                 with self._source.block(f"if {n} != -1:"):
-                    self._source.line(f"raise bad(f'the length is {{{n}}}')")
+                    self._source.line(f"raise bad(f'invalid length {{{n}}}')")
                 self._source.line(f"{target} = None")
             else:
-                self._source.line(f"raise bad(f'the length is {{{n}}}, and null is not allowed')")
+                self._source.line(f"raise bad(f'invalid length {{{n}}}: null is not allowed')")
 
     def _sized(self, field: FieldLayout, target: str, layout: StructLayout) -> None:
         source = self._source
@@ -219,7 +221,7 @@ class _ReaderGenerator:
             source.line(f"end = pos + {n}")
             with source.block("if end > size:"):
                 source.line(
-                    f"raise bad(f'the length is {{{n}}}, and {{size - pos}} bytes are left')"
+                    f"raise bad(f'length {{{n}}} exceeds the {{size - pos}} remaining bytes')"
                 )
             match field.kind:
                 case Kind.STRING:
@@ -237,7 +239,10 @@ class _ReaderGenerator:
         least = field.element.min_bytes(layout.is_flexible)
         with source.block("else:"):
             with source.block(f"if {n} * {least} > size - pos:"):
-                source.line(f"raise bad(f'{{{n}}} elements, and {{size - pos}} bytes are left')")
+                source.line(
+                    f"raise bad(f'{{{n}}} elements cannot fit in the {{size - pos}} remaining "
+                    "bytes')"
+                )
             if field.kind in FIXED_KINDS:
                 if self._counts_numbers:
                     self._spend(n)
@@ -262,7 +267,7 @@ class _ReaderGenerator:
     def _spend(self, count: str) -> None:
         self._source.line(f"left -= {count}")
         with self._source.block("if left < 0:"):
-            self._source.line("raise too_many(f'over {elements_max} elements in one message')")
+            self._source.line("raise too_many(f'more than {elements_max} elements in one message')")
 
     # Tagged fields (KIP-482).
 
@@ -280,7 +285,9 @@ class _ReaderGenerator:
                 source.line(f"pos = skip_tagged_fields(data, {count}, pos)")
                 return
             with source.block(f"if {count} * {TAGGED_FIELD_BYTES_MIN} > size - pos:"):
-                source.line(f"raise bad(f'{{{count}}} tagged fields in {{size - pos}} bytes')")
+                source.line(
+                    f"raise bad(f'{{{count}}} tagged fields cannot fit in {{size - pos}} bytes')"
+                )
             tag, last, stop = source.name("tag"), source.name("last"), source.name("stop")
             source.line(f"{last} = -1")
             with source.block(f"for _ in range({count}):"):
@@ -290,7 +297,7 @@ class _ReaderGenerator:
                 with source.block(f"if {tag} <= {last}:"):
                     source.line(f"raise bad(f'tag {{{tag}}} follows tag {{{last}}}')")
                 with source.block(f"if {stop} > size:"):
-                    source.line(f"raise bad(f'tag {{{tag}}} is longer than what is left')")
+                    source.line(f"raise bad(f'tag {{{tag}}} is longer than the remaining bytes')")
                 source.line(f"{last} = {tag}")
                 self._known_tags(layout, var, path, tag, stop)
 
@@ -302,7 +309,7 @@ class _ReaderGenerator:
                 self._field(field, var, f"{path}.{field.name}".lstrip("."), layout)
                 self._run.flush()
                 with source.block(f"if pos != {stop}:"):
-                    source.line(f"raise bad(f'tag {{{tag}}} is not as long as it says')")
+                    source.line(f"raise bad(f'tag {{{tag}}} does not match its declared length')")
             word = "elif"
         with source.block("else:"):
             source.line(f"pos = {stop}")

@@ -45,7 +45,7 @@ def write_uvarint(value: int) -> bytes:
         ValueError: `value` is negative or has more than 32 bits.
     """
     if not 0 <= value <= UVARINT_MAX:
-        raise ValueError(f"{value} is not an unsigned integer of 32 bits")
+        raise ValueError(f"{value} is not an unsigned 32-bit integer")
     out = bytearray()
     while value > 0x7F:
         out.append(value & 0x7F | 0x80)
@@ -63,9 +63,11 @@ def skip_tagged_fields(data: Buffer, count: int, position: int) -> int:
     """
     size = len(data)
     if count > TAGGED_FIELDS_MAX:
-        raise MalformedFrameError(f"{count} tagged fields are over {TAGGED_FIELDS_MAX}")
+        raise MalformedFrameError(
+            f"at most {TAGGED_FIELDS_MAX} tagged fields are allowed, got {count}"
+        )
     if count * TAGGED_FIELD_BYTES_MIN > size - position:
-        raise MalformedFrameError(f"{count} tagged fields in {size - position} bytes")
+        raise MalformedFrameError(f"{count} tagged fields cannot fit in {size - position} bytes")
     previous = -1
     for _ in range(count):
         tag, position = read_uvarint(data, position)
@@ -73,7 +75,9 @@ def skip_tagged_fields(data: Buffer, count: int, position: int) -> int:
         if tag <= previous:
             raise MalformedFrameError(f"tag {tag} follows tag {previous}")
         if length > size - position:
-            raise MalformedFrameError(f"tag {tag} has {length} bytes of {size - position}")
+            raise MalformedFrameError(
+                f"tag {tag} has length {length}, but only {size - position} bytes remain"
+            )
         previous = tag
         position += length
     return position

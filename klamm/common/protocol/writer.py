@@ -119,7 +119,9 @@ class _WriterGenerator:
         with source.block("else:"):
             if most is not None:
                 with source.block(f"if {n} > {most + 1}:"):
-                    source.line(f"raise ValueError(f'{{{n} - 1}} bytes are over {most}')")
+                    source.line(
+                        f"raise ValueError(f'length {{{n} - 1}} exceeds the limit of {most}')"
+                    )
             self._flush()
             source.line(f"out += write_uvarint({n})")
 

@@ -81,7 +81,9 @@ class CompactedError(DefiniteError):
     """The requested offset is no longer in the log. `first_offset` is the first one that is."""
 
     def __init__(self, first_offset: Offset) -> None:
-        super().__init__(f"the log begins at offset {first_offset}; earlier records are compacted")
+        super().__init__(
+            f"the log starts at offset {first_offset}; earlier records have been compacted"
+        )
         self.first_offset = first_offset
 
 

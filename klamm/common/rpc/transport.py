@@ -32,10 +32,10 @@ _log = logs.logger(__name__)
 FAILURES_BEFORE_WARNING = 5
 """Attempts in a row to reach a liveness port. One may fail because a machine is busy."""
 
-_PORT_UNREACHABLE = "a firewall blocks klamm.liveness.port, or the link is slow"
+_PORT_UNREACHABLE = "a firewall is blocking klamm.liveness.port, or the link is slow"
 _PORT_MISDIRECTED = (
-    "its klamm.liveness.port leads to another controller; behind a NAT, give each controller a "
-    "port of its own, and forward it under the same number"
+    "its klamm.liveness.port reaches a different controller; behind a NAT, give each controller "
+    "its own port and forward it under the same number"
 )
 
 
@@ -126,8 +126,8 @@ class Transport:
         self._failed_pings[address] += 1
         if self._failed_pings[address] == FAILURES_BEFORE_WARNING:
             _log.warning(
-                "no pings with a controller, so a lost machine is noticed only after the usual "
-                f"timeouts, by default 9 s for a broker: {reason}",
+                "cannot exchange pings with a controller, so a lost machine will be detected only "
+                f"after the usual timeouts (by default 9 s for a broker): {reason}",
                 controller=address,
                 port=port,
             )

@@ -48,7 +48,7 @@ async def _explain_plain_text(address: str) -> str:
     except ssl.SSLError:
         return ""
     return (
-        f"{address} requires TLS, but the client used plain text: set --command-config FILE for "
+        f"{address} requires TLS, but the client used plaintext: set --command-config FILE for "
         "commands, or CONTROLLER:SSL in listener.security.protocol.map for nodes"
     )
 
@@ -66,7 +66,7 @@ async def _explain_tls(address: str, config: TlsConfig, material: Material) -> s
         return f"the certificate of {address} is not trusted: {why}"
     except ssl.SSLError as error:
         if error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
-            return f"{address} uses plain text, but the client used TLS"
+            return f"{address} uses plaintext, but the client used TLS"
         return f"the TLS handshake with {address} failed: {error.reason}"
     return f"{address} does not accept {_rejected(material)}"
 
@@ -80,7 +80,7 @@ def _rejected(material: Material) -> str:
     own = x509.load_pem_x509_certificates(material.certificates)[0]
     name, until = own.subject.rfc4514_string(), own.not_valid_after_utc
     if until < datetime.datetime.now(datetime.UTC):
-        return f"the certificate of {name}: it has expired, {until:%Y-%m-%d %H:%M} UTC"
+        return f"the certificate of {name}: it expired at {until:%Y-%m-%d %H:%M} UTC"
     return f"the certificate of {name}: it must be signed by an authority that the server trusts"
 
 

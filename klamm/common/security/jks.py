@@ -36,7 +36,7 @@ def read(data: bytes, password: str) -> list[Entry]:
     """
     body, checksum = data[:-_SHA1_BYTES], data[-_SHA1_BYTES:]
     if password and not hmac.compare_digest(_sha1(password, _CHECKSUM_SALT + body), checksum):
-        raise ValueError("the store's password is wrong, or the file is damaged")
+        raise ValueError("the keystore password is wrong, or the file is damaged")
     stream = io.BytesIO(body[len(MAGIC) :])
     if _number(stream, 4) != _VERSION:
         raise ValueError(f"the JKS file does not have version {_VERSION}")
@@ -63,7 +63,7 @@ def private_key(entry: Entry, password: str) -> bytes:
         mask += block
     key = bytes(one ^ other for one, other in zip(encrypted, mask, strict=False))
     if not hmac.compare_digest(_sha1(password, key), protected[-_SHA1_BYTES:]):
-        raise ValueError("the private key's password is wrong")
+        raise ValueError("the private key password is wrong")
     return key
 
 
@@ -87,5 +87,5 @@ def _number(stream: io.BytesIO, size: int) -> int:
 def _take(stream: io.BytesIO, size: int) -> bytes:
     data = stream.read(size)
     if len(data) < size:
-        raise ValueError("the JKS file ends too early")
+        raise ValueError("the JKS file is truncated")
     return data

@@ -51,7 +51,7 @@ def _rule(text: str) -> _Rule:
         return _Rule(None)
     match = _RULE.fullmatch(text)
     if match is None:
-        raise ValueError(f"must be DEFAULT or RULE:pattern/replacement/[LU], has {text!r}")
+        raise ValueError(f"must be DEFAULT or RULE:pattern/replacement/[LU], got {text!r}")
     pattern, replacement, case = match.groups()
     try:
         # Groups are $1 in Java, and \g<1> in Python.
@@ -59,6 +59,6 @@ def _rule(text: str) -> _Rule:
         re.sub(made.pattern or "", made.replacement, "")
     except (re.error, IndexError) as error:
         raise ValueError(
-            f"has {text!r}, which is not a valid regular expression: {error}"
+            f"contains {text!r}, which is not a valid regular expression: {error}"
         ) from None
     return made

@@ -72,7 +72,9 @@ class ServerSession:
         authorized, _, user, nonce = _matched(_CLIENT_FIRST, message)
         user = _name(user)
         if authorized is not None and _name(authorized) != user:
-            raise ScramError(f"{user} requests another authorization identity: {_name(authorized)}")
+            raise ScramError(
+                f"{user} requested a different authorization identity: {_name(authorized)}"
+            )
         self._nonce = nonce + self._nonce
         return user
 
@@ -163,5 +165,5 @@ def _hmac(mechanism: ScramMechanism, key: bytes, message: bytes) -> bytes:
 
 def _xor(one: bytes, other: bytes) -> bytes:
     if len(one) != len(other):
-        raise ScramError("the proof has a wrong length")
+        raise ScramError("the proof has the wrong length")
     return bytes(a ^ b for a, b in zip(one, other, strict=True))

@@ -115,7 +115,7 @@ def _use(context: ssl.SSLContext, config: TlsConfig, material: Material) -> None
     except OSError as error:
         raise StartError(
             f"The private key of {config.listener} needs a temporary file, which cannot be "
-            f"written: {error.strerror}. Set TMPDIR to a directory where it can."
+            f"written: {error.strerror}. Set TMPDIR to a writable directory."
         ) from error
 
 
@@ -130,7 +130,7 @@ def _load_chain(context: ssl.SSLContext, config: TlsConfig, path: str) -> None:
         if error.reason != "CA_MD_TOO_WEAK" or verifies:
             raise
         _log.warning(
-            "the certificate has a weak signature, which some clients refuse: sign it with SHA-256",
+            "the certificate has a weak signature, which some clients reject: sign it with SHA-256",
             listener=config.listener,
         )
         ciphers = (cipher["name"] for cipher in context.get_ciphers())
@@ -168,7 +168,7 @@ async def renew(config: TlsConfig, take: Callable[[Material], None]) -> None:
             take(await asyncio.to_thread(load, config))
         except StartError as error:
             _log.error(
-                "cannot load the new certificate, so the old one stays in use",
+                "failed to load the new certificate; keeping the old one",
                 listener=config.listener,
                 reason=str(error),
             )
@@ -289,7 +289,7 @@ def _read(config: TlsConfig, store: str, name: str) -> bytes:
         where = f"ssl.{store}.location={name} of {config.listener}"
         raise StartError(f"{where}: {error.strerror}.") from error
     if len(data) > FILE_BYTES_MAX:
-        raise ValueError(f"it has more than {FILE_BYTES_MAX} bytes")
+        raise ValueError(f"it is larger than {FILE_BYTES_MAX} bytes")
     return data
 
 
@@ -310,10 +310,10 @@ def _unusable(config: TlsConfig, store: str, what: str, error: Exception) -> Sta
     where = getattr(config, f"{store}_location") or "the configuration"
     if getattr(error, "reason", None) in ("CA_MD_TOO_WEAK", "EE_KEY_TOO_SMALL", "CA_KEY_TOO_SMALL"):
         return StartError(
-            f"ssl.{store} of {config.listener}: OpenSSL finds the certificate in {where} too weak. "
-            "Create one with RSA of 2,048 bits or with EC, and sign it with SHA-256."
+            f"ssl.{store} of {config.listener}: OpenSSL considers the certificate in {where} too "
+            "weak. Create one with a 2048-bit RSA key or an EC key, and sign it with SHA-256."
         )
     return StartError(
-        f"ssl.{store} of {config.listener}: {what} cannot be read from {where}: {error}. "
-        "Is the password right?"
+        f"ssl.{store} of {config.listener}: {what} cannot be read from {where}: {error}. Is the "
+        "password correct?"
     )

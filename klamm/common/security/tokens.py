@@ -114,7 +114,9 @@ class TokenVerifier:
                 except (OSError, ValueError) as error:
                     # The known keys remain valid.
                     _log.error(
-                        "cannot fetch the keys for tokens", url=self._config.jwks_url, reason=error
+                        "failed to fetch the token signing keys",
+                        url=self._config.jwks_url,
+                        reason=error,
                     )
                 self._fetched_ms = self._clock.monotonic_ms()
         if (key := self._keys.get(name)) is None:

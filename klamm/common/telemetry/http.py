@@ -76,8 +76,8 @@ class HealthServer:
         except OSError as error:
             reason = error.strerror or str(error)
             raise StartError(
-                f"klamm.http.port={port}: cannot listen on {host or '*'}:{port}: {reason}. "
-                "Choose another port, or 0 for any."
+                f"klamm.http.port={port}: cannot listen on {host or '*'}:{port}: {reason}. Choose "
+                "another port, or 0 to pick a free one."
             ) from error
         for socket in self._server.sockets:
             with socket.dup() as listening:
@@ -102,10 +102,10 @@ class HealthServer:
                 writer.write(_encode(answer, head_only=head_only))
                 await writer.drain()
         except (OSError, TimeoutError, asyncio.IncompleteReadError):
-            _log.debug("an http client closed the connection or was too slow")
+            _log.debug("an HTTP client closed the connection or was too slow")
         except asyncio.CancelledError:
             # The node is stopping. In Python 3.11 asyncio.streams would log a traceback.
-            _log.debug("an http request was dropped")
+            _log.debug("dropped an HTTP request")
         finally:
             self._open -= 1
             writer.close()
@@ -114,7 +114,7 @@ class HealthServer:
         try:
             request = await reader.readuntil(b"\r\n\r\n")
         except asyncio.LimitOverrunError:
-            too_large = f"a request may have {REQUEST_BYTES_MAX} bytes\n".encode()
+            too_large = f"a request must be at most {REQUEST_BYTES_MAX} bytes\n".encode()
             return False, _Answer("431 Request Header Fields Too Large", too_large)
         line, _, headers = request.decode("latin-1").partition("\r\n")
         words = line.split(" ")

@@ -71,7 +71,7 @@ class KafkaNames:
             if family.name in RENAMED:
                 yield _renamed(family, RENAMED[family.name])
             elif family.name in TOTALS:
-                yield CounterMetricFamily(TOTALS[family.name], "As in Kafka.", _total(family))
+                yield CounterMetricFamily(TOTALS[family.name], "Same as in Kafka.", _total(family))
             elif family.name in RATES:
                 rate = self._rate(family.name, _total(family))
                 yield _gauge(RATES[family.name], rate)
@@ -120,7 +120,7 @@ def _renamed(family: Metric, name: str) -> Metric:
 
 
 def _gauge(name: str, value: float) -> Metric:
-    metric = Metric(name, "As in Kafka.", "gauge")
+    metric = Metric(name, "Same as in Kafka.", "gauge")
     metric.samples.append(Sample(name, {}, value))
     return metric
 

@@ -140,9 +140,9 @@ RAFT_ELECTION_LATENCY = _histogram(
     _C,
     "raft_election_latency_seconds",
     _RAFT + "election-latency-avg, -max",
-    "Time from losing a leader to knowing the next one.",
+    "Time from losing a leader to learning of the next one.",
 )
-RAFT_FSYNC = _histogram(_C, "raft_fsync_seconds", "", "Time of an fsync of the metadata log.")
+RAFT_FSYNC = _histogram(_C, "raft_fsync_seconds", "", "Duration of an fsync of the metadata log.")
 RAFT_APPEND_RECORDS = _counter(
     _C, "raft_append_records_total", _RAFT + "append-records-rate", "Records appended as leader."
 )
@@ -183,7 +183,7 @@ SNAPSHOT_AGE = _gauge(
     _C,
     "controller_snapshot_latest_generated_age_seconds",
     "LatestSnapshotGeneratedAgeMs",
-    "Time since this process wrote a snapshot, or since its start.",
+    "Time since this process last wrote a snapshot, or since it started.",
 )
 SNAPSHOT_ERRORS = _counter(
     _C, "controller_snapshot_errors_total", "", "Snapshots that could not be written."
@@ -192,7 +192,7 @@ SNAPSHOTS_LOADED = _gauge(
     _C,
     "controller_snapshots_loaded",
     "HandleLoadSnapshotCount",
-    "Snapshots loaded since the start.",
+    "Snapshots loaded since startup.",
 )
 
 # The active controller, and the cluster's metadata
@@ -203,7 +203,7 @@ CONTROLLER_NEW_ACTIVE = _counter(
     _C,
     "controller_new_active_total",
     "NewActiveControllersCount",
-    "Times that this node has seen a controller become active.",
+    "Number of times this node has seen a controller become active.",
 )
 CONTROLLER_LAST_APPLIED_OFFSET = _gauge(
     _C,
@@ -252,13 +252,13 @@ CONTROLLER_SESSIONS_LOST = _counter(
     _C,
     "controller_sessions_lost_total",
     "",
-    "Brokers fenced because their process ended, or their pings stopped.",
+    "Brokers fenced because their process exited or their pings stopped.",
 )
 CONTROLLER_TOPICS = _gauge(
     _C, "controller_topics", "GlobalTopicCount", "Number of topics in the cluster."
 )
 CONTROLLER_PARTITIONS = _gauge(
-    _C, "controller_partitions", "GlobalPartitionCount", "Partitions of all topics."
+    _C, "controller_partitions", "GlobalPartitionCount", "Number of partitions across all topics."
 )
 CONTROLLER_OFFLINE_PARTITIONS = _gauge(
     _C, "controller_offline_partitions", "OfflinePartitionsCount", "Partitions without a leader."
@@ -277,11 +277,9 @@ CONTROLLER_PREFERRED_REPLICA_IMBALANCE = _gauge(
 )
 
 # Brokers
-BROKER_LEADERS = _gauge(
-    _B, "broker_leaders", "LeaderCount", "Partitions of which this broker is the leader."
-)
+BROKER_LEADERS = _gauge(_B, "broker_leaders", "LeaderCount", "Partitions led by this broker.")
 BROKER_PARTITIONS = _gauge(
-    _B, "broker_partitions", "PartitionCount", "Partitions of which this broker has a replica."
+    _B, "broker_partitions", "PartitionCount", "Partitions with a replica on this broker."
 )
 BROKER_UNDER_REPLICATED = _gauge(
     _B,
@@ -336,7 +334,8 @@ BROKER_THROTTLED = _counter(
     _B,
     "broker_throttled_seconds_total",
     "throttle-time",
-    "Time that clients over a quota were throttled. Up to 100 clients have labels.",
+    "Time for which clients over their quota were throttled. Up to 100 clients get their own "
+    "labels.",
     "quota",
     "user",
     "client_id",
@@ -375,12 +374,12 @@ BROKER_STRAY_PARTITIONS = _gauge(
     _B,
     "broker_stray_partitions",
     "",
-    "Directories named `*-stray`, which may have the only copy of records. Only a person removes "
-    "them.",
+    "Directories named `*-stray`, which may hold the only copy of some records. They must be "
+    "removed manually.",
 )
 BROKER_FENCED = _gauge(_B, "broker_fenced", "BrokerState", "1 while this broker is fenced.")
 BROKER_DISK_FULL = _gauge(
-    _B, "broker_disk_full", "", "1 while this broker refuses records because its disk is full."
+    _B, "broker_disk_full", "", "1 while this broker rejects writes because its disk is full."
 )
 KAFKA_REQUESTS = _counter(
     _B, "kafka_requests_total", "RequestMetrics", "Completed requests.", "api", "error"
@@ -389,7 +388,7 @@ KAFKA_REQUEST_TIME = _histogram(
     _B,
     "kafka_request_seconds",
     "RequestMetrics",
-    "Time of a request in each stage: queue, local, remote or send.",
+    "Time a request spends in each stage: queue, local, remote or send.",
     "api",
     "stage",
 )

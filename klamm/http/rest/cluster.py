@@ -153,9 +153,7 @@ async def _connect(request: Request, cluster_id: str = THIS) -> AsyncIterator[Cl
     try:
         answer = await client.any(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest())
         if cluster_id not in (THIS, answer.cluster_id):
-            raise HTTPException(
-                404, f"there is no such cluster; this cluster's id is {answer.cluster_id}"
-            )
+            raise HTTPException(404, f"unknown cluster; this cluster's id is {answer.cluster_id}")
         root = f"{str(request.base_url).rstrip('/')}{PREFIX}/{answer.cluster_id}"
         request.state.client = client
         yield Cluster(client, answer, root)
@@ -209,7 +207,7 @@ def one_of(rows: Iterable[Json], **wanted: object) -> Json:
         if all(row[name] == value for name, value in wanted.items()):
             return row
     fields = " and ".join(f"{name} {value!r}" for name, value in wanted.items())
-    raise HTTPException(404, f"there is nothing with {fields}")
+    raise HTTPException(404, f"nothing matches {fields}")
 
 
 def _brokers(cluster: Cluster) -> list[Json]:

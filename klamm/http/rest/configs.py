@@ -50,7 +50,7 @@ def _topic(topic: str) -> Owner:
 def _broker(cluster: Here, broker_id: int) -> Owner:
     # The request goes to the broker itself, and would wait for one that is not there.
     if all(broker.broker_id != broker_id for broker in cluster.described.brokers):
-        raise HTTPException(404, f"there is no active broker {broker_id}")
+        raise HTTPException(404, f"broker {broker_id} is not active")
     name = str(broker_id)
     resource = Resource(ResourceType.BROKER, name)
     path = "brokers", name, "configs"
@@ -80,7 +80,7 @@ def _routes_for(path: str, owner_of: Callable[..., Owner]) -> APIRouter:
         for row in await describe(cluster, owner):
             if row["name"] == config:
                 return row
-        raise HTTPException(404, f"there is no config {config}")
+        raise HTTPException(404, f"unknown config {config}")
 
     @api.put("/{config}", status_code=204)
     async def set_config(

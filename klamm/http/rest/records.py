@@ -130,7 +130,7 @@ async def _positions(cluster: Cluster, topic: str, start: str) -> Positions:
         time_ms = max(0, round(datetime.fromisoformat(start).timestamp() * 1_000))
     except ValueError:
         allowed = "earliest, latest, an offset, -10, a time, or PARTITION:OFFSET,…"
-        raise ValueError(f"from must be {allowed}, is {start!r}") from None
+        raise ValueError(f"from must be {allowed}, got {start!r}") from None
     return await records.positions_at(cluster.client, topic, time_ms)
 
 
@@ -158,7 +158,7 @@ async def read_body(request: Request) -> str:
     async for chunk in request.stream():
         data += chunk
         if len(data) > BODY_BYTES_MAX:
-            raise HTTPException(413, f"a body may have at most {BODY_BYTES_MAX} bytes")
+            raise HTTPException(413, f"the body must be at most {BODY_BYTES_MAX} bytes")
     return data.decode()
 
 
@@ -178,7 +178,7 @@ def _objects(text: str) -> list[object]:
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
     if not values:
-        raise ValueError("the body has no record")
+        raise ValueError("the body contains no record")
     return values
 
 
@@ -263,7 +263,7 @@ def encode(data: Data | None) -> bytes | None:
     if data.type == "JSON":
         return json.dumps(data.data, separators=(",", ":"), ensure_ascii=False).encode()
     if not isinstance(data.data, str):
-        raise ValueError(f"data of the type {data.type} must be a string, is {data.data!r}")
+        raise ValueError(f"data of type {data.type} must be a string, got {data.data!r}")
     return data.data.encode() if data.type == "STRING" else _from_base64(data.data)
 
 
@@ -271,7 +271,7 @@ def _from_base64(text: str | None) -> bytes | None:
     try:
         return None if text is None else base64.b64decode(text, validate=True)
     except binascii.Error:
-        raise ValueError(f"{text!r} is not base64") from None
+        raise ValueError(f"{text!r} is not valid base64") from None
 
 
 def _receipt(cluster: Cluster, topic: str, record: NewRecord, message: Message) -> Json:

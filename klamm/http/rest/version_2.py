@@ -89,7 +89,7 @@ async def _read(request: Request, partition: int | None) -> list[NewRecord]:
     kind = _FORMATS.get(content_type)
     if kind is None:
         allowed = " or ".join(list(_FORMATS)[:2])
-        raise HTTPException(415, f"the content type must be {allowed}; there are no schemas")
+        raise HTTPException(415, f"the content type must be {allowed}; schemas are not supported")
     try:
         body = Records.model_validate(json.loads(await records.read_body(request)))
         rows = [

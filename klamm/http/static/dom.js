@@ -86,7 +86,7 @@ export async function ask(path, {method = "GET", body, where} = {}) {
     return said ?? {};
   }
   const detail = said?.message ?? said?.detail;
-  tell(!answer ? "The cluster's page does not respond." : typeof detail === "string" ? detail : JSON.stringify(detail), where);
+  tell(!answer ? "The web console is not responding." : typeof detail === "string" ? detail : JSON.stringify(detail), where);
   return null;
 }
 

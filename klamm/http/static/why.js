@@ -21,7 +21,7 @@ export async function showWhy(topic, index) {
   const reasons = await ask(`/api/why/${encodeURIComponent(topic)}/${index}`);
   if (!reasons) return;
   by("reasons").replaceChildren(...reasons.flatMap(({field, value, decision}) => {
-    const why = decision ? described("dd", decision) : element("dd", "Decided before the log begins.");
+    const why = decision ? described("dd", decision) : element("dd", "Decided before the oldest record in the log.");
     if (decision?.after) why.append(element("div", `after: ${decision.after.what}`, "quiet"));
     return [element("dt", `${field}: ${value}`), why];
   }));

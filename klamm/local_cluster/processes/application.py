@@ -129,7 +129,7 @@ class ApplicationProcess:
             )
         except OSError as error:
             why = f"{error.strerror}: {error.filename}" if error.filename else error.strerror
-            raise StartError(f"The application {self.name} does not start. {why}.") from None
+            raise StartError(f"The application {self.name} failed to start. {why}.") from None
         self._signalled = None
         self._note("started")
         if not self._is_wanted:  # It was ended meanwhile.
@@ -151,7 +151,7 @@ class ApplicationProcess:
                 self._guard.kill()
             await self._guard.wait()
             if not is_signalled:
-                self._note(f"ended by itself, with exit status {status}")
+                self._note(f"exited on its own with status {status}")
                 self.failures += [Failure(status, self.output(since))] if status else []
             with suppress(TimeoutError):  # The sessions then end by their own timeouts.
                 await self._end_sessions()
@@ -176,7 +176,7 @@ class ApplicationProcess:
 
         def kill_if_running() -> None:
             if self._process is process:
-                self._note(f"killed, because it still ran {STOP_S:g} s after SIGTERM")
+                self._note(f"killed because it was still running {STOP_S:g} s after SIGTERM")
                 self._signal(signal.SIGKILL)
 
         if number is not signal.SIGKILL:

@@ -193,7 +193,7 @@ class LocalCluster:
             CommandError: There is no such node.
         """
         if name not in self._nodes:
-            raise CommandError(f"There is no {name} here; there are {', '.join(self.nodes)}.")
+            raise CommandError(f"Unknown node {name}; the nodes are {', '.join(self.nodes)}.")
         return self.nodes[name]
 
     async def start(self, timeout_s: float = START_TIMEOUT_S, on_ready: OnReady = _nothing) -> None:
@@ -240,15 +240,15 @@ class LocalCluster:
         await self.faults.start()
         await node.start()
         if missing := self._missing_controllers():
-            say(f"{name} waits for a majority of the controllers; {missing}")
+            say(f"{name} is waiting for a majority of the controllers; {missing}")
         try:
             await node.wait_ready(timeout_s, say)
         except StartError as error:
             if not node.running or not (missing := self._missing_controllers()):
                 raise
             raise StartError(
-                f"{error} The node continues to run, and serves when a majority of the "
-                f"controllers runs; {missing}"
+                f"{error} The node keeps running, and will serve requests once a majority of the "
+                f"controllers is up; {missing}"
             ) from error
 
     def _missing_controllers(self) -> str:
@@ -280,7 +280,7 @@ class LocalCluster:
         where = self.layout.properties_file(new).parent
         if new.name in self._nodes or where.exists():
             self.layout = former
-            raise StartError(f"{where} exists already: a new controller needs an unused id.")
+            raise StartError(f"{where} already exists: a new controller needs an unused id.")
         self._nodes[new.name] = self._process(new)
         try:
             _write_layout(self.layout, *self._processes())
@@ -410,8 +410,8 @@ def make_directory(directory: Path) -> None:
 
 def _unusable(directory: Path, error: OSError) -> StartError:
     return StartError(
-        f"Cannot use the directory {directory}: {error.strerror} ({error.filename}). Name another "
-        "with --dir."
+        f"Cannot use the directory {directory}: {error.strerror} ({error.filename}). Choose "
+        "another with --dir."
     )
 
 
@@ -427,7 +427,8 @@ def _lock_directory(directory: Path) -> int:
     except OSError as error:
         os.close(lock)
         raise StartError(
-            f"A cluster is running in {directory} already; `klamm down --dir {directory}` stops it."
+            f"A cluster is already running in {directory}; stop it with `klamm down --dir "
+            f"{directory}`."
         ) from error
     return lock
 
@@ -491,14 +492,14 @@ def _check_same(
     ):
         if asked is not None and asked != have:
             raise StartError(
-                f"{layout.directory} holds a cluster of {have} {kind}, not {asked}; "
-                "choose another directory with --dir, or leave the number out."
+                f"{layout.directory} holds a cluster with {have} {kind}, not {asked}; choose "
+                "another directory with --dir, or omit the number."
             )
     first = min(node.port for node in layout.nodes)
     if base_port and base_port != first:
         raise StartError(
-            f"{layout.directory} holds a cluster whose ports begin at {first}, not {base_port}; "
-            "choose another directory with --dir, or leave --base-port out."
+            f"{layout.directory} holds a cluster whose ports start at {first}, not {base_port}; "
+            "choose another directory with --dir, or omit --base-port."
         )
 
 
@@ -513,8 +514,8 @@ def _check_nothing_runs(layout: ClusterLayout) -> None:
     ]
     if orphans:
         raise StartError(
-            f"Nodes of {layout.directory} are still running: {', '.join(orphans)}; "
-            f"`klamm down --dir {layout.directory}` stops them."
+            f"Nodes from {layout.directory} are still running: {', '.join(orphans)}; stop them "
+            f"with `klamm down --dir {layout.directory}`."
         )
 
 
@@ -523,16 +524,18 @@ def _check_unused(directory: Path) -> None:
     for path in (directory / cluster_file.NAME, *of_nodes):
         if path.exists():
             raise StartError(
-                f"{directory} holds {path.name} but no {LAYOUT_NAME}: it is not a directory of "
-                "`klamm up`. Choose another."
+                f"{directory} contains {path.name} but no {LAYOUT_NAME}, so it was not created by "
+                "`klamm up`. Choose another directory."
             )
 
 
 def _check_counts(controllers: int, brokers: int) -> None:
     if not 1 <= controllers <= CONTROLLERS_MAX:
-        raise StartError(f"--controllers must be 1 to {CONTROLLERS_MAX}, is {controllers}.")
+        raise StartError(
+            f"--controllers must be between 1 and {CONTROLLERS_MAX}, got {controllers}."
+        )
     if not 1 <= brokers <= BROKERS_MAX:
-        raise StartError(f"--brokers must be 1 to {BROKERS_MAX}, is {brokers}.")
+        raise StartError(f"--brokers must be between 1 and {BROKERS_MAX}, got {brokers}.")
 
 
 def _check_overrides(layout: ClusterLayout) -> None:

@@ -61,7 +61,7 @@ class ClusterFile:
         by_name = {node.name: node for node in self.nodes}
         found = (by_id | by_name).get(name)
         if found is None:
-            raise CommandError(f"There is no {name} here; there are {', '.join(by_name)}.")
+            raise CommandError(f"Unknown node {name}; the nodes are {', '.join(by_name)}.")
         return found
 
 
@@ -128,7 +128,7 @@ def read(directory: Path) -> ClusterFile:
             ),
         )
     except FileNotFoundError as error:
-        raise CommandError(f"{directory} holds no cluster: there is no {NAME} in it.") from error
+        raise CommandError(f"{directory} does not hold a cluster: it has no {NAME}.") from error
     except OSError as error:
         raise CommandError(f"Cannot read {path}: {error.strerror}.") from error
     except (ValueError, KeyError, TypeError) as error:

@@ -118,8 +118,8 @@ def write(directory: Path, nodes: tuple[str, ...], bootstrap_servers: str) -> No
         raise StartError(f"Cannot write {error.filename}: {error.strerror}.") from error
     except ValueError as error:
         raise StartError(
-            f"{where} is damaged: {error}. If you delete it, the cluster creates another "
-            "authority, which all clients must trust."
+            f"{where} is damaged: {error}. If you delete it, the cluster will create a new "
+            "certificate authority, which all clients must then trust."
         ) from error
 
 
@@ -139,7 +139,7 @@ def _write_store(path: Path, issued: Certificate) -> None:
 
 
 def _write_properties(path: Path, keys: Mapping[str, str]) -> None:
-    head = "# Settings of this cluster's administrator. Overwritten at each start.\n"
+    head = "# Client settings for this cluster's administrator. Overwritten at each start.\n"
     lines = (f"{key}={value.replace(chr(92), chr(92) * 2)}\n" for key, value in keys.items())
     _write_secret(path, (head + "".join(lines)).encode())
 

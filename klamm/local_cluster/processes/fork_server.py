@@ -144,7 +144,7 @@ class ForkServer:
             socket.send_fds(requests, [request], files)
             answer, received, _, _ = socket.recv_fds(requests, ANSWER_BYTES_MAX, 1)
             if not received:
-                raise ConnectionResetError("the fork server has ended")
+                raise ConnectionResetError("the fork server has exited")
             return int(answer), received[0]
         except OSError:
             self.end()

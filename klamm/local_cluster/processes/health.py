@@ -14,7 +14,7 @@ async def not_ready(host: str, port: int, tls: ssl.SSLContext | None = None) -> 
         async with asyncio.timeout(TIMEOUT_S):
             return _reasons(await _get(host, port, "/readyz?format=json", tls))
     except (OSError, TimeoutError):
-        return ("it does not respond",)
+        return ("it is not responding",)
     except ValueError:
         return ("its response is not from a Klamm node",)
 
@@ -37,5 +37,5 @@ async def _get(host: str, port: int, target: str, tls: ssl.SSLContext | None) ->
 def _reasons(body: bytes) -> tuple[str, ...]:
     answer = json.loads(body)
     if not isinstance(answer, dict) or not isinstance(answer.get("reasons"), list):
-        raise ValueError("not a response of /readyz")
+        raise ValueError("not a valid /readyz response")
     return tuple(str(reason) for reason in answer["reasons"])

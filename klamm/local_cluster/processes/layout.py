@@ -218,7 +218,7 @@ def layout_from_json(
             secure=bool(data["secure"]),
         )
     except (KeyError, TypeError) as error:
-        raise ValueError(f"no layout of a cluster: {error!r}") from error
+        raise ValueError(f"not a valid cluster layout: {error!r}") from error
 
 
 def new_layout(

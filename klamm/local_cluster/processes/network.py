@@ -58,7 +58,7 @@ class Network:
         if self._relay is None:
             raise CommandError("This cluster has no simulated network: use `klamm up --http`.")
         if node in controllers and CLIENTS in others:
-            raise ValueError(f"{node} has no clients; brokers do")
+            raise ValueError(f"{node} has no clients; only brokers do")
         if node in others:
             raise ValueError(f"{node} cannot be cut off from itself")
         by_relay, at_brokers = _ways(node, others, controllers)

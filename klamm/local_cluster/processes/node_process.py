@@ -110,7 +110,9 @@ class NodeProcess:
         """
         async with self._starting:
             if self.paused:
-                raise StartError(f"{self.name} is paused: `klamm resume {self.name}` continues it.")
+                raise StartError(
+                    f"{self.name} is paused: resume it with `klamm resume {self.name}`."
+                )
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(NOTICE_S):
                     await self._ended()  # It may have been killed a moment ago.
@@ -166,14 +168,14 @@ class NodeProcess:
                 while reasons:
                     if not self.running:
                         raise StartError(
-                            f"{self.name} ended during its start.\n{last_log_lines(self.log_file)}"
+                            f"{self.name} exited during startup.\n{last_log_lines(self.log_file)}"
                         )
                     before, reasons = (
                         reasons,
                         await not_ready("127.0.0.1", self.layout.http_port, tls),
                     )
                     if len(reasons) == 1 and reasons[0].startswith(NOT_A_VOTER):
-                        say(f"{self.name} runs, but {reasons[0]}.")
+                        say(f"{self.name} is running, but {reasons[0]}.")
                         return
                     if len(reasons) == 1 and reasons[0].startswith(NOT_IN_SYNC):
                         return  # A test may have paused or cut off the leaders on purpose.
@@ -181,7 +183,7 @@ class NodeProcess:
                         limit.reschedule(loop.time() + timeout_s)
                     if reasons != reported and reasons and loop.time() >= say_at:
                         say_at, reported = loop.time() + SAY_S, reasons
-                        say(f"{self.name} runs, and is not ready: {'; '.join(reasons)}")
+                        say(f"{self.name} is running but not ready: {'; '.join(reasons)}")
                     if reasons:
                         await asyncio.sleep(pause_s)
                         pause_s = min(pause_s * 1.5, POLL_S_MAX)
@@ -260,7 +262,7 @@ def last_log_lines(log_file: Path) -> str:
             lines = log.read().decode(errors="replace").strip().splitlines()
     except OSError:
         lines = []
-    tail = "\n".join(lines[-8:]) or "It wrote nothing."
+    tail = "\n".join(lines[-8:]) or "It produced no output."
     return f"{tail}\nSee {log_file}."
 
 

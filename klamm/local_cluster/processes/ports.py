@@ -81,7 +81,7 @@ def choose_ports(base_port: int | None, nodes: int, locks: PortLocks) -> tuple[i
     raise StartError(
         f"Port {taken} is in use; with --base-port {base} the cluster needs {wanted[0]} to "
         f"{wanted[nodes - 1]} and {wanted[nodes]} to {wanted[-1]}. Stop the process or container "
-        "that has the port, or choose another base port, or 0 for any free ports."
+        "using the port, or choose another base port, or 0 to pick free ports."
     )
 
 
@@ -90,8 +90,8 @@ def check_ports(ports: tuple[int, ...], locks: PortLocks) -> None:
     for port in ports:
         if not locks.take(port):
             raise StartError(
-                f"Port {port}, which this cluster had before, is in use by another process. "
-                "Stop that process, or start another cluster with --dir."
+                f"Port {port}, which this cluster used before, is in use by another process. Stop "
+                "that process, or start a new cluster with --dir."
             )
 
 
@@ -113,7 +113,9 @@ def _free(count: int, locks: PortLocks) -> tuple[int, ...]:
     free = (port for port in _candidates() if locks.take(port))
     chosen = tuple(islice(free, count))
     if len(chosen) < count:
-        raise StartError(f"No {count} free ports in {FREE_PORTS.start} to {FREE_PORTS.stop - 1}.")
+        raise StartError(
+            f"Cannot find {count} free ports between {FREE_PORTS.start} and {FREE_PORTS.stop - 1}."
+        )
     return chosen
 
 

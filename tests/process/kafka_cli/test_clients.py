@@ -160,7 +160,7 @@ def test_features_are_shown_and_upgraded(kafka: Cluster, run: Run, node: str) ->
     assert run(f"{tool} upgrade --feature share.version=1") == "share.version was upgraded to 1.\n"
     assert "metadata.version can be" in run(f"{tool} upgrade --release-version 4.0 --dry-run")
     refusal = run(f"{tool} disable --feature group.version", status=1)
-    assert "Could not disable group.version. group.version is always at 1" in refusal
+    assert "Could not disable group.version. group.version is always 1" in refusal
     assert "must be NAME=LEVEL" in run(f"{tool} upgrade --feature share.version", status=1)
 
 

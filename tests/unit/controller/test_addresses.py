@@ -92,7 +92,7 @@ async def test_a_blocked_port_for_pings_is_logged_once(
                 assert not await transport.wait_lost(address, usual, lambda: None)
         await server.stop(grace_ms=0)
     (said,) = caplog.records
-    assert "a firewall blocks klamm.liveness.port" in said.message
+    assert "a firewall is blocking klamm.liveness.port" in said.message
     assert str(port) in str(said.__dict__)
 
 
@@ -137,7 +137,7 @@ async def test_a_port_for_pings_that_leads_to_another_controller_is_not_used_and
             async with transport.pinged(address, usual) as opened:
                 assert opened is None
     (record,) = caplog.records
-    assert "klamm.liveness.port leads to another controller" in record.message
+    assert "klamm.liveness.port reaches a different controller" in record.message
 
 
 @pytest.mark.parametrize("unreachable", [1, 2])

@@ -63,7 +63,7 @@ def test_the_errors_of_items_are_raised_with_names(
     refusal = {**identity, "error_code": admin.ERROR_CODE_INVALID_REQUEST, "error_message": "no"}
     with pytest.raises(RefusedItemsError) as raised:
         check_items(response_type(**{field: [identity, refusal]}))
-    assert str(raised.value) == f"1 of 2 items refused: {item}: INVALID_REQUEST: no"
+    assert str(raised.value) == f"1 of 2 items were rejected: {item}: INVALID_REQUEST: no"
     assert raised.value.errors[0] == (1, item, ErrorCode.INVALID_REQUEST, "no")
 
 

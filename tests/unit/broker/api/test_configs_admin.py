@@ -323,7 +323,7 @@ async def test_too_many_resources_are_refused(one: OneBroker) -> None:
     rows = [DescribeConfigsResource(resource_type=TOPIC, resource_name="x")] * 1_001
     first, *_ = (await ask(one, DESCRIBE, DescribeConfigsRequest(resources=rows))).results
     assert first.error_code == ErrorCode.INVALID_REQUEST
-    assert first.error_message == "1001 resources, but at most 1000 are allowed"
+    assert first.error_message == "at most 1000 resources are allowed, got 1001"
 
 
 async def test_passwords_are_not_shown(tmp_path: Path) -> None:

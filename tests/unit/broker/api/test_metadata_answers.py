@@ -170,7 +170,8 @@ class TestWhichTopics:
             await client.ask(MetadataRequest(topics=rows), version)
 
     @pytest.mark.parametrize(
-        ("count", "says"), [(50_001, "50001 topics, but at most 50000"), (1_000_000, "elements")]
+        ("count", "says"),
+        [(50_001, "at most 50000 topics are allowed, got 50001"), (1_000_000, "elements")],
     )
     async def test_too_many_topics_are_refused(self, client: Client, count: int, says: str) -> None:
         rows = [MetadataRequestTopic(name="x")] * count

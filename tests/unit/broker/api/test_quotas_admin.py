@@ -121,4 +121,6 @@ async def test_altering_without_controllers_times_out(one: OneBroker) -> None:
     answer = await ask(one, ALTER, AlterClientQuotasRequest(entries=[altering("ada", 5.0)]))
     assert [entry.error_code for entry in answer.entries] == [ErrorCode.REQUEST_TIMED_OUT]
     many = AlterClientQuotasRequest(entries=[altering("ada", 5.0)] * 1_001)
-    assert "1001 entities" in (await ask(one, ALTER, many)).entries[0].error_message
+    assert (
+        "entities are allowed, got 1001" in (await ask(one, ALTER, many)).entries[0].error_message
+    )

@@ -127,7 +127,7 @@ FAILURES: list[tuple[KlammError, ErrorCode, str]] = [
     (UnreachableError("none"), ErrorCode.REQUEST_TIMED_OUT, "nothing was changed"),
     (NotControllerError(), ErrorCode.REQUEST_TIMED_OUT, "nothing was changed"),
     (OverloadedError("inbox"), ErrorCode.REQUEST_TIMED_OUT, "nothing was changed"),
-    (CommitUnknownError("lost"), ErrorCode.REQUEST_TIMED_OUT, "the change may have happened"),
+    (CommitUnknownError("lost"), ErrorCode.REQUEST_TIMED_OUT, "the change may have been applied"),
 ]
 
 
@@ -155,14 +155,14 @@ async def test_a_change_is_not_sent_again_after_a_lost_response(one: OneBroker) 
     ]
     assert len(one.controllers.asked) == 3
     assert [row.error_code for row in rows] == [ErrorCode.REQUEST_TIMED_OUT] * 3
-    assert all(row.error_message.startswith("the change may have happened") for row in rows)
+    assert all(row.error_message.startswith("the change may have been applied") for row in rows)
 
 
 async def test_a_timeout_if_this_broker_does_not_apply_the_change_in_time(one: OneBroker) -> None:
     one.metadata.is_late = True
     (row,) = (await ask(one, CREATE, creation(topic("orders")))).topics
     assert row.error_code == ErrorCode.REQUEST_TIMED_OUT
-    assert row.error_message.startswith("the change may have happened")
+    assert row.error_message.startswith("the change may have been applied")
 
 
 async def test_a_topic_that_is_named_twice_is_not_deleted(one: OneBroker) -> None:

@@ -34,7 +34,7 @@ from tests.unit.klamm.common.metadata.test_metadata_snapshot import snapshot_of
 
 ME = NodeId(1)
 FORMER = with_topic(cluster([ME]), ((ME,), (ME,), ME)).image
-UNKNOWN = r"do not know its directory .* or any of its topics: orders \(1 partition\)\."
+UNKNOWN = r"do not recognize its directory .* or any of its topics: orders \(1 partition\)\."
 
 
 class Controller(FakeController, ControllerServiceServicer):  # type: ignore[misc]

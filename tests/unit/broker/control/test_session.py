@@ -199,7 +199,7 @@ async def test_an_unregistered_broker_stays_out(
             await wait_until(lambda: world.session.fenced)
         world.session.on_unregistered(ME, world.session.broker_epoch)
         world.session.on_missing_from_image()
-        await wait_until(lambda: "stays out of the cluster" in caplog.text)
+        await wait_until(lambda: "will stay out of the cluster" in caplog.text)
         assert world.registrations() == 1
         assert world.session.fenced
         assert not await world.session.shut_down(DEADLINE_MS, DEADLINE_MS)

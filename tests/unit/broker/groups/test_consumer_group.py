@@ -378,7 +378,7 @@ def test_a_group_has_a_limited_number_of_expressions(monkeypatch: pytest.MonkeyP
 
     for number, pattern in enumerate(["a.*", "b.*", "a.*"]):
         join(number, pattern)
-    with pytest.raises(ApiError, match="2 other expressions"):
+    with pytest.raises(ApiError, match="2 other regular expressions"):
         join(3, "c.*")
     assert len(group.members) == 3
 

@@ -129,7 +129,7 @@ async def test_a_client_can_re_authenticate(clock: FakeClock) -> None:
     assert "has expired" in client.refusal(ApiKey.PRODUCE)
     client.choose_mechanism("PLAIN")
     with pytest.raises(
-        AuthenticationError, match="User:alice tries to re-authenticate as User:bob"
+        AuthenticationError, match="User:alice tried to re-authenticate as User:bob"
     ):
         await client.authenticate(b"\0bob\0secret")
 
@@ -139,7 +139,7 @@ async def test_a_re_authentication_must_use_the_same_mechanism(clock: FakeClock)
     client.choose_mechanism("PLAIN")
     await client.authenticate(ALICE)
     clock.now_ms += 2_000
-    with pytest.raises(AuthenticationError, match="by PLAIN before"):
+    with pytest.raises(AuthenticationError, match="previously authenticated with PLAIN"):
         client.choose_mechanism(SCRAM)
 
 

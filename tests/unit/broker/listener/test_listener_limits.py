@@ -190,7 +190,7 @@ async def test_the_error_for_a_port_in_use_names_the_configuration_key() -> None
 @pytest.mark.parametrize(
     ("address", "says"),
     [
-        ("192.0.2.1:0", "does not have the address"),
+        ("192.0.2.1:0", "does not belong to this machine"),
         ("no.such.host.invalid:0", "unknown"),
     ],
 )
@@ -240,7 +240,7 @@ async def test_the_start_does_not_wait_forever_for_a_name_server(
     monkeypatch.setattr("klamm.common.net.listening.LOOKUP_TIMEOUT_S", 0.01)
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", silent)
     listeners = Listeners(BrokerConfig.for_tests(listeners="PLAINTEXT://db.example:0"))
-    with pytest.raises(StartError, match=r"db.example:0.*no name server responds"):
+    with pytest.raises(StartError, match=r"db.example:0.*no name server is responding"):
         await asyncio.wait_for(listeners.bind(), DEADLINE_S)
 
 

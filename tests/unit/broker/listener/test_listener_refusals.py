@@ -51,25 +51,25 @@ def sized(frame: bytes) -> bytes:
     [
         # Not a frame.
         (struct.pack(">i", -1), "-", "-1 bytes"),
-        (struct.pack(">i", 10_001), "-", "10001 bytes; allowed are 0 to 10000"),
+        (struct.pack(">i", 10_001), "-", "exceeds socket.request.max.bytes=10000"),
         (struct.pack(">i", 2**31 - 1), "-", "socket.request.max.bytes"),
-        (b"GET / HTTP/1.1\r\n\r\n", "-", "bytes; allowed"),
+        (b"GET / HTTP/1.1\r\n\r\n", "-", "bytes exceeds"),
         (b"\x16\x03\x01\x02\x00\x01\x00\x01", "-", "the client uses TLS"),
         # Not a header.
         (sized(b""), "?", "header"),
         (sized(b"\0\x0a\0\1"), "?", "header"),
-        (sized(struct.pack(">hhih", 10, 1, 7, 500)), "?", "client_id has 500 bytes"),
-        (sized(struct.pack(">hhih", 10, 1, 7, -2)), "?", "client_id has the length -2"),
+        (sized(struct.pack(">hhih", 10, 1, 7, 500)), "?", "client_id length 500 exceeds"),
+        (sized(struct.pack(">hhih", 10, 1, 7, -2)), "?", "invalid client_id length -2"),
         (sized(header(10, 1, b"\xff\xfe")), "?", "utf-8"),
         # Not a message.
         (sized(header(10, 1)), "FindCoordinator", "FindCoordinatorRequest version 1"),
-        (sized(header(10, 1) + b"\0\1k\0more"), "FindCoordinator", "4 bytes follow"),
+        (sized(header(10, 1) + b"\0\1k\0more"), "FindCoordinator", "4 trailing bytes"),
         (sized(header(10, 1) + b"\x7f\xffk"), "FindCoordinator", "key"),
         # Not served.
-        (sized(header(999, 0)), "key 999", "key 999 is not served here"),
-        (sized(header(-1, 0)), "key -1", "is not served here"),
-        (sized(header(1, 11)), "Fetch", "Fetch is not served here"),
-        (sized(header(10, 7)), "FindCoordinator", "versions 0 to 6; version 7"),
+        (sized(header(999, 0)), "key 999", "key 999 is not supported on this listener"),
+        (sized(header(-1, 0)), "key -1", "is not supported on this listener"),
+        (sized(header(1, 11)), "Fetch", "Fetch is not supported on this listener"),
+        (sized(header(10, 7)), "FindCoordinator", "versions 0 to 6; got version 7"),
         (sized(header(10, -1)), "FindCoordinator", "version -1"),
     ],
 )

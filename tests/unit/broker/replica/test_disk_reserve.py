@@ -183,7 +183,7 @@ def test_a_full_disk_is_logged_once_however_long_it_lasts(
         replicas.clock.now_ms += 2 * NO_ROOM_MS
     leave_free(replicas, files, 50_000)
     assert not replicas.manager.no_room(DISK_FULL)
-    assert caplog.messages == ["disk full: writes are refused", "writes are no longer refused"]
+    assert caplog.messages == ["disk full: rejecting writes", "accepting writes again"]
 
 
 async def test_a_lower_retention_frees_a_full_disk_although_nobody_writes(tmp_path: Path) -> None:

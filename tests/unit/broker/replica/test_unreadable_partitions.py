@@ -71,7 +71,7 @@ def test_topics_whose_names_differ_only_in_case_do_not_share_a_directory(
     exists = files.exists
     monkeypatch.setattr(files, "exists", lambda path: exists(path.parent / path.name.lower()))
     storage = storage_on(files)
-    with pytest.raises(StorageError, match="capital letters"):
+    with pytest.raises(StorageError, match="case-insensitive"):
         storage.create(TopicPartition("Orders", 0), TopicId(UUID(int=8)), CONFIG)
     assert set(storage_on(files).load(CONFIG)) == set(NAMES)
 

@@ -224,7 +224,7 @@ async def test_decisions_are_repeated_after_a_refused_append(
     world.quorum.commit()
     await run_ready_tasks()
     world.quorum.commit()
-    assert ("was not appended" in caplog.text) == (not moved), (
+    assert ("failed to append" in caplog.text) == (not moved), (
         "a warning is logged only for unexpected refusals"
     )
     if moved:
@@ -407,7 +407,7 @@ async def test_a_leader_keeps_its_partition_until_its_lease_has_ended(world: Act
     world.quorum.index = world.quorum.high_watermark
     await world.beat(1, epoch, 99, lease=True)
     before = len(world.quorum.proposals)
-    with pytest.raises(OverloadedError, match="lease ends only in 500 ms"):
+    with pytest.raises(OverloadedError, match="lease does not expire for another 500 ms"):
         await world.active.unregister_broker(NodeId(1), CAUSE, 100)
     world.clock.now_ms += 490
     removal = asyncio.ensure_future(world.active.unregister_broker(NodeId(1), CAUSE, DEADLINE_MS))

@@ -148,7 +148,7 @@ def test_defaults_of_topics_can_be_set_on_brokers(name: str) -> None:
         ("1", "min.insync.replicas", "2", "INVALID_CONFIG", "Broker-level min.insync.replicas"),
         ("1", "min.insync.replicas", None, "INVALID_CONFIG", "Broker-level min.insync.replicas"),
         ("", "min.insync.replicas", None, "INVALID_CONFIG", "Cluster-level min.insync.replicas"),
-        ("9", "log.retention.ms", "5", "INVALID_REQUEST", "there is no broker '9'"),
+        ("9", "log.retention.ms", "5", "INVALID_REQUEST", "broker '9' does not exist"),
     ],
 )
 def test_which_keys_cannot_be_set_on_brokers(

@@ -90,7 +90,7 @@ def test_the_present_level_is_accepted_without_a_check(kind: UpgradeType) -> Non
         (AT_22, Support(FORMER, ALL.voters), "INVALID", "this controller only supports"),
         (AT_22, Support((), ALL.voters), "INVALID", "this controller does not support the feature"),
         (AT_22, Support(BOTH, {NodeId(3): FORMER}), "INVALID", "controller 3 only .* 22 to 22"),
-        (AT_22, Support(BOTH, {NodeId(3): None}), "FAILED", "controller 3 does not respond"),
+        (AT_22, Support(BOTH, {NodeId(3): None}), "FAILED", "controller 3 is not responding"),
         (
             view_at((METADATA_VERSION, 22), of={1: BOTH, 2: FORMER}),
             ALL,
@@ -125,9 +125,9 @@ AT_23 = view_at((METADATA_VERSION, 23), (OTHER, 2))
     ("asked", "why"),
     [
         (FeatureUpdate(METADATA_VERSION, 22), "would be a downgrade, but an upgrade"),
-        (FeatureUpdate(METADATA_VERSION, 22, SAFE), "stays at 23"),
-        (FeatureUpdate(METADATA_VERSION, 22, UNSAFE), "stays at 23"),
-        (FeatureUpdate(METADATA_VERSION, 0, SAFE), "stays at 23"),
+        (FeatureUpdate(METADATA_VERSION, 22, SAFE), "remains at 23"),
+        (FeatureUpdate(METADATA_VERSION, 22, UNSAFE), "remains at 23"),
+        (FeatureUpdate(METADATA_VERSION, 0, SAFE), "remains at 23"),
         (FeatureUpdate(METADATA_VERSION, 24, SAFE), "24 would not be a downgrade"),
         (FeatureUpdate(OTHER, 1), "would be a downgrade, but an upgrade"),
     ],
@@ -150,7 +150,7 @@ def test_levels_below_the_minimum_are_refused() -> None:
     """Also if no record needs the level (Kafka's testCreateFeatureLevelRecords)."""
     code, message = refused(AT_22, FeatureUpdate(METADATA_VERSION, 21, SAFE))
     assert code is ErrorCode.INVALID_UPDATE_VERSION
-    assert "stays at 22" in message
+    assert "remains at 22" in message
     assert refused(AT_22, FeatureUpdate(METADATA_VERSION, 0, SAFE))[0] is code
 
 
@@ -179,7 +179,7 @@ def asks(said: Supported, broker: int = 9) -> Registration:
 @pytest.mark.parametrize("said", [FORMER, BOTH[:1], ()])
 def test_a_broker_must_support_the_finalized_levels(said: Supported) -> None:
     """Kafka's testRegistrationWithUnsupportedFeature."""
-    with pytest.raises(ApiError, match="is in force, and broker 9") as raised:
+    with pytest.raises(ApiError, match="is finalized, but broker 9") as raised:
         brokers.register(AT_23, asks(said), Offset(50), session_alive=False)
     assert raised.value.code is ErrorCode.UNSUPPORTED_VERSION
 
@@ -203,4 +203,4 @@ def test_an_upgrade_of_a_feature_that_is_always_on_writes_nothing(level: int) ->
 def test_a_feature_that_is_always_on_keeps_its_level(level: int, kind: UpgradeType) -> None:
     code, message = refused(AT_22, FeatureUpdate("share.version", level, kind))
     assert code is ErrorCode.INVALID_UPDATE_VERSION
-    assert "share.version is always at 2" in message
+    assert "share.version is always 2" in message

@@ -253,7 +253,7 @@ async def test_a_failed_fsync_ends_the_driver_and_leaves_the_outcome_unknown() -
         await world.driver.applier.wait(Epoch(1), Offset(3), 5_000)
     with pytest.raises(StorageError, match="EIO"):
         await task
-    with pytest.raises(OverloadedError, match="stops"):
+    with pytest.raises(OverloadedError, match="shutting down"):
         await world.driver.calls.proposals.add(Epoch(1), Offset(3), values(b"b"))
 
 

@@ -312,7 +312,7 @@ def test_a_single_voter_does_not_start_without_the_beginning_of_its_log(what: st
     """Nothing is moved (KAFKA-14240)."""
     files = without_base(what)
     before = names(files)
-    with pytest.raises(StartError, match=r"begins at offset .* no sound snapshot.*No other voter"):
+    with pytest.raises(StartError, match=r"starts at offset .* no intact snapshot.*No other voter"):
         opened(files, no_peers)
     assert names(files) == before, "nothing may be moved before the voter distrusts itself"
     assert "restore" in told_alone(files)
@@ -330,9 +330,9 @@ def test_a_damaged_first_snapshot_is_set_aside_if_there_are_other_voters(what: s
     files = without_base(what)
     store = opened(files)
     found = store.load()
-    assert "no sound snapshot" in (found.recovery_reason or "")
+    assert "no intact snapshot" in (found.recovery_reason or "")
     assert store.damaged
-    assert [notice for notice in store.notices if "no vote until it has fetched it again" in notice]
+    assert [notice for notice in store.notices if "will not vote until it has fetched" in notice]
     start = EpochChain() if what != "below" else EpochChain().begin_at(at(1))
     assert found.log == start
     assert held(found) == ([at(1)] if what == "below" else [])
@@ -356,7 +356,7 @@ def test_the_loss_is_recorded_before_any_file_is_moved(what: str) -> None:
             opened(files)
         except PowerCutError:
             files.crash(Random(operation))
-            assert "no sound snapshot" in (load(files).recovery_reason or ""), operation
+            assert "no intact snapshot" in (load(files).recovery_reason or ""), operation
         else:
             break
     assert operation > 10
@@ -453,7 +453,7 @@ def test_bounds_are_lowered_before_a_snapshot_replaces_a_longer_log() -> None:
     lost = disk()
     lost.replace_content(ROOT / QUORUM_BOUNDS, replace(bounds, end_offset=Offset(30)).encode())
     put(lost, NEWER)
-    assert "ends at offset 25, and was durable up to 30" in (load(lost).recovery_reason or "")
+    assert "ends at offset 25, but was durable up to 30" in (load(lost).recovery_reason or "")
 
 
 # ── files ────────────────────────────────────────────────────────────────────────────────────

@@ -79,7 +79,7 @@ def test_lost_sectors_after_the_bounds_are_truncated(known: int, has_peers: HasP
     assert (found.recovery_reason, found.damaged) == (None, False)
     assert records(found.log) == LEFT
     (notice,) = found.notices
-    assert "torn tail" in notice
+    assert "torn write" in notice
     assert "never written" in notice
     assert Bounds.decode(files.durable()[BOUNDS]).end_offset == KEPT
     assert files.durable()[segments(files)[0]] == records(found.log)
@@ -140,7 +140,7 @@ async def test_the_recovery_command_treats_lost_sectors_like_a_start() -> None:
     assert found.can_vote
     assert found.intact
     (notice,) = found.notices
-    assert "torn tail" in notice
+    assert "torn write" in notice
     end = found.end_offset
     assert 1 < end < COUNT
     assert (await survivor(SimFiles(), end)).intact

@@ -181,7 +181,7 @@ def test_the_checksums_of_fetched_batches_are_verified() -> None:
         bad[at] ^= 4
         with pytest.raises(ValueError, match="batches"):
             response_from_wire(pb.FetchResponse(epoch=3, batches=bytes(bad)))
-    with pytest.raises(ValueError, match="after the last whole one"):
+    with pytest.raises(ValueError, match="after the last complete batch"):
         response_from_wire(pb.FetchResponse(epoch=3, batches=(control + data)[:-1]))
 
 
@@ -252,5 +252,5 @@ def test_voters_in_a_fetched_batch_are_checked(value: bytes) -> None:
 )
 def test_invalid_endpoints_are_ignored(wire: pb_records.Endpoint) -> None:
     """Otherwise, a peer could fill the memory with endpoints of any size."""
-    with pytest.raises(ValueError, match="an endpoint at"):
+    with pytest.raises(ValueError, match="invalid endpoint"):
         endpoint_from_wire(wire)

@@ -165,7 +165,9 @@ async def test_a_transfer_to_an_invalid_target_is_refused(tmp_path: Path) -> Non
     async with members(tmp_path) as group:
         active = await group.active()
         epoch = active.machine.epoch
-        with pytest.raises(ApiError, match="controller 9 is not a voter; 1, 2, 3 are") as refused:
+        with pytest.raises(
+            ApiError, match="controller 9 is not a voter; the voters are 1, 2, 3"
+        ) as refused:
             await active.node.transfer(NodeId(9), DEADLINE_MS)
         assert refused.value.code is ErrorCode.VOTER_NOT_FOUND
         target = next(member for member in group.all if member is not active)
@@ -200,7 +202,7 @@ async def test_a_single_voter_without_its_vote_file_does_not_start(tmp_path: Pat
             (None, "forgotten a vote"),
             (text.replace('"data_version":1', '"data_version":7'), "its checksum"),
             (bare.replace('"data_version":1', '"data_version":7'), "data_version is 7"),
-            (re.sub('"leaderEpoch":[0-9]+', '"leaderEpoch":0', bare), "an old copy"),
+            (re.sub('"leaderEpoch":[0-9]+', '"leaderEpoch":0', bare), "a stale copy"),
             ("{", "not valid JSON"),
         ):
             state.unlink(missing_ok=True)
@@ -268,7 +270,7 @@ async def test_a_node_ends_when_it_finds_damage_in_its_log(
             byte = file.read(1)
             file.seek(70)
             file.write(bytes([byte[0] ^ 4]))
-        with pytest.raises(CorruptLogError, match="byte 0: the checksum does not match the bytes"):
+        with pytest.raises(CorruptLogError, match="byte 0: the checksum does not match the data"):
             await victim.ended()
         with pytest.raises(CorruptLogError):
             victim.node.read_committed(Offset(0), DEADLINE_MS)
@@ -322,7 +324,7 @@ async def test_damage_that_is_found_by_writing_a_snapshot_ends_the_node(
         with log.open("r+b") as file:  # The last batch: a read may skip earlier ones.
             file.seek(sum(len(batch) for _, batch in earlier) + LAST_OFFSET_DELTA_AT + 1)
             file.write(b"\x01")
-        with pytest.raises(CorruptLogError, match="the checksum does not match the bytes"):
+        with pytest.raises(CorruptLogError, match="the checksum does not match the data"):
             active.node.snapshot_point(end)
         with pytest.raises(CorruptLogError):
             await active.ended()

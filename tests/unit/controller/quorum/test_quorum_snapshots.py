@@ -155,7 +155,7 @@ async def test_snapshots_end_with_a_committed_batch(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         active = await group.active()
         end = await group.write(active, b"a", b"b")
-        with pytest.raises(ValueError, match="within a batch"):
+        with pytest.raises(ValueError, match="in the middle of a batch"):
             active.node.snapshot_point(Offset(end - 1))
         with pytest.raises(ValueError, match="above the high watermark"):
             active.node.snapshot_point(Offset(end + 1))
@@ -247,7 +247,7 @@ async def test_a_single_voter_without_the_beginning_of_its_log_does_not_start(
         await active.kill()
         (path,) = active.directory.rglob(format_name(snapshot_id))
         path.rename(path.with_name(path.name + ".deleted"))
-        with pytest.raises(StartError, match="no sound snapshot of the state before"):
+        with pytest.raises(StartError, match="no intact snapshot of the state before"):
             active.open(group.ports)
 
 
@@ -267,7 +267,7 @@ async def test_a_damaged_first_snapshot_is_fetched_from_another_voter(tmp_path: 
         damaged[len(damaged) // 2] ^= 4
         path.write_bytes(damaged)
         await victim.restart(group.ports)
-        assert "no sound snapshot" in victim.node.recovering
+        assert "no intact snapshot" in victim.node.recovering
         assert path.with_name(path.name + ".damaged").exists()
         active = await group.active()
         await group.write(active, b"meanwhile")

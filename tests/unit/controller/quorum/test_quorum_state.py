@@ -61,5 +61,5 @@ def test_invalid_content_is_refused(change: dict[str, object]) -> None:
     """In a file without a checksum, which an operator may have written."""
     fields = json.loads(format_state(VOTED))
     del fields["crc32c"]
-    with pytest.raises(ValueError, match=r"must be|is|UUID"):
+    with pytest.raises(ValueError, match=r"must be|invalid|is|UUID"):
         parse_state(json.dumps(fields | change).encode())

@@ -147,7 +147,7 @@ def test_an_incomplete_last_batch_is_truncated(durable: int) -> None:
             assert records(found.log) == WHOLE[: -len(batch(RECORDS - 1))]
             assert (found.recovery_reason is None) == (durable < RECORDS)
             left = torn_at(content, cut) + behind
-            assert any("torn tail" in notice for notice in found.notices) == bool(left)
+            assert any("torn write" in notice for notice in found.notices) == bool(left)
 
 
 def torn_at(content: bytes, cut: int) -> bytes:
@@ -164,7 +164,7 @@ def test_damage_before_complete_batches_is_a_loss(durable: int) -> None:
     assert found.recovery_reason is not None
     assert "damaged" in found.recovery_reason
     assert WHOLE.startswith(records(found.log))
-    assert any("to be fetched again" in notice for notice in found.notices)
+    assert any("will be fetched again" in notice for notice in found.notices)
     # This remains so after restarts, until the voter has recovered.
     kept = records(found.log)
     found.log.close()
@@ -223,7 +223,7 @@ def test_a_missing_log_is_not_taken_for_a_new_one() -> None:
         files.remove(DIRECTORY / name)
     found = opened(files)
     assert found.recovery_reason is not None
-    assert "ends at offset 0, and was durable up to 10" in found.recovery_reason
+    assert "ends at offset 0, but was durable up to 10" in found.recovery_reason
     assert found.saved == SavedState(epoch=Epoch(CEILING + 1))
 
 
@@ -231,7 +231,7 @@ LOST_VOTES: dict[str, Callable[[SimFiles], None]] = {
     "gone": lambda files: files.remove(VOTE),
     "garbage": lambda files: files.replace_content(VOTE, b"\x00" * 80),
     "empty": lambda files: files.replace_content(VOTE, b""),
-    "an old copy": lambda files: files.replace_content(VOTE, format_state(SavedState())),
+    "a stale copy": lambda files: files.replace_content(VOTE, format_state(SavedState())),
 }
 
 
@@ -262,7 +262,7 @@ def test_files_of_a_later_format_prevent_the_start_and_are_not_changed(path: Pat
     del fields["crc32c"]
     later = encode_json(fields)
     files.replace_content(path, later)
-    with pytest.raises(StartError, match=f"{path.name} is of a later version"):
+    with pytest.raises(StartError, match=f"{path.name} was written by a newer version"):
         opened(files)
     assert files.durable()[path] == later
 
@@ -315,7 +315,7 @@ def test_an_observer_does_not_start_without_its_vote_file() -> None:
     files.remove(VOTE)
     before = files.durable()
     with pytest.raises(
-        StartError, match=f"not a voter.*empty {ROOT}, and it fetches everything again"
+        StartError, match=f"not a voter.*empty {ROOT}, and it will fetch everything again"
     ):
         open_disk(files, ROOT, SMALL, has_peers=OTHERS, is_voter=lambda _: False)
     assert files.durable() == before

@@ -269,7 +269,7 @@ async def test_the_end_of_a_stream_with_a_voters_id_and_another_disk_is_ignored(
         assert isinstance(await call.read(), pb.FetchResponse)
         assert service._streams == streams
     call.cancel()
-    told = [message for message in caplog.messages if "another disk" in message]
+    told = [message for message in caplog.messages if "a different disk" in message]
     assert len(told) == 1
     end_offset = await quorum.group.write(quorum.leader, b"still")
     await quorum.follower.machine.until(lambda: quorum.follower.machine.end == end_offset)
@@ -300,7 +300,7 @@ async def test_a_second_process_with_a_voters_id_becomes_an_observer(
         finally:
             await second.kill()
     messages = "\n".join(caplog.messages)
-    assert "a node has a voter's id and another disk; it has no vote" in messages
+    assert "a node has a voter's id but a different disk; it cannot vote" in messages
 
 
 def error_of(answer: object) -> str:

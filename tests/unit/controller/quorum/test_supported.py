@@ -30,6 +30,6 @@ async def test_another_node_or_no_node_at_the_address_is_an_error(tmp_path: Path
         other = next(member for member in group.all if member is not active)
         await other.kill()
         peer = next(peer for peer in active.node.peers if peer.node_id == NodeId(other.node_id))
-        with pytest.raises(ApiError, match="no controller responds") as raised:
+        with pytest.raises(ApiError, match="no controller responded") as raised:
             await active.node.supported_by(peer, LONG_MS)
         assert raised.value.code is ErrorCode.REQUEST_TIMED_OUT

@@ -185,7 +185,7 @@ async def test_a_replacement_waits_for_the_new_disk(tmp_path: Path) -> None:
         assert caught.value.code is ErrorCode.REQUEST_TIMED_OUT
         assert active.node.voters.ids == (1, 2, 3)
         shown = await changes(active).dry_run(asked)
-        assert shown.refusal == f"{victim.node_id} does not follow the leader with a new disk"
+        assert shown.refusal == f"{victim.node_id} is not following the leader with a new disk"
         assert shown.voters.ids == (1, 2, 3)
         assert shown.after.voters == 3, "a replacement removes one voter and adds another"
 
@@ -254,7 +254,7 @@ async def test_a_replacement_is_not_taken_for_complete_if_the_new_disk_is_lost_t
         active = await group.active()
         await group.write(active, b"after its last fetch")
         asked = ReplaceVoter(voter=Voter(node_id=victim.node_id))
-        with pytest.raises(ApiError, match="does not follow the leader with a new disk"):
+        with pytest.raises(ApiError, match="is not following the leader with a new disk"):
             await changes(active).change(asked, NOT_LONG_MS)
 
 
@@ -272,11 +272,11 @@ async def test_an_incomplete_replacement_is_reported(
 
         async def only_removed(change: VoterChange) -> Offset:
             if isinstance(change, AddVoter):
-                raise VotersUnchangedError(ChangeRefusal.NOT_FOLLOWING, "it does not follow")
+                raise VotersUnchangedError(ChangeRefusal.NOT_FOLLOWING, "it is not following")
             return await really(change)
 
         monkeypatch.setattr(active.node, "change_voters", only_removed)
-        with pytest.raises(CommitUnknownError, match="The old disk is removed") as caught:
+        with pytest.raises(CommitUnknownError, match="The old disk was removed") as caught:
             await changes(active).change(asked, 1_000)
         assert "are unchanged" not in str(caught.value)
         assert victim.node_id not in active.node.voters.ids
@@ -309,9 +309,9 @@ async def test_a_dry_run_gives_the_same_refusals_as_a_change(
     async with members(tmp_path) as group:
         active = await group.active()
         stranger = AddVoter(voter=Voter(node_id=NodeId(9)))
-        assert (await changes(active).dry_run(stranger)).refusal == "9 does not follow the leader"
+        assert (await changes(active).dry_run(stranger)).refusal == "9 is not following the leader"
         leader = AddVoter(voter=Voter(node_id=active.node_id))
-        already = f"{active.node_id} is a voter already"
+        already = f"{active.node_id} is already a voter"
         assert (await changes(active).dry_run(leader)).refusal == already
         with pytest.raises(ApiError, match=already) as caught:
             await changes(active).change(leader, LONG_MS)
@@ -341,7 +341,7 @@ async def test_an_update_is_refused_if_the_voter_does_not_respond_there(
         with socket.socket() as nobody:
             nobody.bind(("127.0.0.1", 0))
             said = {
-                nobody.getsockname()[1]: "no controller responds at 127.0.0.1:",
+                nobody.getsockname()[1]: "no controller responded at 127.0.0.1:",
                 other.port: f"belongs to controller {other.node_id}, not to {active.node_id}",
             }
             for port, what in said.items():

@@ -266,7 +266,7 @@ def test_changes_that_are_refused(state: RaftState, what: VoterChange, why: Chan
 def test_the_refusal_of_an_unknown_voter_lists_the_voters(what: VoterChange) -> None:
     _, (refused,) = change(leading(1, 2, 3), what)
     assert isinstance(refused, RefuseChange)
-    assert refused.message == "4 is not a voter; 1, 2, 3 are"
+    assert refused.message == "4 is not a voter; the voters are 1, 2, 3"
 
 
 def test_there_is_a_maximum_number_of_voters() -> None:

@@ -120,7 +120,7 @@ async def test_directories_of_different_clusters_are_refused() -> None:
     other = await node(files, 3, ((2, 3),), cluster="another")
     with pytest.raises(StartError, match="belong to different clusters: a-cluster, another"):
         compare((one, other), None)
-    with pytest.raises(StartError, match="Two directories belong to one node"):
+    with pytest.raises(StartError, match="Two directories belong to the same node"):
         compare((one, one), None)
     with pytest.raises(
         StartError, match=r"node 1 ends at offset 4 in epoch 1, and the log of node 2 at 4 in"
@@ -204,7 +204,7 @@ async def test_an_incomplete_end_is_recognised_as_at_a_start(which: int, at: str
     after = inspect(files, path(1))
     assert after.end_offset == batch.base_offset
     assert after.intact is after.can_vote is (which == -1)
-    said = "torn tail" if which == -1 else "ignored everything after damage"
+    said = "torn write" if which == -1 else "ignored everything after the damage"
     assert any(said in notice for notice in after.notices)
     if which == -1:
         await begin_generation(files, compare((after,), None), FakeClock(), "somebody")
@@ -222,7 +222,7 @@ async def test_a_log_shorter_than_its_bounds_counts_as_damaged() -> None:
     file.close()
     after = inspect(files, path(1))
     assert not after.intact
-    assert any("ends at 5, and was durable up to 6" in notice for notice in after.notices)
+    assert any("ends at 5, but was durable up to 6" in notice for notice in after.notices)
 
 
 async def test_an_undamaged_log_is_chosen_before_a_longer_damaged_one() -> None:
@@ -235,8 +235,7 @@ async def test_an_undamaged_log_is_chosen_before_a_longer_damaged_one() -> None:
     damaged = inspect(files, path(2))
     assert (damaged.start, damaged.end_offset) == (40, 45)
     assert any(
-        "there is no intact snapshot of the state before that" in notice
-        for notice in damaged.notices
+        "there is no intact snapshot of the state before it" in notice for notice in damaged.notices
     )
     assert compare((short, damaged), None).chosen is short
     with pytest.raises(StartError, match="log of node 2 is damaged; node 1's is intact"):

@@ -53,7 +53,7 @@ def test_a_dry_run_changes_no_file_and_creates_no_lock(
     before = everything(three)
     assert (three[1] / LOCK) in before
     assert main([*words(three, 1, 2, 3), "--dry-run"]) == 0
-    assert "Chosen: node 3, to be the only voter" in capsys.readouterr().out
+    assert "Node 3 was chosen to be the only voter" in capsys.readouterr().out
     assert main([*words(three, 3), "--dry-run", "--output", "json"]) == 0
     told = json.loads(capsys.readouterr().out)
     assert (told["chosen"], told["has_majority"], told["account"]) == (3, False, None)
@@ -70,7 +70,7 @@ async def test_a_survivor_that_is_no_voter_is_reported(tmp_path: Path, capsys: T
     assert await asyncio.to_thread(main, command) == 0
     told = capsys.readouterr().out
     assert "It is not a voter according to this log" in told
-    assert "Are voters [1, 2, 3] lost permanently?" in told
+    assert "Are voters [1, 2, 3] permanently lost?" in told
 
 
 def test_a_voter_is_not_reported_as_an_observer(three: dict[int, Path], capsys: Told) -> None:
@@ -86,9 +86,9 @@ def test_without_the_cluster_id_as_answer_nothing_changes(
     monkeypatch.setattr("sys.stdin", io.StringIO(typed))
     assert main(words(three, 3)) == 1
     told = capsys.readouterr()
-    assert "Type the cluster's id to continue" in told.err
-    assert "That is not the cluster's id. Nothing was changed." in told.err
-    assert "Committed records from offset 45 on may be lost" in told.out, (
+    assert "Type the cluster id to continue" in told.err
+    assert "That is not the cluster id. Nothing was changed." in told.err
+    assert "Committed records from offset 45 onward may be lost" in told.out, (
         "the loss must be shown before the question"
     )
     assert everything(three) == before
@@ -101,11 +101,11 @@ def test_with_the_cluster_id_as_answer_a_new_generation_begins(
     before = everything(others)
     monkeypatch.setattr("sys.stdin", io.StringIO(f"{CLUSTER}\n"))
     assert main(words(three, 3)) == 0
-    assert "Node 3 is the only voter, from epoch 1000002 on" in capsys.readouterr().out
+    assert "Node 3 is the only voter as of epoch 1000002" in capsys.readouterr().out
     assert everything(others) == before
     monkeypatch.setattr("sys.stdin", io.StringIO())
     assert main([*words(three, 3), "--yes"]) == 1, "the recovered voter is a majority now"
-    assert "A majority of the voters has survived" in capsys.readouterr().err
+    assert "A majority of the voters survived" in capsys.readouterr().err
 
 
 def test_a_majority_of_survivors_is_refused_even_with_yes(
@@ -114,7 +114,7 @@ def test_a_majority_of_survivors_is_refused_even_with_yes(
     before = everything(three)
     for nodes in ((1, 2), (1, 2, 3)):
         assert main([*words(three, *nodes), "--yes"]) == 1
-        assert "start these nodes, and they elect a leader without loss" in capsys.readouterr().err
+        assert "start those nodes, and they will elect a leader" in capsys.readouterr().err
     assert everything(three) == before
 
 
@@ -124,7 +124,7 @@ def test_a_directory_in_use_is_refused(three: dict[int, Path], capsys: Told) -> 
     used.close()
     assert "in use by another process" in capsys.readouterr().err
     assert main([*words(three, 1, 1), "--dry-run"]) == 1
-    assert "A directory is given twice" in capsys.readouterr().err
+    assert "A directory is listed twice" in capsys.readouterr().err
 
 
 def test_if_all_logs_are_damaged_the_error_recommends_a_backup(
@@ -137,7 +137,7 @@ def test_if_all_logs_are_damaged_the_error_recommends_a_backup(
     before = everything(three)
     assert main([*words(three, 3), "--yes"]) == 1
     told = capsys.readouterr()
-    assert "! ignored everything after damage" in told.out
+    assert "! ignored everything after the damage" in told.out
     assert "klamm metadata restore" in told.err
     assert everything(three) == before
 
@@ -158,7 +158,7 @@ def test_records_are_shown_with_readable_ids_and_names() -> None:
         "partition(topic_id=AAAAAAAAAAAAAAAAAAAABQ, "
         "partitions(partition=1, replicas=1, replicas=2, leader=2))"
     )
-    assert _format_record(b"\xff") == "a record that cannot be read"
+    assert _format_record(b"\xff") == "an unreadable record"
     assert (_format_control(2), _format_control(6), _format_control(99)) == (
         "leader_change",
         "voters",

@@ -87,7 +87,7 @@ async def test_a_damaged_snapshot_is_refused_and_nothing_is_written() -> None:
     bad[len(data) // 2] ^= 1
     write_atomically(files, SOURCE, bytes(bad))
     with pytest.raises(
-        StartError, match=r"checkpoint is not a valid snapshot.*at offset 2 has a wrong checksum"
+        StartError, match=r"checkpoint is not a valid snapshot.*at offset 2 has an invalid checksum"
     ):
         await restore(files, SOURCE, NEW, FakeClock())
     assert set(files.list(NEW)) == {META_PROPERTIES}

@@ -143,7 +143,7 @@ def backups(world: BackupSource, stall_ms: int = 60_000) -> Backups:
 async def test_a_backup_of_an_earlier_state_is_refused(world: BackupSource) -> None:
     world.commit(an_image())
     asked = pb.Consistency(level=pb.CONSISTENCY_LEVEL_EXACT)
-    with pytest.raises(BadRequestError, match="only the latest"):
+    with pytest.raises(BadRequestError, match="only contain the latest"):
         await anext(backups(world).run(asked))
 
 
@@ -153,7 +153,7 @@ async def test_the_number_of_concurrent_backups_is_limited(world: BackupSource) 
     running = [them.run(LOCAL) for _ in range(BACKUPS_MAX)]
     for stream in running:
         await anext(stream)
-    with pytest.raises(OverloadedError, match="is sending"):
+    with pytest.raises(OverloadedError, match="is already sending"):
         await anext(them.run(LOCAL))
     await running.pop().aclose()
     one = them.run(LOCAL)

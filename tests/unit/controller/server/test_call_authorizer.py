@@ -152,33 +152,38 @@ GONE = admin_pb2.DeleteTopicsRequest(topics=[admin_pb2.TopicReference(topic_id=O
     [
         (NODE, "QuorumService/Vote", VOTE, ""),
         (ADMIN, "QuorumService/Vote", VOTE, ""),
-        (ALICE, "QuorumService/Vote", VOTE, "User:CN=alice may not CLUSTER_ACTION the cluster"),
-        (None, "QuorumService/Vote", VOTE, "User:ANONYMOUS may not"),
+        (
+            ALICE,
+            "QuorumService/Vote",
+            VOTE,
+            "User:CN=alice is not authorized to CLUSTER_ACTION the cluster",
+        ),
+        (None, "QuorumService/Vote", VOTE, "User:ANONYMOUS is not authorized to"),
         (ALICE, "AdminService/CreateTopics", topics("orders"), ""),
         (
             ALICE,
             "AdminService/CreateTopics",
             topics("orders", "payments"),
-            "may not CREATE the topic payments: no ACL allows it to ::1",
+            "is not authorized to CREATE the topic payments: no ACL allows it from ::1",
         ),
         (ALICE, "AdminService/DeleteTopics", GONE, ""),
         (
             NODE,
             "AdminService/DeleteTopics",
             GONE,
-            f"may not DELETE the topic {format_uuid(ORDERS)}:",
+            f"is not authorized to DELETE the topic {format_uuid(ORDERS)}:",
         ),
         (
             ALICE,
             "MetadataService/DescribeTopics",
             metadata_pb2.DescribeTopicsRequest(names=["orders"]),
-            "may not DESCRIBE_CONFIGS the topic orders",
+            "is not authorized to DESCRIBE_CONFIGS the topic orders",
         ),
         (NODE, "MetadataService/DescribeTopics", metadata_pb2.DescribeTopicsRequest(), ""),
         (ALICE, "MetadataService/ListTopics", metadata_pb2.ListTopicsRequest(), "topic *"),
         (NODE, "MetadataService/ListTopics", metadata_pb2.ListTopicsRequest(), ""),
         (NODE, "MetadataService/DescribeCluster", metadata_pb2.DescribeClusterRequest(), ""),
-        (ALICE, "MetadataService/Backup", metadata_pb2.BackupRequest(), "may not"),
+        (ALICE, "MetadataService/Backup", metadata_pb2.BackupRequest(), "is not authorized to"),
         (None, "MetadataService/FindController", metadata_pb2.FindControllerRequest(), ""),
     ],
 )
@@ -240,7 +245,7 @@ async def test_the_user_comes_from_the_token_instead_of_the_certificate(
     proved_s = await secured.check("/klamm.v1.AdminService/CreateTopics", bearer, request)
     assert proved_s == 90
     assert request.principal == "User:CN=alice"
-    with pytest.raises(ApiError, match="User:CN=alice may not CLUSTER_ACTION"):
+    with pytest.raises(ApiError, match="User:CN=alice is not authorized to CLUSTER_ACTION"):
         await secured.check("/klamm.v1.QuorumService/Vote", bearer, VOTE)
 
 
@@ -248,6 +253,6 @@ async def test_the_user_comes_from_the_token_instead_of_the_certificate(
 async def test_an_invalid_token_is_refused_even_with_a_certificate(value: str) -> None:
     secured = authorizer(tokens=cast("TokenVerifier", Tokens()))
     context = cast("Any", Context(ADMIN, ("authorization", value)))
-    with pytest.raises(ApiError, match="is not accepted") as caught:
+    with pytest.raises(ApiError, match="was rejected") as caught:
         await secured.check("/klamm.v1.QuorumService/Vote", context, VOTE)
     assert caught.value.code is ErrorCode.SASL_AUTHENTICATION_FAILED

@@ -103,7 +103,7 @@ async def test_bounded_reads_wait_for_their_offset_until_the_timeout(world: Serv
     asked = pb.Consistency(level=pb.CONSISTENCY_LEVEL_BOUNDED, min_offset=18, timeout_ms=20)
     error = await refused(world.stub.ListTopics(pb.ListTopicsRequest(consistency=asked)))
     assert isinstance(error, UnreachableError)
-    assert "up to offset 17, and not up to 18 within 20 ms" in str(error)
+    assert "up to offset 17, and did not reach offset 18 within 20 ms" in str(error)
     asked.min_offset = 17
     answer = await world.stub.ListTopics(pb.ListTopicsRequest(consistency=asked))
     assert answer.header.offset == 17
@@ -115,7 +115,7 @@ async def test_an_offset_after_the_end_is_refused_at_once(world: ServedMetadata)
     asked = pb.Consistency(level=pb.CONSISTENCY_LEVEL_EXACT, offset=19)
     error = await refused(world.stub.ListTopics(pb.ListTopicsRequest(consistency=asked)))
     assert isinstance(error, BadRequestError)
-    assert error.violations == {"consistency.offset": "at most 18, is 19"}
+    assert error.violations == {"consistency.offset": "must be at most 18, got 19"}
     asked.offset = 17
     answer = await world.stub.ListTopics(pb.ListTopicsRequest(consistency=asked))
     assert answer.header.offset == 17

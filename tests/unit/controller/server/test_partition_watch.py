@@ -200,13 +200,13 @@ async def test_a_watch_ends_if_its_controller_stays_behind_the_leader(
     ("topics", "start", "change", "message"),
     [
         (["a"] * 1_001, NEW, {}, "topics: at most 1000"),
-        ([""], NEW, {}, "topics: a name is empty"),
+        ([""], NEW, {}, "topics: a name must not be empty"),
         ([], Position(Offset(999), Phase.SYNCED), {}, "resume_token: is beyond the end of the log"),
         (
             [],
             Position(Offset(1), Phase.SYNCED),
             {"log_start_offset": Offset(2)},
-            "the log begins at offset 2",
+            "the log starts at offset 2",
         ),
         ([], NEW, {"index": None}, "no leader answers"),
     ],
@@ -232,9 +232,9 @@ def test_a_token_is_valid_for_the_same_topics_in_any_order() -> None:
 @pytest.mark.parametrize(
     ("cluster_id", "topics", "message"),
     [
-        ("abc", ["a"], "belongs to a watch of other topics"),
-        ("abc", ["ab"], "belongs to a watch of other topics"),
-        ("abc", [], "belongs to a watch of other topics"),
+        ("abc", ["a"], "belongs to a watch on different topics"),
+        ("abc", ["ab"], "belongs to a watch on different topics"),
+        ("abc", [], "belongs to a watch on different topics"),
         ("xyz", ["a", "b"], "belongs to another cluster"),
     ],
 )

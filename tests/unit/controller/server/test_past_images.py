@@ -94,7 +94,7 @@ async def test_the_newest_snapshot_before_the_offset_is_used(tmp_path: Path) -> 
     past = PastImages(after)
     assert names(await past.at(Offset(300))) == names(image)
     assert len(names(await past.at(Offset(301)))) == 301
-    with pytest.raises(CompactedError, match="begins at offset 300"):
+    with pytest.raises(CompactedError, match="starts at offset 300"):
         await past.at(Offset(299))
     files.delete(image.provenance)
     with pytest.raises(UnreachableError, match="has no footer"):

@@ -247,4 +247,4 @@ def test_rows_within_their_limits_may_be_too_many_together(kind: str) -> None:
     """A request of 8 MiB stopped the active controller for 31 s. No row is looked at by itself."""
     found, field = many_rows(kind)
     assert found.keys() == {field}
-    assert "together" in found[field]
+    assert "in total" in found[field]

@@ -92,20 +92,20 @@ DECISIONS = [
     (ORDERS, "alice created orders", ["orders: partitions 2"]),
     (
         FENCED,
-        "broker 2 lost the connection",
+        "broker 2 disconnected",
         ["broker 2: state fenced", "orders-0: leader 2 -> 1, ISR 1,2,3 -> 1,3"],
     ),
     (
         ("Controller:7", "FenceSilentBroker", [broker(2, fenced=True), broker(3, fenced=True)]),
-        "broker 2 and broker 3 sent no heartbeats",
+        "broker 2 and broker 3 stopped sending heartbeats",
         ["broker 2: state fenced", "broker 3: state fenced"],
     ),
     (("Broker:2", "FenceBroker", [broker(2, fenced=True)]), "broker 2 was not ready", None),
     (("Broker:2", "RegisterBroker", [started(2)]), "broker 2 registered", None),
-    (("Broker:2", "UnfenceBroker", [broker(2, fenced=False)]), "broker 2 was ready", None),
+    (("Broker:2", "UnfenceBroker", [broker(2, fenced=False)]), "broker 2 became ready", None),
     (
         ("Broker:2", "ControlledShutdown", [broker(2, in_controlled_shutdown=True)]),
-        "broker 2 was told to stop",
+        "broker 2 was asked to shut down",
         ["broker 2: state stopping"],
     ),
     (
@@ -239,7 +239,7 @@ def test_the_controllers_records_are_decisions_too() -> None:
             "",
             ["quorum: leader controller-2"],
         ),
-        ("the voters changed", "", ["quorum: voters 1,2"]),
+        ("the voter set changed", "", ["quorum: voters 1,2"]),
     ]
 
 
@@ -260,11 +260,11 @@ def test_each_decision_names_the_one_that_led_to_it() -> None:
     chain = [(decision.what, decision.after and decision.after.what) for decision in found]
     assert chain == [
         ("alice created orders", None),
-        ("broker 2 lost the connection", None),
-        ("broker 2 registered", "broker 2 lost the connection"),
-        ("broker 2 was ready", "broker 2 registered"),
-        ("broker 2 caught up", "broker 2 was ready"),
-        ("the preferred replica was in sync again", "broker 2 caught up"),
+        ("broker 2 disconnected", None),
+        ("broker 2 registered", "broker 2 disconnected"),
+        ("broker 2 became ready", "broker 2 registered"),
+        ("broker 2 caught up", "broker 2 became ready"),
+        ("the preferred replica was back in sync", "broker 2 caught up"),
     ]
 
 
@@ -281,15 +281,15 @@ def test_each_value_has_the_decision_that_set_it() -> None:
         }
 
     assert reasons(0) == {
-        "orders-0 leader": ("1", "broker 2 lost the connection"),
-        "orders-0 ISR": ("1,3", "broker 2 lost the connection"),
+        "orders-0 leader": ("1", "broker 2 disconnected"),
+        "orders-0 ISR": ("1,3", "broker 2 disconnected"),
         "orders-0 replicas": ("2", "alice created orders"),
         "orders partitions": ("2", "alice created orders"),
         "orders retention.ms": ("1", "bob altered the configs of orders"),
     }
     assert len(reasons(None)) == 8
     for topic, partition in (("orders", 2), ("bills", None)):
-        with pytest.raises(ApiError, match="there is no"):
+        with pytest.raises(ApiError, match="does not exist"):
             history.explain(topic, partition)
     told(history, ("User:bob", "DeleteTopics", [record(remove_topic={"topic_id": ID})]))
     told(history, ORDERS)

@@ -129,9 +129,9 @@ def test_unreachable_controllers_exit_with_3(
     controllers: FakeControllers, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["status"], controllers.network()) == 3
-    assert "No local cluster is known" in capsys.readouterr().err
+    assert "No local cluster was found" in capsys.readouterr().err
     assert run(["status", "--dir", str(tmp_path)], controllers.network()) == 3
-    assert "holds no cluster" in capsys.readouterr().err
+    assert "does not hold a cluster" in capsys.readouterr().err
     controllers.down = True
     assert run(["brokers", "list", *HERE, "--timeout", "0.5"], controllers.network()) == 3
     assert capsys.readouterr().err.startswith(
@@ -190,7 +190,7 @@ def test_describe_topics(controllers: FakeControllers, capsys: pytest.CaptureFix
     assert run(["topics", "describe", "nope", *HERE], controllers.network()) == 1
     said = capsys.readouterr()
     assert said.out == "", "an empty table was printed"
-    assert "There is no topic nope." in said.err
+    assert "Unknown topic: nope." in said.err
 
 
 def test_brokers(controllers: FakeControllers, capsys: pytest.CaptureFixture[str]) -> None:
@@ -216,7 +216,7 @@ def test_status(controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
     assert (told["leader_id"], told["epoch"], told["offset"]) == (2, 3, 42)
     succeed(controllers, "status")
     said = capsys.readouterr().out
-    assert "controller-2 leads epoch 3" in said
+    assert "controller-2 is the leader in epoch 3" in said
     assert "controller-2" in said
 
 
@@ -230,7 +230,7 @@ def test_status_does_not_show_controllers_of_other_machines_as_down(
     (tmp_path / "cluster.json").write_text(json.dumps(told))
     assert run(["status", "--dir", str(tmp_path)], controllers.network()) == 0
     said = capsys.readouterr().out
-    assert f" in {tmp_path}: controller 2 leads" in said, "another directory must be named"
+    assert f" in {tmp_path}: controller 2 is the leader" in said, "another directory must be named"
     (line,) = (line for line in said.splitlines() if "c2:9093" in line)
     assert " ".join(line.split()) == "controller 2 2 active c2:9093 - -"
 
@@ -267,10 +267,10 @@ def test_leadership_is_transferred(
 ) -> None:
     succeed(controllers, "quorum", "transfer", "--to", "3")
     assert capsys.readouterr().out == (
-        "The leader was controller-2; controller-3 leads epoch 4, after 7 ms.\n"
+        "Leadership moved from controller-2 to controller-3 in epoch 4, after 7 ms.\n"
     )
     succeed(controllers, "quorum", "transfer", "--to", "2")
-    assert capsys.readouterr().out == "The leader is controller-2 already, in epoch 4.\n"
+    assert capsys.readouterr().out == "controller-2 is already the leader, in epoch 4.\n"
     succeed(controllers, "quorum", "transfer", "--to", "3", "-o", "json")
     assert json.loads(capsys.readouterr().out) == {
         "former_leader_id": 2,
@@ -285,10 +285,10 @@ def test_a_transfer_that_fails_says_why(
 ) -> None:
     transfer = ["quorum", "transfer", "--to", "9", *HERE]
     controllers.refusal = ApiError(
-        ErrorCode.VOTER_NOT_FOUND, "controller 9 is not a voter; 1, 2 are"
+        ErrorCode.VOTER_NOT_FOUND, "controller 9 is not a voter; the voters are 1, 2"
     )
     assert run(transfer, controllers.network()) == 1
-    assert "controller 9 is not a voter; 1, 2 are" in capsys.readouterr().err
+    assert "controller 9 is not a voter; the voters are 1, 2" in capsys.readouterr().err
     controllers.refusal = CommitUnknownError("it is not known who leads")
     assert run(transfer, controllers.network()) == 1
     controllers.down = True
@@ -386,7 +386,7 @@ def test_dump_the_log(controllers: FakeControllers, capsys: pytest.CaptureFixtur
 
 def test_dump_a_directory_without_a_log(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["metadata", "dump", "--log-dir", str(tmp_path)]) == 1
-    assert "nor segments of a log" in capsys.readouterr().err
+    assert "nor log segments" in capsys.readouterr().err
 
 
 def test_tables_are_not_cut_in_narrow_terminals(

@@ -90,7 +90,7 @@ def test_a_damaged_backup_is_not_kept(
     path = folder / "monday.klamm"
     path.write_bytes(b"precious")
     assert back_up(path, "--force", sends=sends) == 1
-    assert "The received backup is damaged" in capsys.readouterr().err
+    assert "The downloaded backup was damaged" in capsys.readouterr().err
     assert path.read_bytes() == b"precious"
     assert [path.name for path in folder.iterdir()] == ["monday.klamm"]
 
@@ -110,7 +110,7 @@ def test_an_error_if_the_file_cannot_be_written(
     assert back_up(folder) == 1
     assert "is a directory" in capsys.readouterr().err
     assert back_up(folder / "nowhere" / "it") == 1
-    assert f"There is no directory {folder / 'nowhere'}" in capsys.readouterr().err
+    assert f"{folder / 'nowhere'} does not exist" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("file", "fails"), [(AsyncBufferedIOBase, "write"), (SystemFile, "sync")])
@@ -180,7 +180,7 @@ def test_metadata_dump_reads_a_backup_with_any_name(folder: Path) -> None:
 
 @pytest.mark.parametrize(
     ("name", "why"),
-    [("layout.json", "the directory of a whole cluster"), ("server.properties", "exists already")],
+    [("layout.json", "the directory of a cluster"), ("server.properties", "already exists")],
 )
 def test_restore_refuses_a_directory_that_is_used_for_something_else(
     name: str, why: str, folder: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]

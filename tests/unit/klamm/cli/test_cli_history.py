@@ -62,13 +62,13 @@ def test_events_have_the_time_since_the_one_before(
     assert lines == [
         "controller-3 became the active controller",
         "quorum: leader controller-3",
-        "+52 ms  broker 2 lost the connection (FenceBroker by controller-3)",
+        "+52 ms  broker 2 disconnected (FenceBroker by controller-3)",
         "broker 2: state fenced",
         "orders-0: leader 2 -> 1, ISR 2,1 -> 1",
     ]
     (page,) = (line for line in notes.splitlines() if line.startswith("What happens"))
     assert Path(page.partition(": ")[2]).is_file()
-    assert "begins at offset 41" in notes
+    assert "starts at offset 41" in notes
 
 
 def test_only_events_since_a_time_are_shown(
@@ -80,7 +80,7 @@ def test_only_events_since_a_time_are_shown(
     assert json.loads(line) == {
         "offset": 43,
         "at_ms": 1_052,
-        "what": "broker 2 lost the connection",
+        "what": "broker 2 disconnected",
         "changes": ["broker 2: state fenced", "orders-0: leader 2 -> 1, ISR 2,1 -> 1"],
         "who": "controller-3",
         "request": "FenceBroker",
@@ -102,14 +102,14 @@ def test_why_has_the_decision_behind_each_value(
         "partitions": "1",
         "retention.ms": "1",
     }
-    assert facts["leader"]["decision"]["what"] == "broker 2 lost the connection"
+    assert facts["leader"]["decision"]["what"] == "broker 2 disconnected"
     assert facts["replicas"]["decision"] is None
     assert run(words, controllers.network()) == 0
     out, notes = capsys.readouterr()
-    assert "set before the first record that is still in the log" in out
-    assert "begins at offset 41" in notes
+    assert "set before the oldest record in the log" in out
+    assert "starts at offset 41" in notes
     assert run(["why", "orders", "1", "--controller", "c:1"], controllers.network()) == 1
-    assert "there is no orders-1 (UNKNOWN_TOPIC_OR_PARTITION)" in capsys.readouterr().err
+    assert "orders-1 does not exist (UNKNOWN_TOPIC_OR_PARTITION)" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -90,7 +90,7 @@ def test_a_new_controller_that_becomes_no_voter_is_reported(
     monkeypatch.setattr(FakeControllers, "change_voters", refuse)
     assert cluster.run("add") == 1
     told = capsys.readouterr().err
-    assert "3 lacks 7 records. controller-3 runs, but is not a voter" in told
+    assert "3 lacks 7 records. controller-3 is running but is not a voter" in told
     assert "Try again with `klamm quorum add --id controller-3`" in told
 
 
@@ -108,7 +108,10 @@ def test_controllers_can_be_removed_by_name_or_id(
     assert "The voters are controller-1, controller-2, controller 104, " in capsys.readouterr().out
     assert cluster.run("remove", "--id", "controller-7") == 2
     complaint = " ".join(capsys.readouterr().err.split())
-    assert "is controller-7; known are controller-1 (101), controller-2 (102)" in complaint
+    assert (
+        "got controller-7; the known controllers are controller-1 (101), controller-2 (102)"
+        in complaint
+    )
 
 
 def test_a_controller_without_a_vote_can_be_removed(cluster: SupervisedCluster) -> None:
@@ -149,7 +152,7 @@ def test_a_controller_that_does_not_start_gets_no_vote(
     cluster: SupervisedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
-        raise StartError("controller-3 ended during its start.")
+        raise StartError("controller-3 exited during startup.")
 
     monkeypatch.setattr(lifecycle, "change_controllers", fail)
     assert cluster.run("add") == 1

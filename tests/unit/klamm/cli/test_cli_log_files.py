@@ -54,7 +54,9 @@ def test_damage_is_reported(tmp_path: Path, segment: Path) -> None:
     data = bytearray(segment.read_bytes())
     data[-1] ^= 1
     segment.write_bytes(data)
-    with pytest.raises(CommandError, match="is corrupt: the batch at offset 1 fails its checksum"):
+    with pytest.raises(
+        CommandError, match="is corrupt: the batch at offset 1 has an invalid checksum"
+    ):
         list(read_metadata_log(tmp_path, 0))
 
 

@@ -29,7 +29,7 @@ def test_a_line_becomes_a_record(
 
 
 def test_the_error_for_a_too_long_line_has_its_number() -> None:
-    with pytest.raises(typer.BadParameter, match="line 2 has over"):
+    with pytest.raises(typer.BadParameter, match="line 2 exceeds"):
         list(_records([b"a\n", b"x" * (LINE_BYTES_MAX + 1)], None))
 
 
@@ -70,4 +70,4 @@ def test_lost_repeated_and_reordered_records_are_found(
 def test_a_refused_record_is_an_error() -> None:
     kept = delivery_record([0], [0])
     kept.failed.append("not enough replicas")
-    assert kept.errors() == ["a record was refused: not enough replicas"]
+    assert kept.errors() == ["a record was rejected: not enough replicas"]

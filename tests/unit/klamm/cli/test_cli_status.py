@@ -21,6 +21,6 @@ def test_it_shows_how_many_controllers_may_fail(capsys: pytest.CaptureFixture[st
     )
     assert run(["status", "--controller", "c1:9093"], controllers.network()) == 0
     said = capsys.readouterr().out
-    assert "Controllers: 3 voters, 2 healthy: 0 more may fail." in said
+    assert "Controllers: 3 voters, 2 healthy: 0 more can fail." in said
     states = re.findall(r"^controller-\d +(\w+)", said, re.MULTILINE)
     assert states == ["standby", "active", "offline"]

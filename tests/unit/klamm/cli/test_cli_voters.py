@@ -33,7 +33,7 @@ def test_the_output_says_how_many_voters_may_fail(
 ) -> None:
     assert run(["quorum", "remove", "--id", "3", *HERE], controllers.network()) == 0
     told = capsys.readouterr().out
-    assert "before: 3 voters, 3 healthy: 1 more may fail" in told
+    assert "before: 3 voters, 3 healthy: 1 more can fail" in told
     assert "The voters are 1, 2, as of offset 41." in told
     request = controllers.asked[0]
     assert request.remove.voter_id == 3
@@ -55,9 +55,9 @@ def test_a_refused_dry_run_shows_how_many_voters_would_be_left() -> None:
     answer.before.CopyFrom(admin.FaultTolerance(voters=1, healthy=1, can_lose=0))
     answer.after.CopyFrom(admin.FaultTolerance(voters=2, healthy=1, can_lose=-1))
     assert change_text(answer, dry_run=True).splitlines() == [
-        "before: 1 voter, 1 healthy: 0 more may fail",
+        "before: 1 voter, 1 healthy: 0 more can fail",
         "after:  2 voters, 1 healthy: no majority",
-        "It would be refused: of the 2 voters that there would be, 1 is heard.",
+        "The change would be rejected: of the 2 voters that there would be, 1 is heard.",
     ]
 
 

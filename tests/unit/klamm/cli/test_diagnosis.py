@@ -78,10 +78,10 @@ def said(capsys: pytest.CaptureFixture[str], it: Network, *words: str) -> str:
 def test_missing_voters_are_named(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     told = said(capsys, network(up=1), "brokers", "list", "--dir", str(directory))
     assert told == (
-        "klamm: The quorum has no leader: of its 3 voters 1 (controller-1) responded, and 2 are "
+        "klamm: The quorum has no leader: of its 3 voters, 1 (controller-1) responded, but 2 are "
         "needed. "
         f"Down: controller-1. Start them: `klamm start controller-1 --dir {directory}`. "
-        "If too many controllers are lost permanently, see `klamm quorum recover --help`.\n"
+        "If too many controllers are permanently lost, see `klamm quorum recover --help`.\n"
     )
 
 
@@ -90,14 +90,14 @@ def test_missing_voters_are_counted_outside_of_local_clusters(
 ) -> None:
     told = said(capsys, network(up=1), "brokers", "list", "--controller", "a:1,b:2,c:3")
     assert (
-        "of its 3 voters 1 (101) responded, and 2 are needed. Start the other controllers again."
+        "of its 3 voters, 1 (101) responded, but 2 are needed. Restart the other controllers."
         in told
     )
 
 
 def test_a_controller_that_knows_no_leader(capsys: pytest.CaptureFixture[str]) -> None:
     told = said(capsys, network(up=1), "brokers", "list", "--controller", "a:1,b:2")
-    assert "The quorum has no leader: of its 3 voters 1 (101) responded" in told
+    assert "The quorum has no leader: of its 3 voters, 1 (101) responded" in told
 
 
 def test_a_leader_that_does_not_respond_is_named(capsys: pytest.CaptureFixture[str]) -> None:
@@ -110,7 +110,7 @@ def test_a_leader_whose_address_is_unknown_outside_of_its_network(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     told = said(capsys, network(up=2, leader=3), "brokers", "list", "--controller", "a:1,b:2")
-    assert "The leader, controller-3, cannot be reached at the address" in told
+    assert "The leader, controller-3, cannot be reached at its advertised address" in told
     assert "set --controller to the addresses of all controllers" in told
 
 
@@ -159,7 +159,8 @@ def test_the_command_does_not_wait_for_a_stopped_majority(
     it = Network(connect=connect, find_controllers=lambda servers, timeout_s: ())
     told = said(capsys, it, "brokers", "list", "--dir", str(directory))
     assert (
-        "of its 3 voters 1 (controller-1) responded, and 2 are needed. Down: controller-1, " in told
+        "of its 3 voters, 1 (controller-1) responded, but 2 are needed. Down: controller-1, "
+        in told
     )
     assert all(len(addresses) == 1 for addresses in asked), "only the connections must be checked"
 
@@ -223,7 +224,7 @@ async def test_an_address_without_a_server_is_reported_at_once(
         with pytest.raises(UnreachableError) as caught:
             await check_listening([f"127.0.0.1:{port}", "nobody.invalid:9092"])
     assert str(caught.value) == (
-        f"Nothing listens on 127.0.0.1:{port}; The host of nobody.invalid:9092 is unknown."
+        f"Nothing is listening on 127.0.0.1:{port}; Cannot resolve the host of nobody.invalid:9092."
     )
     with socket.create_server(("127.0.0.1", 0)) as server:
         await check_listening([f"127.0.0.1:{port}", f"127.0.0.1:{server.getsockname()[1]}"])
@@ -236,7 +237,7 @@ async def test_the_error_after_a_refused_connection_names_what_is_missing() -> N
     server = await asyncio.start_server(close, "127.0.0.1", 0)
     address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
     login = LinkSecurity(login=Login(mechanism="PLAIN", user="alice", password="secret"))
-    with pytest.raises(UnreachableError, match=r"set --command-config FILE"):
+    with pytest.raises(UnreachableError, match=r"pass --command-config FILE"):
         await check_access(PLAIN_TEXT, [address])
     with pytest.raises(UnreachableError, match=r"uses security\.protocol=SASL_PLAINTEXT"):
         await check_access(login, [address])

@@ -60,7 +60,7 @@ def test_a_file_in_the_place_of_a_directory(
     assert run(["up", "--dir", str(path), *more]) == 1
     said = capsys.readouterr().err
     assert said.startswith(f"klamm: Cannot use the directory {path}: Not a directory")
-    assert said.endswith("Name another with --dir.\n")
+    assert said.endswith("Choose another with --dir.\n")
     assert path.read_text() == "mine"
 
 
@@ -94,13 +94,13 @@ def test_nodes_without_a_supervisor_cannot_be_started(
     )
     assert run([*words, "--dir", str(tmp_path)], FakeControllers(down=True).network()) == 1
     assert capsys.readouterr().err == (
-        f"klamm: No cluster is running in {tmp_path}: `klamm up --dir {tmp_path}` starts it.\n"
+        f"klamm: No cluster is running in {tmp_path}: start it with `klamm up --dir {tmp_path}`.\n"
     )
 
 
 def test_an_unknown_topic(monkeypatch: pytest.MonkeyPatch) -> None:
     config = producer_consumer.client_config("nowhere:1", **MOCKED)
-    sentence = "There is no topic nosuch .*Create it with `klamm topics create nosuch`"
+    sentence = "Topic nosuch does not exist .*Create it with `klamm topics create nosuch`"
     monkeypatch.setattr(producer_consumer, "POLL_S", 0.01)
     with pytest.raises(CommandError, match=sentence):
         producer_consumer.produce(config, "nosuch", [(None, b"value")], None, DEADLINE_S)
@@ -120,8 +120,8 @@ def test_the_message_says_that_a_change_may_have_happened(
         run(["quorum", "transfer", "--to", "3", "--controller", "c:1"], controllers.network()) == 1
     )
     assert capsys.readouterr().err == (
-        "klamm: epoch 2 ended before it was known. The change may have happened, or may still "
-        "happen: check before a retry.\n"
+        "klamm: epoch 2 ended before it was known. The change may have been applied, or may still "
+        "be: check before retrying.\n"
     )
 
 

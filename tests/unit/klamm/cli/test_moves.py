@@ -67,8 +67,8 @@ def test_a_new_broker_gets_replicas_only_from_its_rack() -> None:
     ("constraints", "why"),
     [
         (Constraints(to=(1, 9)), "Broker 9 is not available"),
-        (Constraints(to=(1,)), "orders-0 needs 2 replicas, but there are brokers for only 1"),
-        (Constraints(factor=7), "orders-0 needs 7 replicas, but there are brokers for only 6"),
+        (Constraints(to=(1,)), "orders-0 needs 2 replicas, but only 1 brokers are available"),
+        (Constraints(factor=7), "orders-0 needs 7 replicas, but only 6 brokers are available"),
     ],
 )
 def test_impossible_plans_are_refused(constraints: Constraints, why: str) -> None:

@@ -62,5 +62,5 @@ def test_a_damaged_length_in_the_last_segment_is_not_taken_for_a_torn_end(tmp_pa
 
 
 def test_a_directory_without_segments_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(CommandError, match="no segments"):
+    with pytest.raises(CommandError, match="no log segments"):
         read_committed(tmp_path)

@@ -102,7 +102,7 @@ async def test_a_broker_is_emptied(broker: OneBroker, go: Command) -> None:
 
 
 async def test_reassignments_are_listed_and_cancelled(broker: OneBroker, go: Command) -> None:
-    assert await go("--list") == (0, "", "There are no reassignments.\n")
+    assert await go("--list") == (0, "", "No reassignments are in progress.\n")
     assert (await go("orders:0 -r 3 --no-wait"))[0] == 0
     (row,) = json.loads((await go("--list -o json"))[1])
     assert (row["topic"], row["adding_replicas"], row["removing_replicas"]) == ("orders", [3], [])
@@ -115,26 +115,26 @@ async def test_a_reassignment_continues_after_the_timeout(go: Command) -> None:
     status, _, told = await go("orders --to 1,3 --wait-timeout 0.1")
     assert status == 1
     assert "2 of 2 moves are incomplete after 0.1 s; broker 3 has 2 partitions to copy." in told
-    assert "They continue" in told
-    assert await go("orders --to 1,3 --no-wait") == (0, "", "2 moves are in progress already.\n")
+    assert "They will continue" in told
+    assert await go("orders --to 1,3 --no-wait") == (0, "", "2 moves are already in progress.\n")
 
 
 async def test_partitions_that_another_user_reassigns(broker: OneBroker, go: Command) -> None:
     elsewhere = finish(broker, "orders", nodes(1, 4))
     (status, _, told), _ = await asyncio.gather(go("orders --to 1,3"), elsewhere)
     assert status == 1
-    assert "orders-0 is on [1, 4]: another user has moved it." in told
+    assert "orders-0 is on [1, 4]: someone else has moved it." in told
 
 
 async def test_invalid_arguments_are_refused(broker: OneBroker, go: Command) -> None:
     for line, status, why in (
-        ("", 2, "set --to"),
-        ("--to 1 --list", 2, "set --to"),
-        ("--to one", 2, "ids of brokers"),
+        ("", 2, "one of --to"),
+        ("--to 1 --list", 2, "one of --to"),
+        ("--to one", 2, "broker ids"),
         ("--to 1,1", 2, "twice"),
         ("orders:x --to 1", 2, "TOPIC:PARTITION"),
-        ("none --to 1", 1, "no topic none"),
-        ("orders:2 --to 1", 1, "partitions 0 to 1, but not 2"),
+        ("none --to 1", 1, "Topic none does not exist"),
+        ("orders:2 --to 1", 1, "no partition 2; its partitions are 0 to 1"),
         ("orders:1 --to 5", 1, "Broker 5 is not available"),
     ):
         code, _, told = await go(line)

@@ -95,7 +95,7 @@ def test_a_refused_directory_is_not_locked(tmp_path: Path) -> None:
 def test_a_directory_with_other_files_is_refused(tmp_path: Path) -> None:
     for name in ("a", "b", "c", "d", "e"):
         (tmp_path / name).touch()
-    assert "holds a, b, c and 2 more but no meta.properties" in refusal(tmp_path)
+    assert "contains a, b, c and 2 more but no meta.properties" in refusal(tmp_path)
 
 
 def test_a_file_in_place_of_the_directory_is_refused(tmp_path: Path) -> None:
@@ -126,13 +126,13 @@ WHOLE = f"version=1\ncluster.id={CLUSTER}\nnode.id=3\ndirectory.id={format_uuid(
         ("", "version, cluster.id, node.id, directory.id is not set"),
         (WHOLE.replace("node.id=3\n", ""), "node.id is not set"),
         (WHOLE.replace("node.id=3", "node.id="), "node.id is not set"),
-        (WHOLE.replace("node.id=3", "node.id=x"), "node.id is 'x', not a number"),
-        (WHOLE.replace("node.id=3", "node.id=-3"), "node.id is '-3', not a number"),
+        (WHOLE.replace("node.id=3", "node.id=x"), "node.id must be a number, got 'x'"),
+        (WHOLE.replace("node.id=3", "node.id=-3"), "node.id must be a number, got '-3'"),
         (WHOLE.replace("node.id=3", "node.id"), "'node.id' is not key=value"),
         (WHOLE + "node.id=3\n", "node.id is set twice"),
-        (WHOLE[:-4] + "\n", "which has 22 characters"),
+        (WHOLE[:-4] + "\n", "22 characters"),
         (WHOLE.replace("version=1", "version=2"), "has version '2'"),
-        ("\udcff" + WHOLE, "not text"),
+        ("\udcff" + WHOLE, "not a text file"),
     ],
 )
 def test_a_damaged_meta_properties_is_refused(tmp_path: Path, text: str, reason: str) -> None:

@@ -67,7 +67,7 @@ def test_an_unexpected_error_prints_no_traceback(capsys: pytest.CaptureFixture[s
 
     assert node.main("controller", [], load, serve) == 1
     err = capsys.readouterr().err
-    assert err == "klamm controller: stops: RuntimeError: boom. The log has more.\n"
+    assert err == "klamm controller: stopped: RuntimeError: boom. See the log for details.\n"
 
 
 def test_invalid_arguments_exit_with_2() -> None:
@@ -109,7 +109,7 @@ def test_a_node_refuses_to_run_without_assertions() -> None:
         [sys.executable, "-O", "-c", program], capture_output=True, text=True, check=False
     )
     assert done.returncode == 1
-    assert done.stderr == "klamm broker: needs its assertions: start it without python -O.\n"
+    assert done.stderr == "klamm broker: requires assertions: run it without python -O.\n"
 
 
 WITHOUT_MEMORY = """

@@ -106,9 +106,9 @@ async def test_brokers_join_only_the_cluster_in_the_volume(servers: Servers) -> 
     async with servers.running():
         old = Request(starts=True, cluster_id=(await servers.find()).cluster_id)
     async with servers.running(volume="second"):
-        with pytest.raises(StartError, match=r"deletes nothing.*volume back"):
+        with pytest.raises(StartError, match=r"without deleting anything.*original volume"):
             await servers.find(old)
-        with pytest.raises(StartError, match="deletes nothing"):
+        with pytest.raises(StartError, match="without deleting anything"):
             await watch_cluster(connect_to(servers.ports[0]), old.cluster_id, "/data")
     async with servers.running(size=3):
         assert (await servers.find(old)).cluster_id == old.cluster_id, "the stored id wins"
@@ -130,7 +130,7 @@ async def test_only_the_first_broker_decides_path_and_settings(
     async with servers.running():
         await servers.find(first)
         assert not caplog.records
-        with pytest.raises(StartError, match="has its cluster at /a: write that path"):
+        with pytest.raises(StartError, match="has its cluster at /a: use that path"):
             await servers.find(replace(NEW, chroot="/b"))
     servers.registered = [1001]
     async with servers.running(volume="copied from the others"):
@@ -191,7 +191,7 @@ async def test_a_member_is_healthy_only_with_a_vote(
         (b"Zookeeper version: 3.8.0\nMode: standalone\n", "is a real ZooKeeper"),
         (b"This ZooKeeper instance is not currently serving requests\n", "is a real ZooKeeper"),
         (b"srvr is not executed because it is not in the whitelist.\n", "is a real ZooKeeper"),
-        (b"", "Nothing answers at zk:2181"),
+        (b"", "Nothing responded at zk:2181"),
     ],
 )
 async def test_a_broker_says_what_it_has_found_instead(srvr: bytes, said: str) -> None:

@@ -138,9 +138,9 @@ def test_what_has_no_effect_is_named(
 @pytest.mark.parametrize(
     ("properties", "why"),
     [
-        (f"{STRATEGY}StickyAssignor", "must have only RangeAssignor"),
-        ("auto.offset.reset=by_duration:-PT1H", "must be like by_duration:PT1H30M"),
-        ("fetch.max.wait.ms=soon", "fetch.max.wait.ms must be a whole number"),
+        (f"{STRATEGY}StickyAssignor", "supports only RangeAssignor"),
+        ("auto.offset.reset=by_duration:-PT1H", "must look like by_duration:PT1H30M"),
+        ("fetch.max.wait.ms=soon", "fetch.max.wait.ms must be an integer"),
     ],
 )
 def test_wrong_values_are_refused(properties: str, why: str) -> None:

@@ -151,7 +151,7 @@ def test_options_for_zookeeper_say_what_to_write(
 ) -> None:
     with pytest.raises(SystemExit, match="1"):
         _parse(line)
-    assert "write --bootstrap-server" in capsys.readouterr().err
+    assert "use --bootstrap-server" in capsys.readouterr().err
 
 
 def test_bootstrap_servers_are_read_as_kafka_does() -> None:

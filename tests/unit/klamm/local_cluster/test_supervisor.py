@@ -77,13 +77,13 @@ async def test_starting_a_node_says_at_once_which_others_are_missing(
         reason = directory / "controller-1" / "NOT-READY"
         reason.write_text("nobody leads")
         heard: list[str] = []
-        with pytest.raises(StartError, match="The node continues to run") as caught:
+        with pytest.raises(StartError, match="The node keeps running") as caught:
             await cluster.start_node("controller-1", timeout_s=1.0, say=heard.append)
         advice = (
             "down: controller-2, controller-3. "
             f"Start one: `klamm start controller-2 --dir {directory}`"
         )
-        first = f"controller-1 waits for a majority of the controllers; {advice}"
+        first = f"controller-1 is waiting for a majority of the controllers; {advice}"
         assert heard[0] == first, "the message must come at once"
         assert str(caught.value).endswith(advice)
         reason.unlink()
@@ -109,14 +109,14 @@ async def test_the_client_gets_the_reasons_why_a_node_is_not_ready(
             reason.unlink()
 
     await asyncio.to_thread(lifecycle.change_node, directory, "start", "broker-1", say)
-    assert heard[-1] == "broker-1 runs, and is not ready: its session is not open"
+    assert heard[-1] == "broker-1 is running but not ready: its session is not open"
 
 
 @pytest.mark.parametrize(
     ("command", "node", "sentence"),
     [
-        ("kill", "broker-9", "There is no broker-9 here; there are controller-1, broker-1."),
-        ("explode", "broker-1", "There is no command 'explode'."),
+        ("kill", "broker-9", "Unknown node broker-9; the nodes are controller-1, broker-1."),
+        ("explode", "broker-1", "Unknown command 'explode'."),
         ("add", "broker-2", "broker-2 is not the name of a controller."),
         ("add", "controller-²", "controller-² is not the name of a controller."),
     ],

@@ -135,7 +135,7 @@ def test_other(kafka_module):
 """
     told = run(tests)
     assert " 1 failed, 1 passed in" in told
-    assert "asks for another cluster" in told
+    assert "asks for a different cluster" in told
 
 
 @pytest.mark.usefixtures("started")
@@ -152,7 +152,7 @@ def test_plain_again(kafka): pass
 """
     told = run(tests, options="-o klamm_port=9092")
     assert " 3 passed, 1 error in" in told
-    assert "Only one cluster can have port 9092, and kafka_session holds it." in told
+    assert "Only one cluster can use port 9092, and kafka_session is using it." in told
 
 
 def test_a_port_that_is_in_use_is_named(run: Pytest) -> None:
@@ -167,7 +167,7 @@ def test_a_port_that_is_in_use_is_named(run: Pytest) -> None:
     ("arguments", "port", "said"),
     [
         ("", "9092", "add: -o usefixtures=kafka_session"),
-        ("kafka", "localhost:9092", "must be a number from 0 to 65535"),
+        ("kafka", "localhost:9092", "must be a number between 0 and 65535"),
     ],
 )
 def test_a_port_without_an_effect_is_reported(

@@ -187,8 +187,8 @@ def test_a_consumer_that_does_not_commit_loses_records_in_a_restart() -> None:
 @pytest.mark.parametrize(
     ("usual", "out", "lines"),
     [
-        ("ab", "bb", ['out lacks "a".', 'out has duplicates of "b".']),
-        ("xy", "z", ["out has 1 records, and otherwise 2."]),
+        ("ab", "bb", ['out is missing "a".', 'out has duplicates of "b".']),
+        ("xy", "z", ["out has 1 records, but 2 without the fault."]),
         ("x", "z", []),
     ],
 )

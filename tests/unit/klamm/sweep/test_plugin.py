@@ -49,7 +49,7 @@ class TestShop:
         assert not hasattr(self, "shop")
         self.shop = "open"
 """
-    assert "since it has sent nothing" in run(tests, "--klamm-sweep")
+    assert "because it sent nothing" in run(tests, "--klamm-sweep")
 
 
 def test_a_test_that_catches_all_errors_is_stopped(run: Pytest) -> None:
@@ -68,7 +68,7 @@ def test_it(kafka):
     assert not CAUGHT
 """
     told = run(tests, "--klamm-sweep", "--klamm-sweep-timeout=0.01", expected=FAILED)
-    assert "The sweep: NOT FINISHED, since it fails without faults" in told
+    assert "The sweep: NOT FINISHED because it fails without faults" in told
     assert "1 failed" in told.splitlines()[-1]
 
 
@@ -100,8 +100,8 @@ class TestSwept:
         assert kafka == {"brokers": 2}
 """
     told = run(tests, expected=pytest.ExitCode.OK)
-    assert "test_one: left out" in told
-    assert "test_two: left out" in told
+    assert "test_one: skipped" in told
+    assert "test_two: skipped" in told
 
 
 def test_a_sweep_of_nothing_says_so(run: Pytest) -> None:

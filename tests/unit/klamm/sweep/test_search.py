@@ -55,7 +55,7 @@ def test_a_finding_explains_itself() -> None:
         == f"""\
 test_shop: 1 finding in 2 faults
 FINDING: The application crashes if {WHAT}.
-  shop has failed once, with boom
+  shop failed once, with boom
   The test failed: test_shop.py:7: assert 2 == 1
   The end of the test's output:
     ordering
@@ -64,9 +64,9 @@ FINDING: The application crashes if {WHAT}.
     boom
   The end of what happened to the cluster:
     12:00:00.000  fault
-  For a test with this fault, add at the beginning:
+  To write a test with this fault, add at the beginning:
     kafka.fault("Produce", then="response lost")
-  To accept it, add this line to klamm-accepted.txt:
+  To accept this finding, add this line to klamm-accepted.txt:
     test_shop | crashed | {WHAT}"""
     )
 
@@ -74,11 +74,11 @@ FINDING: The application crashes if {WHAT}.
 def test_so_does_a_failure_without_harm() -> None:
     assert swept(if_lost(Run(CHECK, output="ordering", hits=1))).text().splitlines() == [
         "test_shop: no findings, 1 note in 2 faults",
-        f"Note: The test failed, and no harm to records was seen, if {WHAT}.",
+        f"Note: The test failed, though no records were harmed, if {WHAT}.",
         "  The test failed: test_shop.py:7: assert 2 == 1",
         "  The end of the test's output:",
         "    ordering",
-        "  For a test with this fault, add at the beginning:",
+        "  To write a test with this fault, add at the beginning:",
         '    kafka.fault("Produce", then="response lost")',
     ]
 
@@ -100,14 +100,14 @@ def test_the_full_list_leaves_out_what_would_repeat_a_finding() -> None:
 
 def test_a_fault_that_does_not_happen_leaves_the_list_unfinished() -> None:
     report = swept(if_lost(Run(hits=0)))
-    assert report.unfinished == f"this did not happen in two runs: {WHAT}"
+    assert report.unfinished == f"the fault was not triggered in two runs: {WHAT}"
     assert "NOT FINISHED" in report.result()
 
 
 def test_a_later_request_need_not_come() -> None:
     report = swept(lambda fault: Run(hits=not fault.after), is_all=True, only=[LOST])
     assert report.unfinished == ""
-    assert "Not tried, since the request did not come: the response to the 2nd" in report.text()
+    assert "Not tried, because the request was never sent: the response to the 2nd" in report.text()
 
 
 @pytest.mark.parametrize("applications", [[], [ApplicationRun("shop")]])
@@ -120,14 +120,14 @@ def test_no_broker_is_killed_under_an_application(applications: list[Application
 @pytest.mark.parametrize(
     ("runs", "result"),
     [
-        ([Run(BOOM)], "NOT FINISHED, since it fails without faults: boom"),
-        ([Run(), Run(BOOM)], "NOT FINISHED, since it fails without faults: boom"),
-        ([CRASHED], "NOT FINISHED, since it fails without faults: shop has ended with boom"),
-        ([Run(is_skipped=True)], "left out, since it is skipped"),
-        ([Run(), Run()], "left out, since it has sent nothing to the cluster"),
+        ([Run(BOOM)], "NOT FINISHED because it fails without faults: boom"),
+        ([Run(), Run(BOOM)], "NOT FINISHED because it fails without faults: boom"),
+        ([CRASHED], "NOT FINISHED because it fails without faults: shop exited with boom"),
+        ([Run(is_skipped=True)], "skipped because it is skipped"),
+        ([Run(), Run()], "skipped because it sent nothing to the cluster"),
         (
             2 * [Run(requests=[replace(ORDERS[0], client_id=TEST_PRODUCER)])],
-            "left out, since the code under test has not produced",
+            "skipped because the code under test did not produce",
         ),
     ],
 )
@@ -148,7 +148,7 @@ def test_what_was_seen_before_an_interruption_is_told(runs: int, heading: str) -
 
     with pytest.raises(KeyboardInterrupt):
         searched(interrupted, report)
-    assert report.result().startswith("NOT FINISHED, since it was interrupted")
+    assert report.result().startswith("NOT FINISHED because it was interrupted")
     assert heading in report.text()
 
 
@@ -156,7 +156,7 @@ def test_a_fault_is_not_blamed_if_the_test_has_begun_to_fail_without_it() -> Non
     runs = iter(2 * [Run(requests=ORDERS)])
     report = searched(lambda _: next(runs, CRASHED))
     assert report.findings == []
-    assert report.unfinished.startswith("it now fails without faults, too")
+    assert report.unfinished.startswith("it now fails even without faults")
 
 
 @pytest.mark.parametrize(
@@ -202,7 +202,7 @@ def test_a_line_accepts_only_its_test_and_its_harm(other: dict[str, str]) -> Non
 
 def test_an_accepted_finding_that_is_gone_is_named_if_its_fault_was_tried() -> None:
     line = Accepted("test_shop", "crashed", WHAT)
-    assert f"Accepted, but not found any more: {line}" in swept(lambda _: PASSED, [line]).text()
+    assert f"Accepted, but no longer found: {line}" in swept(lambda _: PASSED, [line]).text()
     assert swept(lambda _: PASSED, [line], only=["NOT_ENOUGH_REPLICAS"]).gone == []
 
 
@@ -211,7 +211,7 @@ def test_an_accepted_finding_that_is_gone_is_named_if_its_fault_was_tried() -> N
     [
         (b"# Known.\ntest_shop | lost\n", "line 2: must be TEST | HARM | FAULT"),
         (b"test_shop | gone | a tombstone", "line 1: must be"),
-        (b"\n\n\xff", "line 3: is not UTF-8"),
+        (b"\n\n\xff", "line 3: not valid UTF-8"),
         (None, "No such file"),
     ],
 )

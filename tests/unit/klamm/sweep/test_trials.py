@@ -49,14 +49,14 @@ def test_the_default_list_does_not_depend_on_the_number_of_requests(batches: int
     trials = trials_of([*INPUT, *batches * [BILL, COMMIT]], Scope(True, has_applications=True))
     assert [trial.what for trial in trials if is_chosen(trial, (), is_all=False)] == [
         "the 1st Produce for bills gets TOPIC_AUTHORIZATION_FAILED",
-        "a tombstone comes before the 1st Produce for orders",
+        "a tombstone arrives before the 1st Produce for orders",
         "the consumer is expelled before the 1st OffsetCommit for billing and orders",
         "the group rebalances after the 1st Fetch for orders",
         "the application gets SIGTERM after the 1st Fetch for orders",
         "the application is killed before the 1st Produce for bills",
-        "a value that cannot be decoded comes before the 1st Produce for orders",
+        "an undecodable value arrives before the 1st Produce for orders",
         "the records of the 1st Produce for orders have a header without a value",
-        "logs begin at a large offset, have gaps, and end with transaction markers",
+        "logs start at a large offset, have gaps, and end with transaction markers",
         "the response to the 1st Produce for bills is lost",
         "the application is killed after the 1st Fetch for orders",
     ]

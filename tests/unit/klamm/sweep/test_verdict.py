@@ -73,8 +73,8 @@ LOST = produced("response lost", "a")
 def test_a_client_has_sent_records_again() -> None:
     (line,) = said(LOST, stored(0, "a"), stored(1, "b", "a"))
     assert line == (
-        'orders-0 has records twice, "a" at offsets 0 and 2: the response to the first Produce was '
-        "lost, and the client sent it again."
+        'orders-0 has duplicate records, "a" at offsets 0 and 2: the response to the first Produce '
+        "was lost, and the client sent it again."
     )
 
 
@@ -83,8 +83,8 @@ def test_an_application_has_sent_a_record_again() -> None:
     assert [fact.kind for fact in facts(again)] == [FactKind.RESENT]
     (line,) = said(LOST, stored(0, "a"), stored(1, "a", at_ms=25))
     assert line == (
-        'orders-0 has "a" at offset 0, and an equal record is at offset 1, created 20 ms later: '
-        "the response to the first Produce was lost."
+        'orders-0 has "a" at offset 0, and an identical record is at offset 1, created 20 ms '
+        "later: the response to the first Produce was lost."
     )
 
 
@@ -121,14 +121,14 @@ def test_equal_records_can_be_in_order(
 
 def test_a_record_is_stored_by_the_old_and_the_new_leader() -> None:
     assert said(None, stored(0, "a"), stored(1, "a", epoch=2)) == [
-        'orders-0 has "a" twice, at offsets 0 and 1: the leader has changed between them.'
+        'orders-0 has "a" twice, at offsets 0 and 1: the leader changed between them.'
     ]
 
 
 def test_a_refused_record_is_missing() -> None:
     denied = produced("TOPIC_AUTHORIZATION_FAILED", "a", "b", "c", "d", "e")
     assert said(denied, stored(0, "b")) == [
-        'orders does not have "a", "c", "d" and 1 more: the Produce got TOPIC_AUTHORIZATION_FAILED.'
+        'orders is missing "a", "c", "d" and 1 more: the Produce got TOPIC_AUTHORIZATION_FAILED.'
     ]
     assert said(produced("request lost", "a"), stored(0, "a", at_ms=50)) == []
     aborted = [
@@ -136,7 +136,7 @@ def test_a_refused_record_is_missing() -> None:
         stored(1, producer_id=7, ends=ControlType.ABORT),
     ]
     assert said(produced("request lost", "a"), *aborted) == [
-        'orders does not have "a": the Produce was lost.'
+        'orders is missing "a": the Produce was lost.'
     ]
 
 
@@ -172,7 +172,7 @@ def test_a_transaction_was_left_open(status: int) -> None:
     }
     open_ = (
         "The transaction of bills (producer 7) has been open for 2.5 s. Consumers with "
-        "read_committed get nothing from offset 1 of orders-0 on."
+        "read_committed receive nothing from offset 1 of orders-0 onward."
     )
     assert verdict(Evidence(logs=logs, now_ms=3_500)) == ([open_] if status == 1 else [])
 
@@ -192,7 +192,7 @@ def test_a_group_reads_again_what_it_could_not_commit() -> None:
     assert verdict(Evidence(logs=logs, noticed=[refused_commit("response lost"), again])) == []
     (line,) = verdict(Evidence(logs=logs, noticed=[refused, again]))
     assert line == (
-        "The group bills could not commit offset 2 of orders-0, since the request got "
+        "Group bills could not commit offset 2 of orders-0, because the request got "
         "REBALANCE_IN_PROGRESS. Its client shop then read again from offset 0."
     )
 
@@ -235,8 +235,8 @@ def test_nobody_has_read_what_a_group_has_committed(
             knows_reads=knows_reads,
         )
     )
-    end = f"of orders-0, but the group bills has committed offset {offsets[-1]}."
-    assert lines == ([f"Nobody has read {unread} {end}"] if unread else [])
+    end = f"of orders-0, but group bills committed offset {offsets[-1]}."
+    assert lines == ([f"No consumer read {unread} {end}"] if unread else [])
 
 
 def test_there_is_a_limit() -> None:
@@ -251,5 +251,5 @@ def test_it_is_not_certain_that_a_record_is_missing_if_others_are() -> None:
     assert verdict(Evidence(logs={ORDERS: [stored(1, "b")]}, noticed=lost)) == []
     unread = {TopicPartition("orders", number): "there was no time" for number in (1, 2)}
     assert verdict(Evidence(logs={ORDERS: []}, noticed=lost, unread=unread)) == [
-        "Not checked: orders-1 and orders-2, since there was no time."
+        "Not checked: orders-1 and orders-2, because there was no time."
     ]

@@ -18,7 +18,11 @@ def test_without_a_controller_the_report_says_so(
     with loop_in_thread() as loop:
         kafka = Cluster.attach(never_started, loop)
         try:
-            assert kafka.timeline().endswith("later events are unknown: no controller responds")
-            assert examine_data(kafka) == ["Not checked: the data, since no controller responds."]
+            assert kafka.timeline().endswith(
+                "later events are unknown: no controller is responding"
+            )
+            assert examine_data(kafka) == [
+                "Not checked: the data, because no controller is responding."
+            ]
         finally:
             kafka.harness.run(kafka.harness.close())

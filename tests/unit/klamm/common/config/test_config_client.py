@@ -38,7 +38,7 @@ def test_an_empty_file_means_plain_text() -> None:
         ("security.protocol=SASL_SSL", "x: sasl.mechanism must be one of PLAIN, SCRAM-SHA-256"),
         (
             "security.protocol=SASL_SSL\nsasl.mechanism=PLAIN",
-            "x: sasl.jaas.config must have a username",
+            "x: sasl.jaas.config must contain a username",
         ),
         ("security.protocol=SSL\nssl.truststore.type=FILE", "x: ssl.truststore.type=FILE (x:2)"),
     ],
@@ -59,5 +59,5 @@ def test_invalid_settings_are_refused(text: str, said: str) -> None:
     ],
 )
 def test_a_file_for_librdkafka_is_recognised(line: str, kafkas: str) -> None:
-    with pytest.raises(StartError, match=f"is for librdkafka.*{kafkas}"):
+    with pytest.raises(StartError, match=f"is a librdkafka configuration.*{kafkas}"):
         client_security("x", f"security.protocol=ssl\n{line}\n")

@@ -26,12 +26,12 @@ def test_listeners() -> None:
 @pytest.mark.parametrize(
     ("texts", "sentence"),
     [
-        (("PLAINTEXT:9092",), "must be a list of NAME://HOST:PORT, has 'PLAINTEXT:9092'"),
+        (("PLAINTEXT:9092",), "must be a list of NAME://HOST:PORT, got 'PLAINTEXT:9092'"),
         (("PLAINTEXT://h",), "must be a list of NAME://HOST:PORT"),
-        (("PLAINTEXT://h:65536",), "ports from 0 to 65535"),
-        (("PLAINTEXT://h:-1",), "ports from 0 to 65535"),
+        (("PLAINTEXT://h:65536",), "ports between 0 and 65535"),
+        (("PLAINTEXT://h:-1",), "ports between 0 and 65535"),
         (("OTHER://h:1",), "OTHER, which has no protocol in listener.security.protocol.map"),
-        (("HOST://h:1", "HOST://h:2"), "has HOST twice"),
+        (("HOST://h:1", "HOST://h:2"), "lists HOST twice"),
         (("HOST://h:1", "PLAINTEXT://h:1"), "a different port for each listener"),
     ],
 )
@@ -53,7 +53,7 @@ def test_invalid_voters_are_refused(text: str) -> None:
 
 
 def test_two_voters_with_the_same_id_are_refused() -> None:
-    with pytest.raises(ValueError, match="has 1 twice"):
+    with pytest.raises(ValueError, match="lists 1 twice"):
         parse_voters(("1@a:1", "1@b:1"))
 
 

@@ -45,16 +45,16 @@ def test_all_problems_are_reported_together_with_their_sources(tmp_path: Path) -
         == """\
 The broker cannot start: 7 problems in its configuration.
   num.partition=3 (server.properties:3): unknown key. Did you mean num.partitions?
-  node.id=minus one (KAFKA_NODE_ID in the environment): must be a whole number from 0 to 2147483647.
-  num.partitions=0 (server.properties:2): must be a whole number from 1 to 2147483647.
+  node.id=minus one (KAFKA_NODE_ID in the environment): must be an integer from 0 to 2147483647.
+  num.partitions=0 (server.properties:2): must be an integer from 1 to 2147483647.
   unclean.leader.election.enable=yes (KAFKA_UNCLEAN_LEADER_ELECTION_ENABLE in the environment): \
 must be true or false.
-  cluster.id is required: 1 to 64 characters of [A-Za-z0-9_-], the same on all nodes. \
-Set CLUSTER_ID, or --override cluster.id=…; `kafka-storage random-uuid` creates one.
+  cluster.id is required: 1 to 64 characters from [A-Za-z0-9_-], the same on all nodes. \
+Set CLUSTER_ID, or --override cluster.id=…; `kafka-storage random-uuid` generates one.
   controller.quorum.voters (ID@HOST:PORT,…) or controller.quorum.bootstrap.servers \
-(HOST:PORT,…) is required, to find the controllers.
+(HOST:PORT,…) is required to find the controllers.
   listeners=PLAINTEXT:9092 (server.properties:4): must be a list of NAME://HOST:PORT, \
-has 'PLAINTEXT:9092'."""
+got 'PLAINTEXT:9092'."""
     )
 
 
@@ -62,22 +62,22 @@ has 'PLAINTEXT:9092'."""
     ("override", "sentence"),
     [
         # Ranges and types.
-        ("min.insync.replicas=0", "must be a whole number from 1"),
-        ("log.segment.bytes=1048575", "must be a whole number from 1048576"),
+        ("min.insync.replicas=0", "must be an integer from 1"),
+        ("log.segment.bytes=1048575", "must be an integer from 1048576"),
         ("log.cleaner.min.cleanable.ratio=1.5", "must be a number from 0 to 1"),
         ("log.cleaner.min.cleanable.ratio=nan", "must be a number from 0 to 1"),
         ("auto.create.topics.enable=1", "must be true or false"),
         ("compression.type=rar", "must be one of uncompressed, zstd, lz4"),
-        ("klamm.http.port=65536", "must be a whole number from 0 to 65535"),
-        ("node.id=1.0", "must be a whole number"),
+        ("klamm.http.port=65536", "must be an integer from 0 to 65535"),
+        ("node.id=1.0", "must be an integer"),
         # Several keys together.
         ("process.roles=controller", "this process is a broker"),
-        ("listeners=CONTROLLER://:9093", "has only listeners for controllers (CONTROLLER)"),
-        ("cluster.id=a b", "must be 1 to 64 characters of [A-Za-z0-9_-]"),
+        ("listeners=CONTROLLER://:9093", "has only controller listeners (CONTROLLER)"),
+        ("cluster.id=a b", "must be 1 to 64 characters from [A-Za-z0-9_-]"),
         ("inter.broker.listener.name=OTHER", "is not in listeners"),
         (
             "advertised.listeners=PLAINTEXT://0.0.0.0:1",
-            "others cannot connect to PLAINTEXT://0.0.0.0:1",
+            "other nodes and clients cannot connect to PLAINTEXT://0.0.0.0:1",
         ),
         ("advertised.listeners=SSL://h:1", "SSL is not in listeners"),
         ("controller.quorum.bootstrap.servers=h", "must be HOST:PORT"),
@@ -112,7 +112,7 @@ def test_connection_limits_by_address() -> None:
     assert config.dynamic.max_connections_per_ip_overrides == {"10.0.0.1": 5, "::1": 7, "::2": 8}
     for wrong in ("10.0.0.1", "db.example:5", "10.0.0.1:many", "10.0.0.1:-1"):
         (found,) = problems(f"{key}=10.0.0.2:5,{wrong}")
-        assert f"has {wrong!r}, but must have ADDRESS:CONNECTIONS" in found
+        assert f"must be a list of ADDRESS:CONNECTIONS, got {wrong!r}" in found
 
 
 def test_an_empty_variable_counts_as_missing() -> None:
@@ -168,8 +168,8 @@ def test_the_configuration_of_a_controller() -> None:
 @pytest.mark.parametrize(
     ("keys", "sentence"),
     [
-        ({"node_id": "9"}, "does not name this node, node.id=9"),
-        ({"listeners": "PLAINTEXT://:1"}, "has no listener for controllers (CONTROLLER)"),
+        ({"node_id": "9"}, "does not include this node, node.id=9"),
+        ({"listeners": "PLAINTEXT://:1"}, "has no controller listener (CONTROLLER)"),
         ({"controller_quorum_voters": ""}, "controller.quorum.voters is required"),
     ],
 )

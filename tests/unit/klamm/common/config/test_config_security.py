@@ -79,12 +79,12 @@ LOGIN = 'x.Y required username="a" password="b";'
 @pytest.mark.parametrize(
     ("keys", "said"),
     [
-        ({"listeners": "SSL://:1"}, "SSL is SSL: ssl.keystore.location is required"),
+        ({"listeners": "SSL://:1"}, "SSL is SSL: ssl.keystore.location must be set"),
         (
             {"listeners": "SASL_PLAINTEXT://:1"},
-            "sasl.enabled.mechanisms is required, some of PLAIN, SCRAM-SHA-256",
+            "sasl.enabled.mechanisms must be set to one or more of PLAIN, SCRAM-SHA-256",
         ),
-        (PLAIN, "listener.name.sasl_plaintext.plain.sasl.jaas.config must have a username"),
+        (PLAIN, "listener.name.sasl_plaintext.plain.sasl.jaas.config must contain a username"),
         (
             PLAIN | {"sasl_jaas_config": "x.Y required username=secret"},
             "sasl.jaas.config=[hidden] (the test): must be: MODULE required",
@@ -97,7 +97,7 @@ LOGIN = 'x.Y required username="a" password="b";'
             {"listener_security_protocol_map": "PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_SSL"},
             "but not SASL. On all nodes, map it as CONTROLLER:SSL with ssl.client.auth=required",
         ),
-        ({"security_inter_broker_protocol": "SSL"}, "no listener has this protocol"),
+        ({"security_inter_broker_protocol": "SSL"}, "no listener uses this protocol"),
     ],
 )
 def test_missing_and_contradictory_settings_are_refused(keys: dict[str, str], said: str) -> None:
@@ -132,11 +132,11 @@ AUTHORIZER = {
 @pytest.mark.parametrize(
     ("keys", "said"),
     [
-        (BY_TLS | {"ssl_keystore_location": ""}, "ssl.keystore.location is required"),
-        (BY_TLS | {"ssl_client_auth": "required"}, "ssl.truststore.location is required"),
+        (BY_TLS | {"ssl_keystore_location": ""}, "ssl.keystore.location must be set"),
+        (BY_TLS | {"ssl_client_auth": "required"}, "ssl.truststore.location must be set"),
         (
             BY_TLS | {"ssl_client_auth": "requested"},
-            "set listener.name.controller.ssl.client.auth=required, or none",
+            "set listener.name.controller.ssl.client.auth=required or none",
         ),
         (
             BY_TLS | {"ssl_endpoint_identification_algorithm": ""},

@@ -25,16 +25,16 @@ def test_a_list_of_topics(text: str, topics: tuple[InitialTopic, ...]) -> None:
     ("text", "why"),
     [
         ("orders", r"^orders must be NAME:PARTITIONS:REPLICAS\[:CLEANUP_POLICY\]$"),
-        ("a:1:1,orders:0:1", "^orders:0:1: PARTITIONS must be 1 to 10,000, is '0'$"),
+        ("a:1:1,orders:0:1", "^orders:0:1: PARTITIONS must be between 1 and 10,000, got '0'$"),
         (
             "orders:1:many",
-            "^orders:1:many: REPLICAS must be 1 to 3, one for each broker, is 'many'",
+            "^orders:1:many: REPLICAS must be between 1 and 3, one per broker, got 'many'",
         ),
-        ("orders:1:4", "^orders:1:4: REPLICAS must be 1 to 3, one for each broker, is '4'$"),
-        ("orders:1:1:zip", "^orders:1:1:zip: CLEANUP_POLICY must be compact or delete, is 'zip'$"),
+        ("orders:1:4", "^orders:1:4: REPLICAS must be between 1 and 3, one per broker, got '4'$"),
+        ("orders:1:1:zip", "^orders:1:1:zip: CLEANUP_POLICY must be compact or delete, got 'zip'$"),
         ("events:1:1:compact,delete", "^delete must be NAME"),
-        ("a:1:1,b:1:1,a:2:1", "^a is given twice$"),
-        ("a:6000:1,b:6000:1", "^10,000 partitions are allowed, and these are 12,000$"),
+        ("a:1:1,b:1:1,a:2:1", "^a is listed twice$"),
+        ("a:6000:1,b:6000:1", "^at most 10,000 partitions are allowed, got 12,000$"),
     ],
 )
 def test_an_error_names_the_entry_and_what_is_allowed(text: str, why: str) -> None:

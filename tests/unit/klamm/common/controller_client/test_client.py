@@ -228,7 +228,7 @@ async def test_after_a_lost_response_the_outcome_is_unknown(world: World) -> Non
     change = asyncio.create_task(client.create_topics(CreateTopicsRequest(), DEADLINE_MS))
     await wait_until(lambda: controllers[1].calls.count("CreateTopics"))
     await controllers[1].server.stop(grace_ms=0)
-    with pytest.raises(CommitUnknownError, match="may have happened"):
+    with pytest.raises(CommitUnknownError, match="may have been applied"):
         await change
 
 

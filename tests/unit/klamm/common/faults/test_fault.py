@@ -34,24 +34,30 @@ def test_a_fault_is_the_same_after_json(values: dict[str, Any], text: str) -> No
 @pytest.mark.parametrize(
     ("values", "message"),
     [
-        ({}, "then: is missing: request lost, response lost, .*, or an error"),
-        ({"then": "lost"}, "then: there is no lost; there are request lost, .*, REQUEST_TIMED_OUT"),
-        ({"then": "NONE"}, "then: there is no NONE; there are"),
-        ({"api": "Prodduce"}, "api: there is no Prodduce; there are Produce, Fetch"),
-        ({"api": ["Produce"]}, "api: must be text of 1 to 1,000 characters"),
-        ({"topc": "orders"}, "topc: there is no topc; there are api, topic, partition"),
-        ({"topic": ""}, "topic: must be text"),
+        ({}, "then: is required: request lost, response lost, .*, or an error"),
+        (
+            {"then": "lost"},
+            "then: unknown value lost; choose from request lost, .*, REQUEST_TIMED_OUT",
+        ),
+        ({"then": "NONE"}, "then: unknown value NONE; choose from"),
+        ({"api": "Prodduce"}, "api: unknown value Prodduce; choose from Produce, Fetch"),
+        ({"api": ["Produce"]}, "api: must be a string of 1 to 1,000 characters"),
+        ({"topc": "orders"}, "topc: unknown value topc; choose from api, topic, partition"),
+        ({"topic": ""}, "topic: must be a string"),
         (
             {"api": "Produce", "group": "g"},
-            "group: Produce requests have none; they have partition",
+            "group: does not apply to Produce requests; valid selectors: partition",
         ),
-        ({"api": "ListGroups", "topic": "t"}, "topic: ListGroups requests have none"),
-        ({"partition": "0"}, "partition: must be a number from 0 to 1,000,000,000, is '0'"),
-        ({"times": 0}, "times: must be a number from 1 to"),
+        ({"api": "ListGroups", "topic": "t"}, "topic: does not apply to ListGroups requests"),
+        ({"partition": "0"}, "partition: must be a number between 0 and 1,000,000,000, got '0'"),
+        ({"times": 0}, "times: must be a number between 1 and"),
         ({"times": True}, "times: must be a number"),
         ({"after": None}, "after: must be a number"),
-        ({"delay_ms": 5}, "delay_ms: is needed for 'request late' and 'response late', and only"),
-        ({"then": "request late"}, "delay_ms: is needed"),
+        (
+            {"delay_ms": 5},
+            "delay_ms: is required for 'request late' and 'response late', and allowed only",
+        ),
+        ({"then": "request late"}, "delay_ms: is required"),
     ],
 )
 def test_errors_name_the_field_and_what_there_is(values: dict[str, Any], message: str) -> None:

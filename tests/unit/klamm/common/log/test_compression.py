@@ -48,7 +48,7 @@ def test_the_limit_is_exact(codec: Compression) -> None:
     data = b"a" * 100_000
     packed = compress(data, codec)
     assert bytes(decompress(packed, codec, len(data))) == data
-    with pytest.raises(CompressionError, match=r"more than|holds"):
+    with pytest.raises(CompressionError, match=r"decompresses to"):
         decompress(packed, codec, len(data) - 1)
 
 

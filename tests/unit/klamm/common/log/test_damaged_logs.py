@@ -87,7 +87,7 @@ def test_a_batch_that_begins_at_a_wrong_offset_is_damaged(bits: int, claimed: in
     whole.close()
     log = open_log(files, clean_shutdown=True)
     files.damage(PATH, len(batches[0]) + 7, bits)
-    with pytest.raises(CorruptLogError, match=f"begins at offset {claimed}, expected 2"):
+    with pytest.raises(CorruptLogError, match=f"starts at offset {claimed}, expected 2"):
         log.read(Offset(max(2, claimed)), 1)
     assert around_damage(log) == batches
 
@@ -99,7 +99,7 @@ def test_a_batch_that_claims_to_end_behind_the_log_is_damaged() -> None:
     log.close()
     log = open_log(files, clean_shutdown=True)
     files.damage(PATH, len(files.content(PATH)) // 2 + 7, 1)
-    with pytest.raises(CorruptLogError, match="begins at offset 5, expected 4"):
+    with pytest.raises(CorruptLogError, match="starts at offset 5, expected 4"):
         log.read(Offset(6), 1)
     assert log.skip_damage(Offset(6)) == 6
 

@@ -59,7 +59,7 @@ def test_a_segment_with_too_many_offsets_counts_as_damaged() -> None:
     files.replace_content(FIRST, b"".join(huge_batch(at << 31) for at in range(4)))
     log = open_log(files)
     assert log.end_offset == 1 << 31
-    assert "more than a segment holds" in log.recovery.cuts[0].reason
+    assert "out of range for this segment" in log.recovery.cuts[0].reason
 
 
 def test_batches_with_very_many_offsets_get_segments_of_their_own() -> None:
@@ -84,7 +84,7 @@ def test_a_varint_of_more_than_64_bits_is_refused() -> None:
     data = bytearray(batch(0))
     data[HEADER_BYTES:] = bytes((2 * len(body),)) + body
     data[8:12] = (len(data) - LENGTH_END).to_bytes(4)
-    with pytest.raises(CorruptBatchError, match="more than 64 bits"):
+    with pytest.raises(CorruptBatchError, match="longer than 64 bits"):
         read_records(bytes(data))
 
 

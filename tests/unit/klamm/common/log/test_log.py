@@ -136,10 +136,10 @@ def test_a_full_index_causes_a_new_segment() -> None:
 @pytest.mark.parametrize(
     ("bad", "reason"),
     [
-        (batch(4), "begins at offset 4, expected 3"),
-        (batch(2), "begins at offset 2, expected 3"),
+        (batch(4), "starts at offset 4, expected 3"),
+        (batch(2), "starts at offset 2, expected 3"),
         (batch(3, epoch=1), "epoch 1 follows one of epoch 2"),
-        (batch(3, epoch=2) + batch(5, epoch=2), "begins at offset 5, expected 4"),
+        (batch(3, epoch=2) + batch(5, epoch=2), "starts at offset 5, expected 4"),
         (batch(3, epoch=2)[:-1], "truncated"),
         (batch(3, epoch=2) + b"x", "truncated"),
         (bytes(100), "magic 0"),

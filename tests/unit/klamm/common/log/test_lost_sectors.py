@@ -130,7 +130,7 @@ def test_a_changed_bit_always_counts_as_damage() -> None:
             damaged = bytearray(content)
             damaged[at] ^= 1 << bit
             files = in_files(bytes(damaged))
-            with pytest.raises(CorruptLogError, match="whole batches follow"):
+            with pytest.raises(CorruptLogError, match="complete batches follow"):
                 open_log(files, LARGE, known_durable=Offset(0))
 
 

@@ -81,8 +81,8 @@ def test_a_truncation_is_reported() -> None:
             path=str(FIRST),
             position=start,
             bytes_cut=len(batches[-1]) - 1,
-            reason=f"a batch of {len(batches[-1])} bytes, "
-            f"of which {len(batches[-1]) - 1} are there",
+            reason=f"only {len(batches[-1]) - 1} bytes "
+            f"of a {len(batches[-1])}-byte batch are present",
             followed_by=None,
             unfinished=True,
         ),
@@ -96,7 +96,7 @@ def batch_base(data: bytes) -> int:
 
 def test_the_text_of_a_report() -> None:
     cut = Cut(path="/d/0.log", position=7, bytes_cut=3, reason="so", followed_by=None)
-    assert str(cut) == "3 bytes from byte 7 of /d/0.log, a torn tail: so"
+    assert str(cut) == "3 bytes from byte 7 of /d/0.log, a torn write at the end of the log: so"
 
 
 def flips(data: bytes) -> Iterator[tuple[int, int]]:
@@ -120,7 +120,7 @@ def test_the_metadata_log_refuses_damage_before_its_last_batch() -> None:
         damaged.damage(FIRST, at, mask)
         log = opened(damaged, REFUSE)
         if isinstance(log, CorruptLogError):
-            assert "whole batches follow" in str(log)
+            assert "complete batches follow" in str(log)
             assert log.path == str(FIRST)
             # Too high an epoch is noticed at the next batch.
             assert -size < log.position - at <= size
@@ -439,7 +439,7 @@ def test_an_epoch_that_goes_back_counts_as_damage() -> None:
     files = SimFiles()
     open_log(files).close()
     files.replace_content(FIRST, batch(0, epoch=3) + batch(1, epoch=2) + batch(2, epoch=3))
-    with pytest.raises(CorruptLogError, match="epoch 2 after 3"):
+    with pytest.raises(CorruptLogError, match="epoch 2 follows epoch 3"):
         open_log(files, REFUSE)
     assert everything(open_log(files)) == [batch(0, epoch=3)]
 

@@ -56,10 +56,10 @@ def test_a_valid_batch_at_the_wrong_offset_is_found() -> None:
     path = log_path(DIRECTORY, Offset(0))
     content, size = files.content(path), len(sealed(0))
     files.replace_content(path, content[size : 2 * size] + content[size:])
-    with pytest.raises(CorruptLogError, match=r"offset 2, expected 0|no batch holds"):
+    with pytest.raises(CorruptLogError, match=r"offset 2, expected 0|no batch contains"):
         log.read_verified(Offset(0), 10_000)
     files.replace_content(path, content[:size] + content[:size] + content[2 * size :])
-    with pytest.raises(CorruptLogError, match=r"offset 0, expected 2|no batch holds"):
+    with pytest.raises(CorruptLogError, match=r"offset 0, expected 2|no batch contains"):
         log.read_verified(Offset(0), 10_000)
 
 

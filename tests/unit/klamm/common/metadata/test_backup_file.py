@@ -90,7 +90,7 @@ def test_a_backup_with_additional_data_is_refused() -> None:
 
 def test_the_header_describes_the_backup() -> None:
     image = history(random.Random(1), 60)[1]
-    with pytest.raises(CorruptSnapshotError, match="another epoch"):
+    with pytest.raises(CorruptSnapshotError, match="a different epoch"):
         read_bytes(backup_of(image, epoch=4))
 
 
@@ -102,7 +102,7 @@ def test_invalid_values_in_the_header_are_refused() -> None:
     with pytest.raises(CorruptSnapshotError, match="epoch -1"):
         read_bytes(backup_of(image, epoch=-1))
     for cluster_id in ("", "a\nlog.dirs=/", "x" * 65, "../up"):
-        with pytest.raises(CorruptSnapshotError, match="is not a cluster id"):
+        with pytest.raises(CorruptSnapshotError, match="is not a valid cluster id"):
             read_bytes(backup_of(image, cluster_id=cluster_id))
 
 

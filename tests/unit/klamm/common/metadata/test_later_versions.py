@@ -61,7 +61,7 @@ def test_unknown_fields_and_headers_are_ignored() -> None:
 
 def test_an_unknown_record_stops_the_node() -> None:
     with pytest.raises(
-        UnknownRecordError, match="offset 1 cannot be read: this version does not know"
+        UnknownRecordError, match="offset 1 cannot be read: this version does not recognize"
     ):
         loaded(batch(*written(CONFIG), NewRecord(UNKNOWN_FIELD)))
 
@@ -69,7 +69,7 @@ def test_an_unknown_record_stops_the_node() -> None:
 @pytest.mark.parametrize(
     ("name", "level", "said"),
     [
-        (METADATA_VERSION, METADATA_VERSION_LEVEL + 1, f"to {METADATA_VERSION_LEVEL}: start"),
+        (METADATA_VERSION, METADATA_VERSION_LEVEL + 1, f"to {METADATA_VERSION_LEVEL}: run"),
         (METADATA_VERSION, METADATA_VERSION_MIN - 1, f"from {METADATA_VERSION_MIN} to"),
         ("later.version", 1, "does not support the feature"),
     ],
@@ -91,7 +91,7 @@ def test_an_unknown_control_record_stops_the_node() -> None:
     known = NewRecord(key=control_key(ControlType.LEADER_CHANGE), value=b"")
     key = control_key(ControlType.LEADER_CHANGE)[:2] + RAFT_OFFSETS_CONTROL.to_bytes(2)
     loaded(batch(known, control=True))
-    with pytest.raises(UnknownRecordError, match="offset 1 is of type 99"):
+    with pytest.raises(UnknownRecordError, match="offset 1 has type 99"):
         loaded(batch(known, NewRecord(key=key, value=b""), control=True))
 
 
@@ -105,7 +105,7 @@ def test_a_snapshot_of_a_later_format_does_not_count_as_damaged() -> None:
     """Otherwise, it would be set aside and fetched again forever."""
     snapshot_id = OffsetAndEpoch(Epoch(1), Offset(9))
     SnapshotReader(snapshot_id).take(header(0))
-    with pytest.raises(UnknownRecordError, match="version 1 of the format"):
+    with pytest.raises(UnknownRecordError, match="format version 1"):
         SnapshotReader(snapshot_id).take(header(1))
     key = control_key(ControlType.LEADER_CHANGE)[:2] + RAFT_OFFSETS_CONTROL.to_bytes(2)
     with pytest.raises(UnknownRecordError, match="type 99"):

@@ -34,7 +34,7 @@ def test_addresses_that_the_machine_lacks_are_ignored(
     if count:
         assert asyncio.run(bound()) == count
     else:
-        with pytest.raises(StartError, match="this machine does not have the address"):
+        with pytest.raises(StartError, match="does not belong to this machine"):
             asyncio.run(bound())
 
 

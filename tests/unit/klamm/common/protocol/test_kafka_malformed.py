@@ -80,7 +80,7 @@ def test_incomplete_messages_are_refused(api_key: ApiKey, version: int, directio
 def test_bytes_after_a_message_are_refused(api_key: ApiKey, version: int, direction: str) -> None:
     body = one(api_key, version, direction)
     for more in (b"\0", b"\0\0\0\0", b"\xff" * 9):
-        with pytest.raises(MalformedFrameError, match=r"the end: \d bytes follow"):
+        with pytest.raises(MalformedFrameError, match=r"the end: \d trailing bytes"):
             decode(api_key, version, direction, body + more)
 
 
@@ -150,19 +150,25 @@ TOPIC_ID = "00" * 16
     [
         # The number of topics.
         ("", "topics: index out of range"),
-        ("ffffffff0f" + "00" * 40, "topics: 4294967294 elements, and 40 bytes are left"),
+        (
+            "ffffffff0f" + "00" * 40,
+            "topics: 4294967294 elements cannot fit in the 40 remaining bytes",
+        ),
         ("ffffffff7f" + "00" * 40, "topics: a varint is longer than 32 bits"),
         ("ffffffffff01", "topics: a varint is longer than 32 bits"),
         # A topic: id, name, tags.
-        ("02" + "00" * 8, r"topics: 1 elements, and 8 bytes are left"),
-        ("02" + TOPIC_ID + "09" + "61" * 4, r"topics\[\].name: the length is 8, and 4 bytes"),
+        ("02" + "00" * 8, r"topics: 1 elements cannot fit in the 8 remaining bytes"),
+        ("02" + TOPIC_ID + "09" + "61" * 4, r"topics\[\].name: length 8 exceeds the 4 remaining"),
         ("02" + TOPIC_ID + "03c328" + "00", r"topics\[\].name: 'utf-8' codec can't decode"),
         ("02" + TOPIC_ID + "04eda080" + "00", r"topics\[\].name: 'utf-8' codec can't decode"),
-        ("02" + TOPIC_ID + "81800200" + "00" * 32768, r"name: 32768 bytes are over 32767"),
-        ("02" + TOPIC_ID + "00" + "01", r"topics\[\] tags: 1 tagged fields in 0 bytes"),
+        (
+            "02" + TOPIC_ID + "81800200" + "00" * 32768,
+            r"name: length 32768 exceeds the limit of 32767",
+        ),
+        ("02" + TOPIC_ID + "00" + "01", r"topics\[\] tags: 1 tagged fields cannot fit in 0 bytes"),
         # After the topics.
         ("01" + "00", "include_topic_authorized_operations: index out of range|unpack"),
-        ("01" + "0000" + "00" + "00", "the end: 1 bytes follow the message"),
+        ("01" + "0000" + "00" + "00", "the end: 1 trailing bytes after the message"),
     ],
 )
 def test_the_error_names_the_field_and_what_is_wrong(body: str, says: str) -> None:
@@ -176,12 +182,12 @@ def test_null_is_refused_if_the_version_does_not_allow_it() -> None:
     assert decode_request(ApiKey.METADATA, 1, null).topics is None
     with pytest.raises(MalformedFrameError, match="null is not allowed"):
         decode_request(ApiKey.METADATA, 0, null)
-    with pytest.raises(MalformedFrameError, match="the length is -2"):
+    with pytest.raises(MalformedFrameError, match="invalid length -2"):
         decode_request(ApiKey.METADATA, 1, memoryview(b"\xff\xff\xff\xfe"))
 
 
 def test_messages_without_records_have_a_maximum_size() -> None:
-    with pytest.raises(MalformedFrameError, match=f"over {CONTROL_BYTES_MAX}"):
+    with pytest.raises(MalformedFrameError, match=f"exceed the limit of {CONTROL_BYTES_MAX}"):
         decode_request(ApiKey.METADATA, 12, memoryview(bytes(CONTROL_BYTES_MAX + 1)))
 
 
@@ -195,7 +201,7 @@ def test_the_total_number_of_array_elements_is_limited() -> None:
         if is_allowed:
             decode_request(ApiKey.CREATE_PARTITIONS, 2, body)
             continue
-        with pytest.raises(MalformedFrameError, match=r"assignments: over \d+ elements"):
+        with pytest.raises(MalformedFrameError, match=r"assignments: more than \d+ elements"):
             decode_request(ApiKey.CREATE_PARTITIONS, 2, body)
 
 
@@ -203,7 +209,9 @@ def test_the_total_number_of_array_elements_is_limited() -> None:
     ("api_key", "version"), [(ApiKey.FETCH, 3), (ApiKey.FETCH, 19), (4, 0), (-1, 0), (99, 0)]
 )
 def test_unknown_versions_are_refused(api_key: int, version: int) -> None:
-    with pytest.raises(UnsupportedVersionError, match=f"{int(api_key)} in version {version}"):
+    with pytest.raises(
+        UnsupportedVersionError, match=f"version {version} of API key {int(api_key)}"
+    ):
         decode_request(api_key, version, memoryview(b""))
 
 

@@ -114,14 +114,14 @@ def test_tags_of_fetch_responses_name_the_leader() -> None:
     ("tags", "says"),
     [
         # The field cluster_id is tag 0: the size, the length of the string, the string.
-        ("01 00 03 0263", "tag 0 is longer than what is left"),
-        ("01 00 01 0263", "cluster_id: tag 0 is not as long as it says"),
-        ("01 00 03 0263 00", "cluster_id: tag 0 is not as long as it says"),
-        ("01 00 02 0463", "cluster_id: the length is 3, and 1 bytes are left"),
+        ("01 00 03 0263", "tag 0 is longer than the remaining bytes"),
+        ("01 00 01 0263", "cluster_id: tag 0 does not match its declared length"),
+        ("01 00 03 0263 00", "cluster_id: tag 0 does not match its declared length"),
+        ("01 00 02 0463", "cluster_id: length 3 exceeds the 1 remaining bytes"),
         # Known and unknown tags; out of order; an unknown tag that is too long.
         ("02 07 00 00 02 0263", "tag 0 follows tag 7"),
-        ("01 07 05 aabb", "tag 7 is longer than what is left"),
-        ("7f 07 00", "127 tagged fields in 2 bytes"),
+        ("01 07 05 aabb", "tag 7 is longer than the remaining bytes"),
+        ("7f 07 00", "127 tagged fields cannot fit in 2 bytes"),
     ],
 )
 def test_a_tagged_field_with_a_wrong_size_is_refused(tags: str, says: str) -> None:

@@ -49,5 +49,5 @@ def test_incomplete_numbers_are_refused(cut: str) -> None:
 
 @pytest.mark.parametrize("value", [-1, UVARINT_MAX + 1])
 def test_numbers_out_of_range_cannot_be_encoded(value: int) -> None:
-    with pytest.raises(ValueError, match="32 bits"):
+    with pytest.raises(ValueError, match="32-bit"):
         write_uvarint(value)

@@ -45,7 +45,9 @@ def convert(error: KlammError, leader_address: str = "") -> KlammError:
     "error",
     [
         ApiError(ErrorCode.STALE_BROKER_EPOCH, "broker 1 has epoch 9"),
-        BadRequestError({"topics": "at most 1000, are 1001", "timeout_ms": "is negative"}),
+        BadRequestError(
+            {"topics": "at most 1000 are allowed, got 1001", "timeout_ms": "is negative"}
+        ),
         OverloadedError("INBOX_MAX"),
         CompactedError(Offset(42)),
         UnreachableError("no leader"),

@@ -60,11 +60,11 @@ async def said(transport: Transport, port: int) -> str:
     ("caller", "answer"),
     [
         ("good", "ok"),
-        ("expired", "does not accept the certificate of CN=alice: it has expired"),
+        ("expired", "does not accept the certificate of CN=alice: it expired"),
         ("foreign", "must be signed by an authority that the server trusts"),
         ("without", "does not accept clients without a certificate"),
         ("distrustful", "is not trusted: unable to get local issuer certificate"),
-        ("in plain text", "requires TLS, but the client used plain text"),
+        ("in plain text", "requires TLS, but the client used plaintext"),
     ],
 )
 async def test_which_connections_succeed(
@@ -88,7 +88,7 @@ async def test_which_connections_succeed(
 async def test_tls_to_a_plain_text_port(authority: Authority, tmp_path: Path) -> None:
     client = Transport(config(tmp_path, authority, authority.issue("CN=alice")))
     async with serving(Echo()) as port:
-        assert "uses plain text" in await said(client, port)
+        assert "uses plaintext" in await said(client, port)
     assert await client.explain(f"127.0.0.1:{port}") == "", (
         "without a server, TLS is not the reason"
     )

@@ -79,7 +79,7 @@ def test_invalid_proofs_are_refused() -> None:
 @pytest.mark.parametrize(
     ("first", "why"),
     [
-        (b"n,a=root,n=alice,r=x", "alice requests another authorization identity: root"),
+        (b"n,a=root,n=alice,r=x", "alice requested a different authorization identity: root"),
         (b"p=tls-unique,,n=alice,r=x", "is invalid"),
         (b"n,,n=a=2Xb,r=x", "name is invalid"),
         (b"n,,n=,r=x", "is invalid"),

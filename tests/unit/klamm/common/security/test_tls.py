@@ -132,8 +132,8 @@ async def test_a_listener_serves_with_a_jks_file_of_keytool() -> None:
 @pytest.mark.parametrize(
     ("keys", "said"),
     [
-        ({"keystore_password": "wrong"}, "the store's password is wrong"),
-        ({"key_password": "wrong"}, "the private key's password is wrong"),
+        ({"keystore_password": "wrong"}, "the keystore password is wrong"),
+        ({"key_password": "wrong"}, "the private key password is wrong"),
         ({"client_auth": "required"}, "too weak. Create one"),
     ],
 )
@@ -147,7 +147,7 @@ def test_a_truncated_jks_file_is_refused(tmp_path: Path) -> None:
     data = JKS.read_bytes()
     for length in range(4, len(data), 37):
         made = config(keystore_location=written(tmp_path / "store", data[:length]))
-        with pytest.raises(StartError, match="ends too early"):
+        with pytest.raises(StartError, match="is truncated"):
             tls.load(made)
 
 
@@ -155,7 +155,7 @@ def test_the_error_for_an_invalid_file_names_it(tmp_path: Path) -> None:
     for data, said in (
         (b"", r"ssl\.keystore of SSL: a private key and its certificates cannot be read"),
         (b"-----BEGIN nonsense", "cannot be read from .*store"),
-        (b"\xfe\xed\xfe\xed\0\0\0\2", "JKS file ends too early"),
+        (b"\xfe\xed\xfe\xed\0\0\0\2", "JKS file is truncated"),
     ):
         file = written(tmp_path / "store", data)
         with pytest.raises(StartError, match=said):
@@ -194,7 +194,7 @@ async def test_renewed_certificates_are_used(
     assert await shown(server, authority) == "CN=first"
     written(tmp_path / "new", b"broken").rename(store)
     await wait_until(
-        lambda: "cannot load the new certificate, so the old one stays in use" in caplog.text
+        lambda: "failed to load the new certificate; keeping the old one" in caplog.text
     )
     assert await shown(server, authority) == "CN=first"
     put("CN=second")

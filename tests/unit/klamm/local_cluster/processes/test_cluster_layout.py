@@ -89,7 +89,7 @@ def test_a_layout_can_be_written_and_read(directory: Path) -> None:
     assert layout_from_json(made.to_json(), directory) == made
     again = layout_from_json(made.to_json(), directory, {"num.partitions": "", "a": "b"})
     assert again.overrides == {"log.dir": "C:\\x", "a": "b"}
-    with pytest.raises(ValueError, match="no layout"):
+    with pytest.raises(ValueError, match="not a valid cluster layout"):
         layout_from_json("{}", directory)
 
 
@@ -153,7 +153,7 @@ def test_an_ended_process_has_no_pid(directory: Path) -> None:
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"cluster_id": "c", "controllers": [{}]}'])
 def test_invalid_files_are_refused(directory: Path, text: str) -> None:
-    with pytest.raises(CommandError, match="holds no cluster"):
+    with pytest.raises(CommandError, match="does not hold a cluster"):
         cluster_file.read(directory)
     directory.mkdir()
     (directory / "cluster.json").write_text(text)

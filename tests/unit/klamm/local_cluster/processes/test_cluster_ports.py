@@ -72,7 +72,7 @@ def test_a_port_in_use_is_named(locks: PortLocks, free_base: int) -> None:
         taken.listen()
         with pytest.raises(StartError, match=f"Port {free_base + 1} is in use"):
             choose_ports(free_base, 2, locks)
-        with pytest.raises(StartError, match="which this cluster had before"):
+        with pytest.raises(StartError, match="which this cluster used before"):
             check_ports((free_base + 1,), locks)
 
 

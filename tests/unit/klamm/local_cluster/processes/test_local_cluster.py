@@ -100,7 +100,7 @@ async def test_a_paused_node_does_not_respond_until_it_is_resumed(cluster: Local
         node.name for node in cluster_file.read(cluster.layout.directory).nodes if node.paused
     ]
     assert paused == ["broker-1"]
-    assert await not_ready("127.0.0.1", node.layout.http_port) == ("it does not respond",)
+    assert await not_ready("127.0.0.1", node.layout.http_port) == ("it is not responding",)
     with pytest.raises(StartError, match="klamm resume broker-1"):
         await cluster.start_node("broker-1")
     cluster.resume("broker-1")
@@ -131,13 +131,15 @@ async def test_nodes_get_no_configuration_from_our_environment(
 
 
 async def test_topics_need_a_broker_for_each_replica(directory: Path, fake: NodeCommand) -> None:
-    with pytest.raises(StartError, match="--topics orders:6:3: REPLICAS must be 1 to 2, one for"):
+    with pytest.raises(
+        StartError, match="--topics orders:6:3: REPLICAS must be between 1 and 2, one per"
+    ):
         LocalCluster.open(directory, brokers=2, base_port=0, command=fake, topics="orders:6:3")
 
 
 async def test_the_same_directory_is_the_same_cluster(directory: Path, fake: NodeCommand) -> None:
     first = LocalCluster.open(directory, controllers=1, brokers=1, base_port=0, command=fake)
-    with pytest.raises(StartError, match=r"is running in .* already"):
+    with pytest.raises(StartError, match=r"is already running in"):
         LocalCluster.open(directory, command=fake)
     await first.close()
     async with LocalCluster.open(directory, command=fake) as second:
@@ -200,7 +202,7 @@ async def test_which_controllers_cannot_be_added_or_removed(
         ):
             await cluster.remove_controller(name)
     await cluster.remove_controller("controller-2")
-    with pytest.raises(StartError, match=r"controller-2 exists already"):
+    with pytest.raises(StartError, match=r"controller-2 already exists"):
         await cluster.add_controller(102)
     assert set(pids(directory)) == set(cluster.nodes)
 
@@ -217,7 +219,7 @@ async def test_a_new_controller_that_does_not_start_is_removed(
         directory, controllers=1, brokers=1, base_port=0, command=some
     ) as cluster:
         await cluster.start()
-        with pytest.raises(StartError, match=r"(?s)controller-2 ended during its start.*no room"):
+        with pytest.raises(StartError, match=r"(?s)controller-2 exited during startup.*no room"):
             await cluster.add_controller(102)
         assert set(pids(directory)) == set(cluster.nodes) == {"controller-1", "broker-1"}
 
@@ -246,7 +248,7 @@ async def test_if_a_node_does_not_start_its_reason_is_shown_and_all_are_stopped(
     )
     async with cluster:
         with pytest.raises(
-            StartError, match=r"(?s)broker-1 ended during its start.*the disk is broken"
+            StartError, match=r"(?s)broker-1 exited during startup.*the disk is broken"
         ):
             await cluster.start()
         assert not any(node.running for node in cluster.nodes.values())
@@ -267,8 +269,8 @@ def test_a_missing_program_is_reported(directory: Path) -> None:
 @pytest.mark.parametrize(
     ("asked", "sentence"),
     [
-        ({"controllers": 0}, "--controllers must be 1 to 9, is 0"),
-        ({"brokers": 101}, "--brokers must be 1 to 100, is 101"),
+        ({"controllers": 0}, "--controllers must be between 1 and 9, got 0"),
+        ({"brokers": 101}, "--brokers must be between 1 and 100, got 101"),
         ({"overrides": {"num.partitions": "x", "nonsense": "1"}}, "2 problems"),
     ],
 )
@@ -287,7 +289,7 @@ def test_which_directories_are_refused(tmp_path: Path) -> None:
     with pytest.raises(StartError, match=r"Cannot use the directory .*: Not a directory"):
         LocalCluster.open(tmp_path / "file", base_port=0)
     (tmp_path / "broker-1").mkdir()
-    with pytest.raises(StartError, match=r"holds broker-1 but no layout\.json"):
+    with pytest.raises(StartError, match=r"contains broker-1 but no layout\.json"):
         LocalCluster.open(tmp_path, base_port=0)
 
 
