@@ -246,4 +246,4 @@ def test_the_tour_succeeds(tmp_path: Path) -> None:
     other = Terminal(tmp_path / "tour")
     said = other.type("tour", "--leave", "--base-port", "0").stdout
     assert "kill -STOP broker-" in said
-    assert "Proven: all" in said
+    assert "Verified: all" in said
