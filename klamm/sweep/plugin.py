@@ -183,7 +183,7 @@ def pytest_sessionfinish(session: pytest.Session) -> Generator[None, Any, None]:
     if session.exitstatus == pytest.ExitCode.OK and _has_swept_nothing(config):
         session.exitstatus = pytest.ExitCode.NO_TESTS_COLLECTED
         fixtures = " or ".join(FIXTURES)
-        why = "all tests were skipped" if _summaries(config) else f"no test uses {fixtures}"
+        why = "no test was suitable" if _summaries(config) else f"no test uses {fixtures}"
         _say(config, f"Nothing was swept: {why}.")
 
 

@@ -101,7 +101,7 @@ class Report:
     def result(self) -> str:
         """The result in one line."""
         if self.unsuitable:
-            return f"skipped because {self.unsuitable}"
+            return f"not swept because {self.unsuitable}"
         counts = [_counted(len(self.findings), "finding")]
         counts += [f"{len(self.known)} accepted"] if self.known else []
         counts += [_counted(len(self.notes), "note")] if self.notes else []

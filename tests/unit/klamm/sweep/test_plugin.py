@@ -100,8 +100,8 @@ class TestSwept:
         assert kafka == {"brokers": 2}
 """
     told = run(tests, expected=pytest.ExitCode.OK)
-    assert "test_one: skipped" in told
-    assert "test_two: skipped" in told
+    assert "test_one: not swept" in told
+    assert "test_two: not swept" in told
 
 
 def test_a_sweep_of_nothing_says_so(run: Pytest) -> None:

@@ -123,11 +123,11 @@ def test_no_broker_is_killed_under_an_application(applications: list[Application
         ([Run(BOOM)], "NOT FINISHED because it fails without faults: boom"),
         ([Run(), Run(BOOM)], "NOT FINISHED because it fails without faults: boom"),
         ([CRASHED], "NOT FINISHED because it fails without faults: shop exited with boom"),
-        ([Run(is_skipped=True)], "skipped because it is skipped"),
-        ([Run(), Run()], "skipped because it sent nothing to the cluster"),
+        ([Run(is_skipped=True)], "not swept because it is skipped"),
+        ([Run(), Run()], "not swept because it sent nothing to the cluster"),
         (
             2 * [Run(requests=[replace(ORDERS[0], client_id=TEST_PRODUCER)])],
-            "skipped because the code under test did not produce",
+            "not swept because the code under test did not produce",
         ),
     ],
 )
