@@ -1,15 +1,18 @@
-"""Finds the results for the elements of a request in its response.
+"""Finds the results for the elements of a request in its response, and their errors.
 
 ListOffsetsRequest   topics[].partitions[]  ◀── one result for each element
 ListOffsetsResponse  topics[].partitions[]
 """
 
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cache
+from typing import Any
 
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.codec import REQUEST, RESPONSE, message_layout
 from klamm.common.protocol.layout import FieldLayout, StructLayout
+from klamm.common.protocol.source import Source
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +48,37 @@ def _results_of(request: StructLayout, response: StructLayout) -> Results | None
         return None
     inner = None if elements.struct is None else _results_of(elements.struct, results.struct)
     return Results(elements.name, elements.struct, results.name, results.struct, inner)
+
+
+@cache
+def error_finder(api_key: int, api_version: int) -> Callable[[Any], Sequence[int]]:
+    """A function that lists the error codes in a response of this version, other than NONE: that
+    of the whole response, and that of each result, such as a partition.
+
+    It is generated like the writers, because a broker calls it for every response.
+    """
+    source = Source()
+    source.line("codes = []")
+    _find_errors(source, message_layout(api_key, api_version, RESPONSE), "response")
+    source.line("return codes")
+    finder: Callable[[Any], Sequence[int]] = source.compile(
+        "find_errors", "response", f"errors of {ApiKey(api_key).title} {api_version}"
+    )
+    return finder
+
+
+def _find_errors(source: Source, layout: StructLayout, variable: str) -> None:
+    """Write the lines that add the error codes of the struct in `variable` to `codes`."""
+    for field in filter(_can_fail, layout.fields):
+        value = f"{variable}.{field.name}"
+        if field.struct is None:
+            with source.block(f"if {value}:"):
+                source.line(f"codes.append({value})")
+            continue
+        assert field.is_array, f"{field.name} is the first single struct with an error code"
+        result = source.name("result")
+        with source.block(f"for {result} in {value} or ():"):
+            _find_errors(source, field.struct, result)
 
 
 def _can_fail(field: FieldLayout) -> bool:

@@ -382,7 +382,21 @@ BROKER_DISK_FULL = _gauge(
     _B, "broker_disk_full", "", "1 while this broker rejects writes because its disk is full."
 )
 KAFKA_REQUESTS = _counter(
-    _B, "kafka_requests_total", "RequestMetrics", "Completed requests.", "api", "error"
+    _B,
+    "kafka_requests_total",
+    "RequestsPerSec",
+    "Completed requests, by the first error in the response, which may be that of a partition.",
+    "api",
+    "error",
+)
+KAFKA_REQUEST_ERRORS = _counter(
+    _B,
+    "kafka_request_errors_total",
+    "ErrorsPerSec",
+    "Errors in responses: one for each partition, topic or group that has failed, and one for an "
+    "error of the whole response. Unlike Kafka's, it does not count NONE.",
+    "api",
+    "error",
 )
 KAFKA_REQUEST_TIME = _histogram(
     _B,

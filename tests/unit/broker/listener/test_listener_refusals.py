@@ -17,6 +17,7 @@ from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 from klamm.common.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
+    ProduceResponse,
     TopicProduceData,
 )
 from tests.deadline import DEADLINE_MS
@@ -158,7 +159,7 @@ async def test_a_failed_produce_with_acks_0_closes_the_connection(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     def handle(*_: Any) -> Any:
-        raise UnacknowledgedProduceError("t-4: NOT_LEADER_OR_FOLLOWER: not here")
+        raise UnacknowledgedProduceError("t-4: NOT_LEADER_OR_FOLLOWER: not here", ProduceResponse())
 
     async with listening({ApiKey.PRODUCE: handle}) as it:
         client = await connect(it)
