@@ -13,7 +13,7 @@ ones.
 here. A histogram has the series `_bucket`, `_sum` and `_count`, in seconds. Each node also has the
 metrics `process_*` and `python_gc_*` of prometheus_client.
 
-Most metrics are also exposed under the names that Strimzi's dashboards for Kafka use, such as
+Most metrics are also exposed under the names that Strimzi's dashboards and alerts use, such as
 `kafka_server_replicamanager_leadercount`. For these dashboards, brokers also report the traffic of
 each topic (`kafka_server_brokertopicmetrics_bytesin_total` …) and the size of each partition
 (`kafka_log_log_size`).

@@ -96,9 +96,11 @@ class Gauges:
 
     def show(self, partitions: Iterable[Partition], *, is_disk_full: bool) -> None:
         held = led = under_replicated = under_min_isr = at_min_isr = moving = 0
+        damaged = 0
         sums = [0] * len(_COUNTERS)
         for partition in partitions:
             held += 1
+            damaged += partition.log.damaged_from is not None
             sums[0] += partition.counters.bytes_produced
             sums[1] += partition.counters.records_produced
             sums[2] += partition.counters.bytes_consumed
@@ -112,6 +114,7 @@ class Gauges:
                 under_min_isr += len(epoch_state.isr) < epoch_state.min_insync
                 at_min_isr += len(epoch_state.isr) == epoch_state.min_insync
         metrics.BROKER_DISK_FULL.set(is_disk_full)
+        metrics.BROKER_DAMAGED_PARTITIONS.set(damaged)
         metrics.BROKER_PARTITIONS.set(held)
         metrics.BROKER_LEADERS.set(led)
         metrics.BROKER_UNDER_REPLICATED.set(under_replicated)

@@ -86,6 +86,15 @@ class LocalPartitions:
     def is_offline(self, name: TopicPartition) -> bool:
         return name in self._offline
 
+    def count_unusable(self, image: MetadataImage) -> int:
+        """The replicas that `image` assigns to this broker, and whose logs cannot be used."""
+        count = sum(partition.offline is not None for partition in self)
+        for name in self._offline:  # It also has partitions that were deleted or moved since.
+            topic = image.topics.named(name.topic)
+            if topic is not None and name.partition < len(topic.partitions):
+                count += self._context.me in topic.partitions[name.partition].replicas
+        return count
+
     def stored(self) -> Iterator[tuple[TopicPartition, TopicId]]:
         """All partitions on the disk, with their topic ids. An id that cannot be read is zero."""
         yield from ((partition.name, partition.topic_id) for partition in self)

@@ -56,6 +56,7 @@ from klamm.common.log import checkpoint
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
 from klamm.common.log.files import NO_ROOM, Files
 from klamm.common.log.log import Log, LogConfig
+from klamm.common.telemetry import metrics
 from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
@@ -272,7 +273,7 @@ class PartitionStorage:
             data = self._read(self._directory, FLUSHED_LOGS)
             return {} if data is None else flushed_logs.decode(data)
         except (ValueError, checkpoint.CorruptCheckpointError) as error:
-            _log.warning(_DAMAGED_CHECKPOINT, file=FLUSHED_LOGS, error=error)
+            _report_damaged_checkpoint(file=FLUSHED_LOGS, error=error)
             return {}
 
     def _reopen(self, path: Path, flushed: FlushedPartition, config: LogConfig) -> Stored | None:
@@ -394,7 +395,7 @@ class PartitionStorage:
         try:
             return checkpoint.read_offsets(self._files, self._directory / HIGH_WATERMARKS)
         except checkpoint.CorruptCheckpointError as error:
-            _log.warning(_DAMAGED_CHECKPOINT, error=error)
+            _report_damaged_checkpoint(error=error)
             return {}
 
     def begin_checkpoint(self) -> ChangedPartitions:
@@ -443,7 +444,7 @@ class PartitionStorage:
         try:
             return checkpoint.read_cleaned(self._files, self._path(name))
         except checkpoint.CorruptCheckpointError as error:
-            _log.warning(_DAMAGED_CHECKPOINT, error=error)
+            _report_damaged_checkpoint(error=error)
             return None
 
     def write_cleaned(self, name: TopicPartition, end: OffsetAndEpoch) -> None:
@@ -488,7 +489,7 @@ class PartitionStorage:
         try:
             return checkpoint.read_offsets(self._files, self._directory / name)
         except checkpoint.CorruptCheckpointError as error:
-            _log.warning(_DAMAGED_CHECKPOINT, error=error)
+            _report_damaged_checkpoint(error=error)
             return {}
 
     def write_log_starts(self, offsets: Mapping[TopicPartition, Offset]) -> None:
@@ -605,6 +606,7 @@ class PartitionStorage:
                 reason=cut.reason,
             )
         for damage in data.recovery.damaged:
+            metrics.BROKER_LOG_DAMAGE.inc()
             _log.error("the log is damaged", partition=name, error=damage)
         try:
             return Stored(topic_id, data, self._producers(path, data))
@@ -656,6 +658,11 @@ def is_short_of_room(error: OSError | StorageError) -> bool:
     if isinstance(error, OSError):
         return error.errno in NO_ROOM
     return isinstance(error, NoSpaceError)
+
+
+def _report_damaged_checkpoint(**fields: object) -> None:
+    metrics.BROKER_LOG_DAMAGE.inc()
+    _log.warning(_DAMAGED_CHECKPOINT, **fields)
 
 
 def _side_by_side(work: Callable[[T], R], of: Iterable[T]) -> list[R]:

@@ -398,6 +398,17 @@ class Quorum:
         """The latest set of voters in this controller's log, committed or not."""
         return membership.current_voters(self._driver.state)
 
+    @property
+    def lost_voters(self) -> tuple[NodeId, ...]:
+        """The voters that are not healthy; see `membership.Tolerance`. Only the leader knows."""
+        state = self._driver.state
+        moment = self._moment()
+        return tuple(
+            voter.node_id
+            for voter in self.voters.voters
+            if not membership.tolerance(state, VoterSet((voter,)), moment).healthy
+        )
+
     def preview_voters(self, change: VoterChange) -> membership.Preview:
         """What a change of the voters would do, as this controller sees it."""
         return membership.preview(self._driver.state, change, self._moment())

@@ -2,12 +2,14 @@
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
 from controller.active.decisions import DecisionLog
 from controller.active.snapshots import Snapshots
 from controller.quorum.quorum import Quorum
 from controller.server.responses import count
+from klamm.common.errors import StorageError
 from klamm.common.metadata.features import METADATA_VERSION
 from klamm.common.metadata.image import TopicsImage
 from klamm.common.telemetry import metrics
@@ -24,6 +26,7 @@ class Gauges:
         and formats all metrics as Prometheus text."""
         self._read_quorum()
         self._read_metadata()
+        self._read_lost_nodes()
         return partial(_count_and_format, self._metadata.image.topics)
 
     def _read_quorum(self) -> None:
@@ -40,6 +43,8 @@ class Gauges:
         metrics.SNAPSHOTS_LOADED.set(self._snapshots.loaded)
         metrics.CONTROLLER_ACTIVE.set(quorum.leader == quorum.node_id)
         metrics.CONTROLLER_LAST_COMMITTED_OFFSET.set(quorum.high_watermark - 1)
+        with suppress(StorageError):  # The next append ends the node.
+            metrics.CONTROLLER_DISK_FULL.set(quorum.is_full())
 
     def _read_metadata(self) -> None:
         image = self._metadata.image
@@ -51,6 +56,18 @@ class Gauges:
         metrics.METADATA_VERSION.set(image.features.get(METADATA_VERSION, 0))
         metrics.CONTROLLER_BROKERS.labels("active").set(active)
         metrics.CONTROLLER_BROKERS.labels("fenced").set(len(image.brokers) - active)
+
+    def _read_lost_nodes(self) -> None:
+        """A standby shows no series: it does not hear from the voters, and may be behind."""
+        metrics.RAFT_VOTER_LOST.clear()
+        metrics.CONTROLLER_BROKER_FENCED.clear()
+        if self._quorum.leader != self._quorum.node_id:
+            return
+        lost = self._quorum.lost_voters
+        for voter_id in self._quorum.voters.ids:
+            metrics.RAFT_VOTER_LOST.labels(voter_id).set(voter_id in lost)
+        for broker_id, broker in self._metadata.image.brokers.items():
+            metrics.CONTROLLER_BROKER_FENCED.labels(broker_id).set(broker.fenced)
 
 
 def _count_and_format(topics: TopicsImage) -> bytes:

@@ -126,9 +126,9 @@ app = typer.Typer(
 
 def _print_version(wanted: bool) -> None:
     if wanted:
-        from importlib.metadata import version
+        from klamm.common.telemetry import build
 
-        typer.echo(f"klamm {version('klamm')}")
+        typer.echo(f"klamm {build.VERSION} (build {build.DIGEST})")
         raise typer.Exit
 
 

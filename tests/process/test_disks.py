@@ -126,14 +126,17 @@ def test_a_standby_with_a_full_disk_is_shown_as_behind_and_stops_no_broker(tmp_p
                 create_when_possible(cluster, f"unheard-{number}")
             until(is_shown, "klamm status to show the standby as behind")
             assert gauge(cluster, victim, "controller_last_applied_lag_seconds") > 2
+            assert gauge(cluster, victim, "controller_disk_full") == 1
+            assert gauge(cluster, victim, "klamm_disk_free_bytes") == 0
+            assert gauge(cluster, victim, "klamm_disk_size_bytes") == 4 * 1024 * 1024
             until(brokers_are_up_to_date, "recent metadata at all brokers")
             cluster.stop(victim)
 
 
 def gauge(cluster: Running, node: str, name: str) -> float:
-    found = re.search(rf"^{name} (\S+)$", cluster.metrics(node), re.MULTILINE)
-    assert found, f"{node} has no metric {name}"
-    return float(found[1])
+    value = cluster.metric(node, name)
+    assert value is not None, f"{node} has no metric {name}"
+    return value
 
 
 def create_when_possible(cluster: Running, name: str) -> None:

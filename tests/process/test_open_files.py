@@ -117,12 +117,15 @@ def test_more_partitions_than_files(cluster: Running) -> None:
         return "too many open files" in cluster.not_ready(victim)
 
     cluster.wait_for(short, "a partition to be refused", PROCESSES_S)
+    assert cluster.metric(victim, "broker_unusable_partitions")
+    assert cluster.metric(victim, "klamm_ready") == 0
     producer = Producer({**cluster.client_settings, "acks": "all"})
     for _ in range(9):
         producer.produce("existing", b"x")
     assert producer.flush(PROCESSES_S) == 0
     cluster.delete_topics("many")
     cluster.wait_in_sync()
+    cluster.wait_metric(victim, "broker_unusable_partitions", 0)
 
 
 def test_a_broker_without_any_free_descriptor(cluster: Running) -> None:

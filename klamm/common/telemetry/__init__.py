@@ -5,6 +5,8 @@
     http      GET /metrics  /livez  /readyz
 
     kafka_names  also exports metrics under the names that dashboards for Kafka use
+    node_gauges  updates the gauges that controllers and brokers both have
+    build        the version, and a digest of the source code
 
 The package does not depend on controllers or brokers. They pass functions that return the reasons
 why they are unhealthy.

@@ -1,4 +1,4 @@
-"""Shows metrics also under the names that dashboards for Kafka use.
+"""Shows metrics also under the names that dashboards and alerts for Kafka use.
 
 These are the names that Prometheus' JMX exporter produces with the rules of Strimzi's examples.
 Most dashboards for Kafka on Kubernetes use them. Kafka computes rates and averages itself; here
@@ -51,6 +51,11 @@ RATES = {
 }
 """Klamm's counters, and the names of their rates per second."""
 
+UNDER_MIN_ISR = "broker_under_min_isr_partitions"
+"""Kafka has it for each partition (see RENAMED) and as a count. Strimzi's alert uses the count."""
+UNUSABLE = "broker_unusable_partitions"
+"""After a disk error, Kafka takes the whole log directory offline, and Klamm only the partition. So
+the broker's one directory counts as offline while any of its partitions is."""
 COMMIT_LATENCY = "raft_commit_latency_seconds"
 IDLE = (
     "kafka_network_socketserver_networkprocessoravgidle_percent",
@@ -68,6 +73,8 @@ class KafkaNames:
     def of(self, families: Iterable[Metric]) -> Iterator[Metric]:
         """The additional metrics for `families`."""
         for family in families:
+            if family.name == UNDER_MIN_ISR:
+                yield _renamed(family, "kafka_server_replicamanager_underminisrpartitioncount")
             if family.name in RENAMED:
                 yield _renamed(family, RENAMED[family.name])
             elif family.name in TOTALS:
@@ -77,6 +84,9 @@ class KafkaNames:
                 yield _gauge(RATES[family.name], rate)
             elif family.name == COMMIT_LATENCY:
                 yield self._latency(family)
+            elif family.name == UNUSABLE:
+                offline = min(1.0, family.samples[0].value)
+                yield _gauge("kafka_log_logmanager_offlinelogdirectorycount", offline)
         idle = max(0.0, 1.0 - self._rate("cpu", time.process_time()))
         for name in IDLE:
             yield _gauge(name, idle)

@@ -1,14 +1,14 @@
 """The table of all metrics, with Kafka's meaning and Prometheus' naming.
 
 Names contain base units, and counters end with `_total`. Labels have few fixed values, except for
-the lag of groups and for throttled clients, whose numbers are limited. The second argument is
+node ids, the lag of groups and throttled clients, whose numbers are limited. The second argument is
 Kafka's name of the metric; empty if Kafka has none.
 
     from klamm.common.telemetry import metrics
     metrics.RAFT_CURRENT_EPOCH.set(7)
     metrics.KAFKA_REQUESTS.labels("Fetch", "NONE").inc()
 
-A process runs one node, so metrics are variables of this module.
+A process runs one node, so metrics are variables of this module. Long because it is one table.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -114,6 +114,14 @@ RAFT_CURRENT_VOTE = _gauge(
 )
 RAFT_RECOVERING = _gauge(
     _C, "raft_recovering", "", "1 while this voter must not vote, because its log lost records."
+)
+RAFT_VOTER_LOST = _gauge(
+    _C,
+    "raft_voter_lost",
+    "",
+    "On the active controller, for each voter: 1 if it does not fetch with the disk that the log "
+    "names, or has lost records.",
+    "voter",
 )
 RAFT_LOG_DAMAGE = _counter(
     _C,
@@ -241,6 +249,16 @@ CONTROLLER_BROKERS = _gauge(
     "ActiveBrokerCount, FencedBrokerCount",
     "Registered brokers; state is active or fenced.",
     "state",
+)
+CONTROLLER_BROKER_FENCED = _gauge(
+    _C,
+    "controller_broker_fenced",
+    "BrokerRegistrationState",
+    "On the active controller, for each registered broker: 1 if it is fenced.",
+    "broker",
+)
+CONTROLLER_DISK_FULL = _gauge(
+    _C, "controller_disk_full", "", "1 while the disk has no room for the metadata log to grow."
 )
 CONTROLLER_HEARTBEATS_TIMED_OUT = _counter(
     _C,
@@ -377,6 +395,24 @@ BROKER_STRAY_PARTITIONS = _gauge(
     "Directories named `*-stray`, which may hold the only copy of some records. They must be "
     "removed manually.",
 )
+BROKER_UNUSABLE_PARTITIONS = _gauge(
+    _B,
+    "broker_unusable_partitions",
+    "OfflineReplicaCount",
+    "Replicas that this broker does not serve, because it cannot open, create or write their logs.",
+)
+BROKER_DAMAGED_PARTITIONS = _gauge(
+    _B,
+    "broker_damaged_partitions",
+    "",
+    "Replicas with damaged records that have not been copied again from another broker.",
+)
+BROKER_LOG_DAMAGE = _counter(
+    _B,
+    "broker_log_damage_total",
+    "",
+    "Damage found in logs and checkpoint files, whether or not it was repaired.",
+)
 BROKER_FENCED = _gauge(_B, "broker_fenced", "BrokerState", "1 while this broker is fenced.")
 BROKER_DISK_FULL = _gauge(
     _B, "broker_disk_full", "", "1 while this broker rejects writes because its disk is full."
@@ -408,6 +444,22 @@ KAFKA_REQUEST_TIME = _histogram(
 )
 
 # All nodes
+BUILD_INFO = _gauge(
+    _BOTH,
+    "klamm_build_info",
+    "app-info: version, commit-id",
+    "Always 1. `build` is a digest of the source code, which tells commits of one version apart. "
+    "`klamm --version` prints both.",
+    "version",
+    "build",
+)
+READY = _gauge(_BOTH, "klamm_ready", "", "1 if `/readyz` responds with 200.")
+DISK_FREE_BYTES = _gauge(
+    _BOTH, "klamm_disk_free_bytes", "", "Free space of the file system with the data directory."
+)
+DISK_SIZE_BYTES = _gauge(
+    _BOTH, "klamm_disk_size_bytes", "", "Size of the file system with the data directory."
+)
 EVENT_LOOP_LAG = _gauge(
     _BOTH,
     "klamm_event_loop_lag_seconds",

@@ -63,6 +63,16 @@ def test_dashboards_for_kafka_find_their_metrics() -> None:
             assert f"{name}" in shown or f"{name}" in broker, name
 
 
+@pytest.mark.parametrize(("partitions", "directories"), [(0, 0), (7, 1)])
+def test_alerts_for_kafka_find_their_metrics(partitions: int, directories: int) -> None:
+    """The two that Strimzi's rules use, and its dashboards do not."""
+    metrics.BROKER_UNDER_MIN_ISR.set(partitions)
+    metrics.BROKER_UNUSABLE_PARTITIONS.set(partitions)
+    lines = exposition(BROKER).decode().splitlines()
+    assert f"kafka_server_replicamanager_underminisrpartitioncount {partitions}.0" in lines
+    assert f"kafka_log_logmanager_offlinelogdirectorycount {directories}.0" in lines
+
+
 def test_rates_are_calculated_over_a_window(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s, names = 100.0, KafkaNames()
     monkeypatch.setattr("time.monotonic", lambda: now_s)
