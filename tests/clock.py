@@ -1,5 +1,9 @@
 """A clock for tests."""
 
+import time
+
+from klamm.common.turns import TURN_MS
+
 
 class FakeClock:
     """Advances only when a test changes `now_ms`."""
@@ -12,3 +16,10 @@ class FakeClock:
 
     def wall_ms(self) -> int:
         return 1_700_000_000_000 + self.now_ms
+
+
+def use_up_a_turn() -> None:
+    """Compute for longer than a turn on the event loop lasts."""
+    end_s = time.thread_time() + 1.1 * TURN_MS / 1_000
+    while time.thread_time() < end_s:
+        pass

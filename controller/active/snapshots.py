@@ -50,7 +50,8 @@ ENCODE_US_MAX = 500
 """How long records are encoded without a pause, if the controller has little else to do."""
 
 PAUSE_MS = 3
-"""The pause after each ENCODE_US_MAX of encoding, which leaves the event loop to others."""
+"""The pause after each ENCODE_US_MAX of encoding. `Turns` would let a snapshot take a whole core,
+and delay each step of a commit by a turn, although nobody waits for a snapshot."""
 
 BUSY_ENCODE_US_MAX = 20_000
 """If a pause takes longer because the event loop is busy, records are encoded for as much longer,

@@ -20,7 +20,6 @@
     error_responder     ends failed calls with a status
     freshness           waits until the image is as new as a query demands
     pages               page tokens, with which all pages of a list show one state
-    turns               spreads the work of concurrent calls over time
     past_images         the metadata at an earlier offset
     readiness           reports which services are ready (grpc.health.v1)
     gauges              metrics

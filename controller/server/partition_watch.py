@@ -8,7 +8,7 @@ image of its own.
 The records of a decision are in one batch, so a response that ends where a batch ends has only
 whole decisions. One that ends within a batch is marked as a fragment.
 
-The work is divided into steps, and all watches together take steps for TURN_MS at a time.
+The work is divided into steps, and all watches share one `Turns`.
 """
 
 import asyncio
@@ -31,11 +31,11 @@ from klamm.common.metadata.codec import replay_record
 from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import MetadataImage, TopicImage
 from klamm.common.rpc.status import BadRequestError
+from klamm.common.turns import TURN_MS, Turns
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2
 
 TOPICS_MAX = 1_000
-TURN_MS = 5
 EVENTS_MAX = 1_000
 """In one response. An event has about 70 bytes; with the longest texts, 900."""
 
@@ -71,7 +71,7 @@ class PartitionWatches:
         self._quorum = quorum
         self._metadata = metadata
         self._freshness = freshness
-        self._turn = asyncio.Lock()
+        self._turns = Turns()
 
     async def run(
         self, topics: Sequence[str], position: Position
@@ -160,19 +160,15 @@ class PartitionWatches:
         """
         now_s = asyncio.get_running_loop().time
         events: list[pb.PartitionEvent] = []
-        is_done = False
-        async with self._turn:
-            end_s = now_s() + TURN_MS / 1_000
-            for position, event in steps:
-                if event is not None:
-                    events.append(event)
-                ends_fragments = reported is Phase.WITHIN_BATCH and position.phase is Phase.SYNCED
-                if ends_fragments or len(events) >= EVENTS_MAX or now_s() >= end_s:
-                    break
-            else:
-                is_done = True
-            await asyncio.sleep(0)
-        return position, events, is_done
+        await self._turns.wait()
+        end_s = now_s() + TURN_MS / 1_000
+        for position, event in steps:
+            if event is not None:
+                events.append(event)
+            ends_fragments = reported is Phase.WITHIN_BATCH and position.phase is Phase.SYNCED
+            if ends_fragments or len(events) >= EVENTS_MAX or now_s() >= end_s:
+                return position, events, False
+        return position, events, True
 
 
 class _Feed:

@@ -10,7 +10,8 @@ cut runs no `finally` blocks.
 
 To keep runs deterministic, the garbage collector is off and all tasks are kept until the end, since
 it would otherwise finalise tasks at arbitrary times; and work for threads runs in this thread,
-with a random delay.
+with a random delay. Computing takes no simulated time, so long work would never use up a turn:
+here it yields wherever it may.
 """
 
 import asyncio
@@ -23,6 +24,9 @@ from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Executor
 from contextvars import Context
 from typing import Any, TypeVar, TypeVarTuple
+from unittest import mock
+
+from klamm.common import turns
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
@@ -74,8 +78,9 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         asyncio.events._set_running_loop(self)
         try:
             task = self.create_task(main)
-            while not task.done():
-                self._step()
+            with mock.patch.object(turns, "TURN_MS", 0):
+                while not task.done():
+                    self._step()
             return task.result()
         finally:
             asyncio.events._set_running_loop(previous)

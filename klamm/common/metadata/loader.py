@@ -22,6 +22,7 @@ from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import EMPTY, MetadataImage
 from klamm.common.metadata.snapshot import difference
 from klamm.common.metadata.snapshot_batches import SnapshotReader
+from klamm.common.turns import Turns
 
 
 class Publisher(Protocol):
@@ -109,9 +110,10 @@ class MetadataLoader:
             UnknownRecordError: A record cannot be read.
         """
         reader = SnapshotReader(snapshot_id)
+        turns = Turns()
         for batch in batches:
             reader.take(batch)
-            await asyncio.sleep(0)
+            await turns.wait()
         self.adopt(reader)
 
     def adopt(self, reader: SnapshotReader) -> None:

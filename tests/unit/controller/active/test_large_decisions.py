@@ -6,7 +6,6 @@ from uuid import UUID
 
 import pytest
 
-from controller.active.decisions import BUSY_MS_MAX
 from controller.plan import configs, failover, leaders, more_partitions, topics
 from controller.plan.decision import Decision
 from controller.plan.leaders import ElectionType
@@ -18,6 +17,7 @@ from klamm.common.ids import NO_NODE, NodeId, TopicId
 from klamm.common.metadata.delta import replay
 from klamm.common.metadata.records import PartitionChange, PartitionChangeRecord, ResourceType
 from klamm.common.request_limits import PARTITIONS_MAX
+from tests.clock import use_up_a_turn
 from tests.deadline import DEADLINE_MS
 from tests.sim.driver.failovers import small_parts
 from tests.unit.controller.active.test_active import CAUSE, ActiveWorld, run_ready_tasks
@@ -74,7 +74,7 @@ async def test_the_event_loop_runs_between_long_decisions() -> None:
     world.lead()
 
     def long(*_: object) -> Decision[None]:
-        world.clock.now_ms += BUSY_MS_MAX
+        use_up_a_turn()
         happened.append("decision")
         asyncio.get_running_loop().call_soon(happened.append, "other work")
         return Decision((), None)
@@ -92,7 +92,7 @@ async def test_the_event_loop_runs_between_brokers_that_ask_whether_they_may_sto
     epochs = {NodeId(broker): await world.register(broker) for broker in (1, 2, 3)}
 
     def examine(*_: object) -> bool:
-        world.clock.now_ms += BUSY_MS_MAX
+        use_up_a_turn()
         happened.append("examined")
         asyncio.get_running_loop().call_soon(happened.append, "other work")
         return False

@@ -13,6 +13,7 @@ from klamm.common.clock import SystemClock
 from klamm.common.ids import Offset
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub, add_MetadataServiceServicer_to_server
+from tests.clock import use_up_a_turn
 from tests.unit.controller.fake_quorum import FakeQuorum
 from tests.unit.controller.server.fakes import FakeMetadata, an_image, serving
 from tests.unit.controller.server.test_metadata_service import LOCAL, a_batch
@@ -43,6 +44,7 @@ async def test_an_iteration_of_the_event_loop_has_one_piece_of_work(
     def counted(*arguments: Any) -> Any:
         nonlocal iteration
         pieces[iteration] += 1
+        use_up_a_turn()
         asyncio.get_running_loop().call_soon(next_iteration)
         return honest(*arguments)
 

@@ -1,0 +1,76 @@
+"""Lets long work share the event loop of a node: the one helper with which such work yields.
+
+    for partition in partitions:        ──turn── others ──turn── others ──turn──▶
+        await turns.wait()                5 ms   ≤ 5 ms   5 ms
+        ...a small piece of the work
+
+A node has one event loop. While a step runs on it, no heartbeat is sent, no vote is cast and no
+client is served. So no step may take more than STEP_MS_MAX of CPU time, and work that grows with
+the number of partitions, records or callers is divided into pieces.
+
+Each kind of work has its own `Turns`, which all tasks of that kind share. So a hundred long
+requests delay others no more than one does, and they do not queue in front of a failover.
+
+Anything may have changed when `wait` returns. The rule and its exceptions are in
+docs/decisions/053-one-rule-for-the-event-loop.md.
+"""
+
+import asyncio
+
+STEP_MS_MAX = 100
+"""The CPU time that one step may take. A node that has only a fifth of a core then still responds
+within the time after which others give it up (`klamm/common/rpc/liveness.py`)."""
+
+TURN_MS = 5
+"""How long the pieces of one kind of work may follow each other. A piece that has begun is
+finished."""
+
+ITERATIONS_OF_OTHERS = 10
+"""The iterations of the event loop between two turns, unless they take longer than TURN_MS. A new
+gRPC call or connection needs several."""
+
+
+class Turns:
+    """The share of the event loop for one kind of work."""
+
+    def __init__(self) -> None:
+        self._end_s: float | None = None
+        """When the present turn is used up, by the loop's clock; None if there is no turn."""
+        self._queue = asyncio.Lock()
+
+    async def wait(self) -> None:
+        """Wait until the next piece of work may run. Call it before each piece.
+
+        Returns without yielding while the turn has time left, so short work is not delayed.
+        Otherwise the callers continue in the order of their arrival, after others have run.
+        """
+        loop = asyncio.get_running_loop()
+        if not self._queue.locked() and self._has_time_left(loop):
+            return
+        async with self._queue:
+            if not self._has_time_left(loop):
+                await _let_others_run(loop)
+                self._begin(loop)
+
+    def _has_time_left(self, loop: asyncio.AbstractEventLoop) -> bool:
+        end_s = self._begin(loop) if self._end_s is None else self._end_s
+        return loop.time() < end_s
+
+    def _begin(self, loop: asyncio.AbstractEventLoop) -> float:
+        """Begin a turn, and return its end."""
+        self._end_s = loop.time() + TURN_MS / 1_000
+        loop.call_soon(self._on_next_iteration, loop)
+        return self._end_s
+
+    def _on_next_iteration(self, loop: asyncio.AbstractEventLoop) -> None:
+        """A turn that was not used up is over, and the next one needs no pause before it."""
+        if self._end_s is not None and loop.time() < self._end_s:
+            self._end_s = None
+
+
+async def _let_others_run(loop: asyncio.AbstractEventLoop) -> None:
+    end_s = loop.time() + TURN_MS / 1_000
+    for _ in range(ITERATIONS_OF_OTHERS):
+        await asyncio.sleep(0)
+        if loop.time() >= end_s:
+            return
