@@ -32,7 +32,7 @@ def find_packages() -> None:
 
 def main(argv: Sequence[str]) -> None:
     """Run the module in this process."""
-    gc.disable()  # Until `node.enable_collector`: there is little garbage at the start.
+    gc.disable()  # Until `node.on_started`: there is little garbage at the start.
     module, *arguments = argv
     find_packages()
     sys.argv = [module, *arguments]

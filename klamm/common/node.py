@@ -23,6 +23,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
+from klamm.common import event_loop
 from klamm.common.config.load import Arguments, parse_arguments
 from klamm.common.config.settings import Settings
 from klamm.common.errors import RAISE_LIMIT, StartError, UnknownRecordError, lacks_descriptor
@@ -79,7 +80,8 @@ def main(role: str, argv: Sequence[str], load: Load[Config], serve: Serve[Config
         )
         if ignored := config.settings.ineffective():
             _log.warning("some configuration keys have no effect", keys=", ".join(ignored))
-        asyncio.run(_serve_until_stopped(config, serve, arguments))
+        with asyncio.Runner(loop_factory=event_loop.new_event_loop) as runner:
+            runner.run(_serve_until_stopped(config, serve, arguments))
     except StartError as error:
         return _refuse(role, str(error))
     except UnknownRecordError as error:
@@ -124,14 +126,15 @@ async def end(tasks: Collection[asyncio.Task[object]]) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def enable_collector() -> None:
-    """Enable the garbage collector when the node has started.
+def on_started() -> None:
+    """Enable the garbage collector, and begin to measure the event loop's steps.
 
-    Objects that exist now are excluded, since most live as long as the process. The collector does
-    not even run once over them: that would take 20 ms, in which a leader could not respond.
+    Objects that exist now are not collected, since most live as long as the process. The collector
+    does not even run once over them: that would take 20 ms, in which a leader could not respond.
     """
     gc.freeze()
     gc.enable()
+    event_loop.forget_steps()
 
 
 def handle_signals(stop: Callable[[signal.Signals], None], abort: Callable[[], None]) -> None:

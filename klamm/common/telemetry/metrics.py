@@ -19,6 +19,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.gc_collector import GCCollector
 from prometheus_client.process_collector import ProcessCollector
 
+from klamm.common import event_loop
 from klamm.common.telemetry.kafka_names import KafkaNames
 
 CONTENT_TYPE = CONTENT_TYPE_LATEST
@@ -466,6 +467,12 @@ EVENT_LOOP_LAG = _gauge(
     "",
     "Event loop lag: how late the loop's last timer fired.",
 )
+_gauge(
+    _BOTH,
+    "klamm_event_loop_longest_step_seconds",
+    "",
+    "CPU time of the longest iteration of the event loop since the node began to serve.",
+).set_function(event_loop.longest_step_s)
 
 for _registry in _BOTH:
     ProcessCollector(registry=_registry)
