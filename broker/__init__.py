@@ -16,7 +16,7 @@
 
     app             creates these parts, starts and stops them
     peers           sends requests to other brokers
-    long_work       runs long requests a piece at a time
+    long_work       limits what long requests take from the others
     records_thread  decodes records outside the event loop
     advanced_clock  the coordinators' clock, which a test can advance
     boot_id         detects a restart of the machine

@@ -5,6 +5,7 @@
     lease           decides what a leader may acknowledge, from the responses to heartbeats
     metadata_subscription  follows the active controller's log ──▶ MetadataLoader ──▶ publishers
       │             snapshots: downloads a snapshot of the metadata
+    publications    applies changes of the metadata in order, and large ones in turns
     directory_guard  stops the broker if the controllers know nothing of its directory
     dynamic_config  applies configs that were changed while the broker runs
     isr             proposes changes of ISRs

@@ -16,8 +16,9 @@ from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wai
 
 from broker.replica.isr import IsrAnswer, IsrChange
 from klamm.common.errors import ErrorCode, KlammError
-from klamm.common.ids import Epoch, NodeId, Offset, TopicId
-from klamm.common.telemetry.logs import logger
+from klamm.common.ids import Epoch, NodeId, Offset, TopicId, TopicPartition
+from klamm.common.telemetry.logs import log_for_each, logger
+from klamm.common.turns import Turns
 from klamm.v1 import controller_pb2 as pb
 
 ROWS_MAX = 1_000
@@ -53,8 +54,14 @@ class AlterPartitionManager:
     """Implements `broker.replica.isr.AlterPartition`, as Kafka's AlterPartitionManager."""
 
     def __init__(
-        self, controller: Controller, broker_id: NodeId, epoch_source: BrokerEpochSource
+        self,
+        controller: Controller,
+        broker_id: NodeId,
+        epoch_source: BrokerEpochSource,
+        topic_name: Callable[[TopicId], str] = str,
     ) -> None:
+        """`topic_name` returns the name of a topic, for the log."""
+        self._topic_name = topic_name
         self._controller = controller
         self._broker_id = broker_id
         self._epoch_source = epoch_source
@@ -75,17 +82,43 @@ class AlterPartitionManager:
 
     async def run(self) -> None:
         """Send proposals until cancelled."""
+        turns = Turns()
         while True:
             await self._changed.wait()
             while self._waiting:
                 keys = tuple(islice(self._waiting, ROWS_MAX))
                 self._out = {key: self._waiting.pop(key) for key in keys}
+                self._log_proposals()
                 answers = await self._send_with_retries()
-                out, self._out = self._out, {}
+                self._log_refusals(answers)
+                out = self._out
+                self._out = {}
                 for key, (_, answered) in out.items():
+                    await turns.wait()
                     lost = IsrAnswer(error=ErrorCode.UNKNOWN_SERVER_ERROR)
                     answered(answers.get(key, lost))
             self._changed.clear()
+
+    def _log_proposals(self) -> None:
+        log = log_for_each(_log, len(self._out), "isrs proposed")
+        for key, (change, _) in self._out.items():
+            log(
+                "isr proposed",
+                partition=self._name(key),
+                isr=list(change.isr),
+                leader_epoch=change.leader_epoch,
+                partition_epoch=change.partition_epoch,
+            )
+
+    def _log_refusals(self, answers: dict[Key, IsrAnswer]) -> None:
+        errors = {key: answer.error.name for key, answer in answers.items() if answer.error}
+        log = log_for_each(_log, len(errors), "isrs refused", errors=sorted({*errors.values()}))
+        for key, error in errors.items():
+            log("isr refused", partition=self._name(key), error=error)
+
+    def _name(self, key: Key) -> TopicPartition:
+        topic_id, partition = key
+        return TopicPartition(self._topic_name(topic_id), partition)
 
     async def _send_with_retries(self) -> dict[Key, IsrAnswer]:
         retrying = AsyncRetrying(

@@ -20,6 +20,7 @@ image nevertheless, the quorum was recovered or restored from a backup
 
 import asyncio
 import random
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import NoReturn, Protocol
 from uuid import UUID
@@ -46,7 +47,7 @@ from klamm.v1 import quorum_pb2 as pb
 
 _log = logger(__name__)
 
-FETCH_BYTES_MAX = 256 * 1024
+FETCH_BYTES_MAX = 64 * 1024
 """Maximum size of a response: some thousand records, which are replayed in one iteration of the
 event loop."""
 FETCH_WAIT_MS = 500
@@ -97,7 +98,10 @@ class MetadataFollower:
         cluster_id: str,
         node_id: NodeId,
         directory_id: UUID,
+        wait_applied: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        """`wait_applied` returns when the loader's publishers are ready for more batches."""
+        self._wait_applied = wait_applied
         self._controllers = controllers
         self._loader = loader
         self._cluster_id = cluster_id
@@ -177,6 +181,8 @@ class MetadataFollower:
         search = self._search_if_stalled(leader)
         try:
             while True:
+                if self._wait_applied is not None:
+                    await self._wait_applied()
                 end = self._loader.end
                 response = await self._exchange(stream, max_wait_ms=FETCH_WAIT_MS)
                 self._check(response, leader.address)

@@ -20,6 +20,7 @@ from klamm.common.log.snapshot import CorruptSnapshotError, format_name
 from klamm.common.metadata.snapshot_batches import SnapshotReader
 from klamm.common.rpc.status import ConnectionLostError
 from klamm.common.rpc.stream import MessageStream
+from klamm.common.turns import Turns
 from klamm.v1 import quorum_pb2 as pb
 
 CHUNK_BYTES_FIRST = 64 * 1024
@@ -129,7 +130,9 @@ def _sized(chunk_bytes: int, took_ms: int) -> int:
 
 async def _read(reader: SnapshotReader, rest: bytearray, snapshot_id: OffsetAndEpoch) -> None:
     """Read the complete batches at the start of `rest`, and remove them."""
-    data, at = bytes(rest), 0
+    data = bytes(rest)
+    at = 0
+    turns = Turns()
     while len(data) - at >= HEADER_BYTES:
         try:
             size = peek_header(data, at).size_bytes
@@ -143,5 +146,5 @@ async def _read(reader: SnapshotReader, rest: bytearray, snapshot_id: OffsetAndE
             break
         reader.take(memoryview(data)[at : at + size])
         at += size
-        await asyncio.sleep(0)
+        await turns.wait()
     del rest[:at]

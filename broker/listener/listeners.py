@@ -20,7 +20,7 @@ from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
 from broker.listener.frames import FrameReader, Scratch
 from broker.listener.protection import Protection
 from broker.listener.queued import QueuedRequests
-from broker.listener.turns import Turns
+from broker.listener.turns import ConnectionTurns
 from broker.quotas.connections import ConnectionQuotas
 from klamm.common.clock import Clock, SystemClock
 from klamm.common.config.broker import BrokerConfig
@@ -125,7 +125,7 @@ class Listeners:
         loop, config = asyncio.get_running_loop(), self._config
         queued = QueuedRequests(config.queued_max_requests, config.queued_max_request_bytes, loop)
         self._queued = queued
-        turns = Turns(loop)
+        turns = ConnectionTurns(loop)
         backlog = config.socket_listen_backlog_size
         for name, sockets in self._sockets.items():
             security = config.security[name]
@@ -244,7 +244,7 @@ class Listeners:
         dispatcher: Dispatcher,
         listener: str,
         queued: QueuedRequests,
-        turns: Turns,
+        turns: ConnectionTurns,
         loop: asyncio.AbstractEventLoop,
         identify: Identify | None,
     ) -> Connection:

@@ -8,13 +8,18 @@ The event loop runs in iterations. Between two of them it accepts connections, c
 SASL handshakes, and sends heartbeats to the controllers. Without a limit, one iteration takes as
 long as the requests of all clients together. A login needs about six iterations: with 300 busy
 clients it took ten seconds.
+
+Requests are handled in callbacks, because a task for each would cost more than most requests do. So
+they cannot wait for `klamm.common.turns.Turns`, and this is its counterpart with the same TURN_MS.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Callable
 
-TURN_S_MAX = 0.005
+from klamm.common.turns import TURN_MS
+
+TURN_S_MAX = TURN_MS / 1_000
 """Seconds that requests of all connections may take in one iteration of the loop. A request that
 has begun is finished."""
 
@@ -26,7 +31,7 @@ SHARE = 8
 because responses that are ready together are sent together, which is cheaper."""
 
 
-class Turns:
+class ConnectionTurns:
     """The queue of connections that wait for the event loop. There is one for each broker."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:

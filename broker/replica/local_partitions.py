@@ -30,7 +30,7 @@ from klamm.common.ids import NO_NODE, TopicId, TopicPartition
 from klamm.common.log.files import NO_ROOM
 from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage
 from klamm.common.net import descriptors
-from klamm.common.telemetry.logs import logger
+from klamm.common.telemetry.logs import log_for_each, logger
 
 _log = logger(__name__)
 
@@ -239,7 +239,6 @@ class LocalPartitions:
 
     def drop(self, partition: Partition) -> None:
         """Remove a partition that the metadata no longer assign to this broker."""
-        _log.info("dropped", partition=partition.name, topic_id=partition.topic_id)
         partition.retire()
         del self._all[partition.name]
         of_topic = self._by_topic[partition.name.topic]
@@ -252,8 +251,9 @@ class LocalPartitions:
         """Remove the logs that were found on the disk, but are not assigned to this broker."""
         unused = self.loaded
         self.loaded = {}
+        log = log_for_each(_log, len(unused), "replicas dropped")
         for name, stored in unused.items():
-            _log.info("dropped", partition=name, topic_id=stored.topic_id)
+            log("dropped", partition=name, topic_id=stored.topic_id)
             self._discard(name, stored)
 
     def drop_unusable(self, image: MetadataImage) -> bool:

@@ -2,24 +2,22 @@
 no disk space.
 
     a decision ── the first MADE_AT_ONCE ──▶ created immediately
-          └────── the others ──▶ queue ──▶ MADE_IN_A_TURN are created per iteration of the loop
+          └────── the others ──▶ queue ──▶ created one by one, in turns with other work
                                    ▲                            │ disk full
                                    └──── look_for_room ◀── waiting
 
-Creating a partition takes several file operations. Thousands in a row would block the event loop
-for seconds. The queue has only names: a partition is created as the metadata are at that time.
+Creating a partition takes several file operations, so thousands take seconds. If that were part of
+applying the metadata, a failover would have to wait for it. The queue has only names: a partition
+is created as the metadata are at that time.
 """
 
 import asyncio
 from collections.abc import Iterable
-from itertools import islice
 
 from klamm.common.ids import TopicPartition
 
 MADE_AT_ONCE = 100
 """New partitions of one decision that are created immediately, which takes some 50 ms."""
-
-MADE_IN_A_TURN = 8
 
 
 class PendingPartitions:
@@ -36,7 +34,8 @@ class PendingPartitions:
 
     def add(self, names: Iterable[TopicPartition]) -> None:
         self._names.update(dict.fromkeys(names))
-        self._any.set()
+        if self._names:
+            self._any.set()
 
     def found_no_room(self, name: TopicPartition) -> None:
         """There was no disk space for this partition: keep it until `look_for_room`."""
@@ -52,12 +51,11 @@ class PendingPartitions:
         """Return when there are queued partitions."""
         await self._any.wait()
 
-    def take(self) -> list[TopicPartition]:
-        """Remove and return the partitions to create in one iteration of the loop. Those that were
-        deleted or created meanwhile have to be skipped."""
-        names = list(islice(self._names, MADE_IN_A_TURN))
-        for name in names:
-            del self._names[name]
+    def take(self) -> TopicPartition:
+        """Remove and return the first partition of the queue, which must not be empty. It may have
+        been deleted or created meanwhile."""
+        name = next(iter(self._names))
+        del self._names[name]
         if not self._names:
             self._any.clear()
-        return names
+        return name

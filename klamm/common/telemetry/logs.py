@@ -24,6 +24,9 @@ FIELD_CHARACTERS_MAX = 4_096
 LINES_PER_S = 10
 """The default limit of a `RateLimitedLogger`."""
 
+LINES_OF_A_CHANGE_MAX = 50
+"""A change of more partitions than this is one line at INFO; see `log_for_each`."""
+
 LEVELS = {"FATAL": 50, "ERROR": 40, "WARN": 30, "INFO": 20, "DEBUG": 10, "TRACE": 5}
 """Kafka's names for the levels, and Python's numbers. Nothing is logged with TRACE."""
 
@@ -119,6 +122,20 @@ class RepeatedFailures:
 
     def succeeded(self, work: str) -> None:
         self._failing.discard(work)
+
+
+def log_for_each(
+    log: EventLogger, count: int, summary: str, /, **fields: object
+) -> Callable[..., None]:
+    """Return the method with which to log each of the `count` partitions of one change.
+
+    That is `log.info` for a few. For many it is `log.debug`, and `summary` is logged at INFO now,
+    with their number and `fields`: thousands of lines would hide all others, and delay a failover.
+    """
+    if count <= LINES_OF_A_CHANGE_MAX:
+        return log.info
+    log.info(summary, partitions=count, **fields)
+    return log.debug
 
 
 def logger(name: str) -> EventLogger:

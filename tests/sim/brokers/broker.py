@@ -43,6 +43,12 @@ CLUSTER_ID = "simulated"
 HEARS_S = 0.001, 0.03
 """The shortest and the longest time between two looks at the metadata log."""
 
+IN_TURNS = 0.3
+BETWEEN_STEPS_S_MAX = 0.005
+"""The share of metadata changes that are applied in turns, and the time between two steps."""
+
+Publishers = tuple[Callable[[Any, MetadataImage], None], ...]
+
 
 class SimClock:
     def __init__(self, loop: SimulatedLoop) -> None:
@@ -203,8 +209,8 @@ class SimBroker:
             tasks.create_task(groups.run())
             tasks.create_task(transactions.coordinator.run())
             self._serve(config, replicas, groups, shares, transactions)
-            publishers = replicas.publish, groups.publish, transactions.coordinator.publish
-            tasks.create_task(self._follow(publishers))
+            coordinators = groups.publish, transactions.coordinator.publish
+            tasks.create_task(self._follow(replicas, coordinators))
             tasks.create_task(self._register_and_beat(replicas))
 
     def _serve(
@@ -274,7 +280,7 @@ class SimBroker:
                     )
         await self.session.run()
 
-    async def _follow(self, publishers: tuple[Callable[[Any, MetadataImage], None], ...]) -> None:
+    async def _follow(self, replicas: ReplicaManager, coordinators: Publishers) -> None:
         """Read the active controller's log and report lost records, from the registration on."""
         world, seen = self._world, 0
         controllers = world.controllers
@@ -290,19 +296,24 @@ class SimBroker:
             is_behind = seen < len(controllers.history)
             if is_behind and self.hears_metadata and world.connects(self, world.quorum.active):
                 upto = world.rng.randint(seen + 1, len(controllers.history))
-                self._apply(seen, upto, publishers)
+                await self._apply(seen, upto, replicas, coordinators)
                 seen = upto
 
-    def _apply(
-        self, start: int, end: int, publishers: tuple[Callable[[Any, MetadataImage], None], ...]
+    async def _apply(
+        self, start: int, end: int, replicas: ReplicaManager, coordinators: Publishers
     ) -> None:
+        """Apply a part of the log. Now and then it is in turns, as a large change would be."""
         delta, last = MetadataDelta(self.image), self.image.provenance.offset
         for first, records in self._world.controllers.history[start:end]:
             for offset, record in enumerate(records, first):
                 last = Offset(offset)
                 delta.replay(record, last)
         self.image = delta.apply(OffsetAndEpoch(Epoch(1), Offset(last + 1)))
-        for publish in publishers:
+        is_in_turns = self._world.rng.random() < IN_TURNS
+        for _ in replicas.publish_in_steps(delta, self.image):
+            if is_in_turns:
+                await asyncio.sleep(self._world.rng.uniform(0, BETWEEN_STEPS_S_MAX))
+        for publish in coordinators:
             publish(delta, self.image)
         self.session.on_applied(self.image.provenance.offset)
 

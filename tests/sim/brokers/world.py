@@ -9,7 +9,7 @@ from uuid import UUID
 
 from broker.api import groups
 from broker.listener import dispatch
-from broker.replica import compaction
+from broker.replica import compaction, fetch_sessions, fetcher
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.broker_keys import RACK_AWARE
 from klamm.common.ids import NodeId
@@ -112,7 +112,11 @@ class BrokersWorld:
         Raises:
             AssertionError: A check failed.
         """
+        # With portions of one row, the few partitions here are a backlog for a follower.
+        portion_rows = self.rng.choice((1, fetch_sessions.PORTION_ROWS))
         with (
+            mock.patch.object(fetch_sessions, "PORTION_ROWS", portion_rows),
+            mock.patch.object(fetcher, "PORTION_ROWS", portion_rows),
             mock.patch.object(compaction, "time", self.clock),
             mock.patch.object(dispatch, "_log_bug", lambda _, error: self.found(error)),
             mock.patch.object(groups, "uuid4", self._draw_id),

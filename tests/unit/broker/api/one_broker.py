@@ -9,6 +9,7 @@ import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -58,6 +59,7 @@ from klamm.common.security.acls import Authorizer
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import quorum_pb2
 from tests.deadline import DEADLINE_S
+from tests.unit.broker.api import worlds
 from tests.unit.broker.api.worlds import Losses
 
 ME = NodeId(1)
@@ -225,7 +227,7 @@ class OneBroker:
         self.transactions = Transactions(self.config, self.replicas, self.groups, admin, self.clock)
         self.metadata.publishers += (
             DynamicConfigPublisher(self.config),
-            self.replicas,
+            SimpleNamespace(publish=partial(worlds.publish, self.replicas)),
             self.groups,
             self.transactions.coordinator,
         )

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from broker.api import fetch
-from broker.long_work import LongWork
 from broker.replica import fetch_sessions
 from broker.replica.context import FetchRow
 from broker.replica.fetch_sessions import EVICTION_MS, FetchSessions
@@ -27,6 +26,7 @@ from klamm.common.protocol.messages.fetch import (
     PartitionData,
     ReplicaState,
 )
+from klamm.common.turns import Turns
 from tests.unit.broker.api.worlds import (
     EPOCHS,
     ME,
@@ -229,10 +229,11 @@ async def test_a_session_returns_all_changes(
     random = Random(seed)
     world = LeaderWithClient(tmp_path)
 
-    async def turn(_: LongWork) -> None:
+    async def turn(_: Turns) -> None:
         world.happen(random, at_the_leader=True)
 
-    monkeypatch.setattr(LongWork, "turn", turn)
+    monkeypatch.setattr(Turns, "wait", turn)
+    monkeypatch.setattr(fetch, "ROWS_IN_A_PIECE", 1)
     for _ in range(1_000):
         with monkeypatch.context() as patch:
             patch.setattr(fetch, "ROWS_AT_ONCE", random.choice((1, PARTITIONS + 1)))

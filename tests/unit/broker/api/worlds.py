@@ -11,7 +11,7 @@ from broker.api.context import ConnectionState, RequestContext
 from broker.long_work import LongWork
 from broker.quotas.clients import ClientQuotas
 from broker.replica.isr import IsrAnswer, IsrChange
-from broker.replica.manager import ReplicaManager
+from broker.replica.manager import ReplicaManager, TopicsDelta
 from broker.replica.partition import Partition
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId
@@ -97,6 +97,12 @@ def partition_image(
     )
 
 
+def publish(manager: ReplicaManager, delta: TopicsDelta, image: MetadataImage) -> None:
+    """Apply an image to the replicas, with all its steps."""
+    for _ in manager.publish_in_steps(delta, image):
+        pass
+
+
 class Replicas:
     """A ReplicaManager, and the metadata that it got."""
 
@@ -151,7 +157,7 @@ class Replicas:
             changed = {resource}
             self.image = replace(self.image, configs=self.image.configs.set(resource, Map(configs)))
         delta = Delta({topic_id: image}, removed, dict(self.image.brokers), changed)
-        self.manager.publish(delta, self.image)
+        publish(self.manager, delta, self.image)
 
     def remove(self, topic: str = TOPIC) -> None:
         topics = self.image.topics
@@ -160,7 +166,7 @@ class Replicas:
             self.image,
             topics=TopicsImage(topics.by_id.delete(image.topic_id), topics.by_name.delete(topic)),
         )
-        self.manager.publish(Delta(topics_removed={image.topic_id: image}), self.image)
+        publish(self.manager, Delta(topics_removed={image.topic_id: image}), self.image)
 
     @property
     def services(self) -> Any:

@@ -11,7 +11,6 @@ from broker.listener.pieces import (
     join_results,
     pieces,
 )
-from broker.long_work import LongWork
 from klamm.common.errors import ErrorCode
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.codec import decode_response
@@ -39,7 +38,6 @@ from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsTopicResponse,
 )
 from klamm.common.protocol.results import results_of
-from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.one_broker import RawClient
 from tests.unit.broker.listener.live import COORDINATOR, connect, listening
 
@@ -150,25 +148,6 @@ async def _found(client: RawClient) -> list[str]:
     _, body = read_response_header(COORDINATOR, KEYS_VERSION, frame)
     found = decode_response(COORDINATOR, KEYS_VERSION, body).coordinators
     return [row.key for row in found]
-
-
-async def test_one_long_request_is_resumed_at_a_time() -> None:
-    """Otherwise, a hundred of them would delay other clients a hundred times as long."""
-    long_work, resumed = LongWork(), [0]
-
-    async def run() -> None:
-        for _ in range(3):
-            await long_work.turn()
-            resumed[0] += 1
-
-    async with asyncio.timeout(DEADLINE_S), asyncio.TaskGroup() as tasks:
-        running = [tasks.create_task(run()) for _ in range(10)]
-        running.pop().cancel()
-        while not all(task.done() for task in running):
-            before = resumed[0]
-            await asyncio.sleep(0)
-            assert resumed[0] <= before + 1
-    assert resumed == [27]
 
 
 async def test_the_memory_for_a_request_is_free_when_its_client_has_disconnected() -> None:

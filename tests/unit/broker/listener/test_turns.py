@@ -12,7 +12,7 @@ import pytest
 
 from broker.api import sasl
 from broker.listener import turns
-from broker.listener.turns import SHARE, TURN_S_MAX, Turns
+from broker.listener.turns import SHARE, TURN_S_MAX, ConnectionTurns
 from klamm.common.protocol import codec, header
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
@@ -62,7 +62,7 @@ async def test_busy_clients_do_not_delay_others() -> None:
 
 
 async def test_time_used_in_earlier_turns_does_not_count() -> None:
-    turns_of_all = Turns(asyncio.get_running_loop())
+    turns_of_all = ConnectionTurns(asyncio.get_running_loop())
     for _ in range(10):
         turns_of_all.spent(TURN_S_MAX * 0.4)
         assert turns_of_all.share() > SHARE
@@ -73,7 +73,7 @@ async def test_time_used_in_earlier_turns_does_not_count() -> None:
 
 async def test_waiting_work_is_done_in_order_even_if_some_of_it_fails() -> None:
     loop = asyncio.get_running_loop()
-    taken, served, failed = Turns(loop), list[int](), list[Any]()
+    taken, served, failed = ConnectionTurns(loop), list[int](), list[Any]()
     loop.set_exception_handler(lambda _, context: failed.append(context["exception"]))
     assert taken.share() > SHARE, "without other clients, the share must not be used up"
     taken.spent(TURN_S_MAX)

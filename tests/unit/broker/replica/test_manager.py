@@ -32,6 +32,7 @@ from tests.unit.broker.api.worlds import (
     batch,
     context,
     partition_image,
+    publish,
 )
 
 OTHER_ID = TopicId(UUID(int=0xDEF))
@@ -414,7 +415,7 @@ def test_changed_configs_apply_to_partitions_at_once(replicas: Replicas) -> None
         replicas.image = replace(replicas.image, configs=configs)
         nobodys = (ResourceType.TOPIC, "nobody's"), (ResourceType.BROKER, "a")
         delta = Delta(configs_changed={*changed, *nobodys})
-        replicas.manager.publish(delta, replicas.image)
+        publish(replicas.manager, delta, replicas.image)
 
     configure("a", "b", min_insync_replicas="2", segment_bytes="2000000")
     configure("c", segment_bytes="3000000")

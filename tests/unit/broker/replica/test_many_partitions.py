@@ -14,7 +14,7 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.pending_partitions import MADE_AT_ONCE, MADE_IN_A_TURN
+from broker.replica.pending_partitions import MADE_AT_ONCE
 from broker.replica.storage import PartitionStorage, Stored
 from klamm.common.clock import SystemClock
 from klamm.common.config.topic import TopicConfig
@@ -183,9 +183,10 @@ def test_flushing_a_deleted_partition_does_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 async def test_creating_thousands_of_partitions_does_not_block_the_event_loop(
-    tmp_path: Path,
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Once, five thousand took three seconds on a busy machine."""
+    monkeypatch.setattr("klamm.common.turns.TURN_MS", 0)
     replicas = Replicas(tmp_path)
     manager = replicas.manager
     replicas.publish()
@@ -202,7 +203,7 @@ async def test_creating_thousands_of_partitions_does_not_block_the_event_loop(
         while len(manager) < count:
             turns += 1
             await asyncio.sleep(0)
-    assert turns >= (count - MADE_AT_ONCE) // MADE_IN_A_TURN
+    assert turns >= count - MADE_AT_ONCE
     found = manager.partition("orders", count - 1)
     assert found is not None
     assert found.leader is not None
@@ -227,7 +228,7 @@ def test_partitions_created_later_have_their_latest_state(tmp_path: Path) -> Non
     # Only a few new partitions are created at once, but calls for the others find them.
     replicas.publish(*images)
     while manager._pending:
-        manager.create_some()
+        manager.create_next()
     made = [manager.partition("orders", number) for number in range(count - 3, count)]
     assert made[0] is not None
     assert made[0].leader_epoch == 3
@@ -244,7 +245,7 @@ def test_partitions_deleted_meanwhile_are_not_created(tmp_path: Path) -> None:
     replicas.publish(*map(partition_image, range(MADE_AT_ONCE + 3)))
     replicas.remove()
     while replicas.manager._pending:
-        replicas.manager.create_some()
+        replicas.manager.create_next()
     assert not len(replicas.manager)
     assert all(path.name.endswith("-delete") for path in tmp_path.iterdir() if path.is_dir())
 

@@ -31,6 +31,13 @@ REASONS = {errno.ENOSPC: DISK_FULL, errno.EMFILE: TOO_MANY_OPEN_FILES}
 SHORT = pytest.mark.parametrize("code", REASONS)
 
 
+def create_waiting(replicas: Replicas) -> None:
+    """Try again to create the partitions for which there was no room."""
+    replicas.manager._pending.look_for_room()
+    while replicas.manager._pending:
+        replicas.manager.create_next()
+
+
 @pytest.fixture
 def files() -> SimFiles:
     return SimFiles()
@@ -127,11 +134,9 @@ def test_a_new_partition_is_created_when_there_is_space(
     assert replicas.manager.partition(TOPIC, 1) is None
     assert replicas.manager.absence(last).code is ErrorCode.KAFKA_STORAGE_ERROR
     for _ in range(3):
-        replicas.manager._pending.look_for_room()
-        replicas.manager.create_some()
+        create_waiting(replicas)
     files.heal()
-    replicas.manager._pending.look_for_room()
-    replicas.manager.create_some()
+    create_waiting(replicas)
     for index in range(2):
         found = replicas.partition(index)
         assert found.append_as_leader(batch(b"first"), needs_in_sync=False).base_offset == 0

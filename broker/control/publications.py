@@ -1,0 +1,60 @@
+"""Applies changes of the metadata to the parts of a broker: in order, and large ones in turns.
+
+    MetadataLoader ──▶ add(steps) ──▶ the first STEPS_AT_ONCE now ──▶ the others in `run`
+
+A publication is an iterator that yields before each small piece of its work, such as giving one
+partition its role. The next publication begins only when the last one is complete. So the broker
+reports an offset as applied, which its lease depends on, only after the whole change.
+
+The rest of a publication runs in a task of its own, and not in the one that follows the metadata
+log: that one is cancelled whenever another controller becomes active.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Iterator
+from itertools import islice
+
+from klamm.common.turns import Turns
+
+STEPS_AT_ONCE = 250
+"""A smaller change is complete when `add` returns, so a client that has created a topic finds its
+partitions."""
+
+
+class Publications:
+    """The publications of one broker that are not complete yet."""
+
+    def __init__(self) -> None:
+        self._queue: deque[Iterator[None]] = deque()
+        self._has_work = asyncio.Event()
+        self._is_complete = asyncio.Event()
+        self._is_complete.set()
+
+    def add(self, steps: Iterator[None]) -> None:
+        """Begin a publication, or queue it behind earlier ones. Raises what its first steps do."""
+        if not self._queue:
+            taken = sum(1 for _ in islice(steps, STEPS_AT_ONCE))
+            if taken < STEPS_AT_ONCE:
+                return
+        self._queue.append(steps)
+        self._is_complete.clear()
+        self._has_work.set()
+
+    async def wait_complete(self) -> None:
+        """Wait until all publications are complete. Whoever adds one for each response of a
+        controller calls this before the next request, which limits the queue."""
+        await self._is_complete.wait()
+
+    async def run(self) -> None:
+        """Take the steps that `add` has left, until cancelled. Raises what they do."""
+        turns = Turns()
+        while True:
+            await self._has_work.wait()
+            while self._queue:
+                await turns.wait()
+                for _ in self._queue[0]:
+                    await turns.wait()
+                self._queue.popleft()
+            self._has_work.clear()
+            self._is_complete.set()
