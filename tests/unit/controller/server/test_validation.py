@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 import pytest
 
+from broker.listener.pieces import PIECE_ELEMENTS_MAX
 from controller.server import validation
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import controller_pb2 as control
@@ -248,3 +249,13 @@ def test_rows_within_their_limits_may_be_too_many_together(kind: str) -> None:
     found, field = many_rows(kind)
     assert found.keys() == {field}
     assert "in total" in found[field]
+
+
+def test_a_reassignment_is_limited_to_what_one_step_can_decide() -> None:
+    """Brokers send the requests of Kafka's clients in pieces, which must be within the limit."""
+    assert PIECE_ELEMENTS_MAX <= validation.REASSIGNMENTS_MAX
+    rows = [admin.PartitionReassignment()] * validation.REASSIGNMENTS_MAX
+    request = admin.AlterPartitionReassignmentsRequest(partitions=rows)
+    assert not validation.alter_partition_reassignments(request)
+    request.partitions.add()
+    assert validation.alter_partition_reassignments(request).keys() == {"partitions"}
