@@ -91,8 +91,8 @@ def test_unchanged_partitions_of_a_changed_topic_take_no_steps(tmp_path: Path) -
     ("count", "lines"),
     [
         (1, ["leading", "following", "dropped"]),
-        (MANY, ["roles assigned", "roles assigned", "replicas dropped"]),
-        (MADE_AT_ONCE + 9, ["roles assigned", "roles assigned", "replicas dropped"]),
+        (MANY, ["partitions changed", "partitions changed", "replicas dropped"]),
+        (MADE_AT_ONCE + 9, ["partitions changed", "partitions changed", "replicas dropped"]),
     ],
 )
 def test_a_change_is_one_line_at_info(
