@@ -151,7 +151,7 @@ class SharePartition:
             _log.error("a share group task failed", partition=self.partition.name, error=error)
             self.end(ApiError(ErrorCode.UNKNOWN_SERVER_ERROR, "see the broker's log"))
 
-    def wake(self, partition: WatchedPartition) -> None:
+    def wake(self, partition: WatchedPartition, *, can_wait: bool = False) -> None:
         """The partition has changed: there are more records, or there is another leader."""
         self.check_leader()
         self._wake()
