@@ -5,7 +5,7 @@
         ...a small piece of the work
 
 A node has one event loop. While a step runs on it, no heartbeat is sent, no vote is cast and no
-client is served. So no step may take more than STEP_MS_MAX of CPU time, and work that grows with
+client is served. So no step may take more than 100 ms of CPU time, and work that grows with
 the number of partitions, records or callers is divided into pieces.
 
 Each kind of work has its own `Turns`, which all tasks of that kind share. So a hundred long
@@ -16,10 +16,6 @@ docs/decisions/053-one-rule-for-the-event-loop.md.
 """
 
 import asyncio
-
-STEP_MS_MAX = 100
-"""The CPU time that one step may take. A node that has only a fifth of a core then still responds
-within the time after which others give it up (`klamm/common/rpc/liveness.py`)."""
 
 TURN_MS = 5
 """How long the pieces of one kind of work may follow each other. A piece that has begun is
