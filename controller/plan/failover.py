@@ -118,6 +118,10 @@ def in_sync_on(
                 yield topic.topic_id, partition
 
 
-def is_in_an_isr(view: View, broker: NodeId) -> bool:
-    """Whether the broker is in any ISR. For one that is not active: its failover is incomplete."""
-    return any(in_sync_on(view, broker))
+def is_in_an_isr(view: View, broker: NodeId, progress: Progress | None = None) -> bool:
+    """Whether a broker that is not active is in any ISR, so that its failover is incomplete. With
+    the `progress` of that failover, only the topics that it has left are examined."""
+    if progress is None or progress.brokers is not view.image.brokers:
+        return any(in_sync_on(view, broker))
+    left = map(view.image.topics.by_id.get, reversed(progress.topics[progress.topic :]))
+    return any(broker in partition.isr for topic in left if topic for partition in topic.partitions)

@@ -166,6 +166,10 @@ def test_a_failover_in_parts_has_the_same_result(
     with small_parts():
         parts, progress = [decided(view, verb, number)], failover.Progress()
         while not progress.is_complete(view := replayed(view, parts[-1])):
+            for broker in view.image.brokers.values():
+                if not broker.active:
+                    is_left = failover.is_in_an_isr(view, broker.broker_id)
+                    assert failover.is_in_an_isr(view, broker.broker_id, progress) == is_left
             records, progress = failover.next_part(view, progress)
             parts.append(records)
     assert (view.image.topics, view.image.brokers) == (at_once.image.topics, at_once.image.brokers)
