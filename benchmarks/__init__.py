@@ -1,20 +1,27 @@
 """Benchmarks of Klamm, most of them compared with etcd or Apache Kafka in the same run.
 
+    beside_kafka.py     the README's table: `small_cluster.py`, `many_partitions.py` and `scale.py`
     failover.py         the time from killing a leader to the next committed write, and from
                         killing a broker until its partitions are writable; Klamm and etcd
     transfer.py         transfers of the quorum's leadership: the command, and the pause of writes
     commit.py           latency with one client, and writes a second; Klamm and etcd
     snapshot.py         commits while snapshots of a million partitions are written
     scale.py            the controllers alone with up to millions of partitions; Klamm and Kafka
+    many_brokers.py     how many imitated brokers the controllers carry
     subscribers.py      what 100 brokers that follow the metadata log cost the active controller
     many_partitions.py  failovers and restarts of brokers with 10,000 partitions; Klamm and Kafka
     large_logs.py       memory, writes and restarts of a broker with 1 GB and with 20 GB
     startup.py          the start of a cluster until its first acknowledged record, and its memory
     create_topics.py, records.py, groups.py, transactions.py, idle_partitions.py
-                        Klamm and Apache Kafka, with the same clients
+                        running clusters, with the same clients; `nodes.py` starts one
     in_tests.py         a cluster within tests, compared with the one of Testcontainers
     security.py         the cost of TLS and ACLs
     yardstick/          which bugs of public projects the sweep finds
 
 Results are medians and ratios from one machine in one run. No test depends on them.
 """
+
+import os
+
+# grpcio reads this when it is imported. It would log each lost connection, between the results.
+os.environ.setdefault("GRPC_VERBOSITY", "NONE")

@@ -270,7 +270,7 @@ def main() -> int:
     systems.prepare(parser, with_kafka=options.only != "klamm", replicas_per_broker=plan.partitions)
     columns = []
     for system in systems.chosen(options.only, KAFKA_HEAP_GB):
-        results = Results(system.name)
+        results = Results(systems.title(system))
         columns.append(results)
         with results.part(f"{plan.partitions:,} partitions"):
             measure(system, plan, results, options.keep and options.keep / system.name)

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 COLD = "†"
 COLD_NOTE = f"{COLD} Includes the start of a JVM, or runs on one that has just started."
-FAILED = "failed"
-"""In place of a figure that is missing."""
+MISSING = "missing"
+"""In place of the figures of a part that failed or was interrupted."""
 
 
 class Unit(Enum):
@@ -64,15 +64,22 @@ class Results:
             self.errors.append(f"{self.system}, {name}: {type(error).__name__}: {error}")
 
 
+def markdown_table(head: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
+    """A table whose first column is aligned left, and the others right."""
+    alignment = ["---", *("---:" for _ in head[1:])]
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in (head, alignment, *lines))
+
+
 def markdown(title: str, rows: Iterable[Row], columns: Sequence[Results]) -> str:
     """A table with a column for each system."""
-    lines = [[title, *(column.system for column in columns)], ["---", *("---:" for _ in columns)]]
+    lines = []
     for row in rows:
         cells = (
-            row.cell(column.figures[row]) if row in column.figures else FAILED for column in columns
+            row.cell(column.figures[row]) if row in column.figures else MISSING
+            for column in columns
         )
         lines.append([f"{row.what} {COLD}" if row.is_cold else row.what, *cells])
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
+    return markdown_table([title, *(column.system for column in columns)], lines)
 
 
 def as_json(rows: Iterable[Row], columns: Sequence[Results]) -> list[dict[str, object]]:

@@ -6,6 +6,7 @@
 
 Three real controllers, and imitated brokers (`scale_quorums.py`). Topics have 100 partitions with 3
 replicas. Each time ends when a small change is committed after the step: a topic with 1 partition.
+The failover and the controlled shutdown of one broker are medians of three brokers.
 Needs Linux; for Kafka, Java and `make kafka-jars`; for the plot, `pip install --group plot`.
 """
 
@@ -13,21 +14,20 @@ import argparse
 import asyncio
 import itertools
 import json
-import os
-import resource
 import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable
-from contextlib import nullcontext
+from collections.abc import Awaitable, Callable
+from contextlib import closing, nullcontext
 from importlib import import_module
 from pathlib import Path
 
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.scale_quorums import JARS, RETRY_S, Broker, Kafka, Klamm, KlammWithoutPings, Quorum
+from benchmarks import systems
+from benchmarks.scale_quorums import RETRY_S, Broker, Kafka, Klamm, KlammWithoutPings, Quorum
 from klamm.common.log.record_batch import iter_batches
 
 PARTITIONS_OF_A_TOPIC, TOPICS_OF_A_REQUEST = 100, 50
@@ -39,7 +39,21 @@ QUIET_CORES, QUIET_WAIT_S = 0.15, 60
 SYSTEMS: dict[str, type[Quorum]] = {
     kind.NAME.lower(): kind for kind in (Klamm, KlammWithoutPings, Kafka)
 }
-FENCED, LOST = "one broker fenced", "brokers lost at once"
+REPEATS = 3
+"""The number of brokers that are fenced one at a time, and of those that shut down."""
+SPARE_BROKERS = 2 * REPEATS + 3
+"""Needed besides the lost brokers: those of the earlier steps, and three that stay active."""
+
+CREATED = "create all partitions"
+MEMORY = "MB of the largest controller"
+SMALL_CHANGE = "a small change, median"
+FENCED = "one broker fenced"
+SHUT_DOWN = "controlled shutdown"
+LOST = "brokers lost at once"
+ELECTIONS = "elections without a cause"
+KILLED = "active controller killed"
+RESTARTED = "all controllers start again"
+FENCINGS = "brokers fenced without a cause"
 Results = dict[str, float]
 """Figures by what they measure; seconds, unless that names another unit."""
 
@@ -47,10 +61,12 @@ Results = dict[str, float]
 class Run:
     """One system at one size."""
 
-    def __init__(self, quorum: Quorum) -> None:
+    def __init__(self, quorum: Quorum, quiet_wait_s: float = QUIET_WAIT_S) -> None:
         self.results: Results = {}
         self.brokers: list[Broker] = []
         self._quorum = quorum
+        self._quiet_wait_s = quiet_wait_s
+        self._heartbeat_count = 0
         self._numbers = itertools.count()
         self._idle_cores = 0.0
         self._epochs: set[int] = set()
@@ -65,24 +81,32 @@ class Run:
         await asyncio.sleep(10)  # For the JVM to finish compiling.
         self._idle_cores = await self._cores()
         elections = len(self._epochs)
-        await self._time("create all partitions", self._create(partitions))
-        self._note("MB of the largest controller", self._memory_mb())
+        await self._time(CREATED, self._create(partitions))
+        self._note(MEMORY, self._memory_mb())
         times_s = [await self._small_change() for _ in range(200)]
-        self._note("a small change, median", statistics.median(times_s))
-        await self._time(FENCED, quorum.fence(brokers[:1]))
-        await self._time("a second broker fenced", quorum.fence(brokers[1:2]))
-        await self._time("controlled shutdown", self._shut_down(brokers[2]))
-        await self._time(LOST, quorum.lose(brokers[3 : 3 + lost]))
-        self._note("elections without a cause", len(self._epochs) - elections)
+        self._note(SMALL_CHANGE, statistics.median(times_s))
+        victims = iter(brokers)
+        await self._time_median(FENCED, lambda: quorum.fence([next(victims)]))
+        await self._time_median(SHUT_DOWN, lambda: self._shut_down(next(victims)))
+        await self._time(LOST, quorum.lose(list(itertools.islice(victims, lost))))
+        self._note(ELECTIONS, len(self._epochs) - elections)
         quorum.kill([quorum.active])
-        await self._time("active controller killed", asyncio.sleep(0))
+        self._note(KILLED, await self._small_change())
+        await self._wait_until_quiet()
         quorum.kill(quorum.processes)
         quorum.start()
-        await self._time("all controllers start again", asyncio.sleep(0))
-        self._note("brokers fenced without a cause", len(self._wrongly_fenced))
+        self._note(RESTARTED, await self._small_change())
+        await asyncio.sleep(quorum.HEARTBEAT_S + 1)  # Each broker learns whether it is fenced.
+        self._note(FENCINGS, len(self._wrongly_fenced))
         for task in (task for broker in brokers for task in broker.tasks):
             if task.done() and not task.cancelled():
                 task.result()
+
+    def close(self) -> None:
+        """End the imitated brokers, and kill the controllers."""
+        for broker in self.brokers:
+            broker.end()
+        self._quorum.kill(self._quorum.processes)
 
     async def _add_broker(self, broker_id: int, *, follows: bool) -> None:
         broker = Broker(broker_id)
@@ -98,6 +122,7 @@ class Run:
             await asyncio.sleep(self._quorum.HEARTBEAT_S)
             if not broker.may_shut_down:
                 await self._quorum.until(broker, lambda: True)
+                self._heartbeat_count += 1
             if broker.is_fenced and not (broker.wants_fence or broker.wants_shut_down):
                 self._wrongly_fenced.add(broker.broker_id)
 
@@ -130,7 +155,18 @@ class Run:
         await step
         await self._small_change()
         self._note(what, time.monotonic() - began_s)
-        deadline_s = time.monotonic() + QUIET_WAIT_S
+        await self._wait_until_quiet()
+
+    async def _time_median(self, what: str, step: Callable[[], Awaitable[None]]) -> None:
+        times_s = []
+        for number in range(1, REPEATS + 1):
+            attempt = f"{what}, {number} of {REPEATS}"
+            await self._time(attempt, step())
+            times_s.append(self.results.pop(attempt))
+        self._note(what, statistics.median(times_s))
+
+    async def _wait_until_quiet(self) -> None:
+        deadline_s = time.monotonic() + self._quiet_wait_s
         while await self._cores() > self._idle_cores + QUIET_CORES:
             if time.monotonic() > deadline_s:
                 break
@@ -141,34 +177,25 @@ class Run:
 
     async def _cores(self) -> float:
         """The CPU time that the controllers take in the next second."""
-        before = self._sum_of_stat(13, 14)
+        before_s = self._cpu_s()
         await asyncio.sleep(1)
-        return (self._sum_of_stat(13, 14) - before) / os.sysconf("SC_CLK_TCK")
+        return self._cpu_s() - before_s
 
-    def _sum_of_stat(self, *columns: int) -> int:
-        return sum(int(row[column]) for row in self._stats() for column in columns)
+    def _cpu_s(self) -> float:
+        return sum(systems.cpu_s(process.pid) for process in self._quorum.processes.values())
 
     def _memory_mb(self) -> int:
-        return max(int(row[23]) for row in self._stats()) * resource.getpagesize() // 2**20
-
-    def _stats(self) -> list[list[str]]:
-        """The columns of proc_pid_stat(5) for each controller."""
         processes = self._quorum.processes.values()
-        return [Path(f"/proc/{process.pid}/stat").read_text().split() for process in processes]
+        return round(max(systems.memory_mb(process.pid) for process in processes))
 
 
 async def run(kind: type[Quorum], partitions: int, options: argparse.Namespace) -> Results:
     kept = options.keep and nullcontext(options.keep)
     with kept or tempfile.TemporaryDirectory(prefix="scale-") as directory:
         quorum = kind(Path(directory) / f"{kind.NAME}-{partitions}")
-        it = Run(quorum)
-        try:
-            await it.measure(options.brokers, partitions, options.lost)
-        finally:
-            for broker in it.brokers:
-                broker.end()
-            quorum.kill(quorum.processes)
-    return it.results
+        with closing(Run(quorum)) as measured:
+            await measured.measure(options.brokers, partitions, options.lost)
+    return measured.results
 
 
 def show(results: dict[str, dict[int, Results]]) -> None:
@@ -208,13 +235,10 @@ def main() -> None:
     parser.add_argument("--plot", type=Path, metavar="FILE", help="draw the times of failovers")
     parser.add_argument("-o", "--output", choices=("table", "json"), default="table")
     options = parser.parse_args()
-    if options.brokers < options.lost + 6:
-        parser.error("--brokers must be at least 6 more than --lost")
+    if options.brokers < options.lost + SPARE_BROKERS:
+        parser.error(f"--brokers must be at least {SPARE_BROKERS} more than --lost")
     kinds = [SYSTEMS[options.only]] if options.only else [Klamm, Kafka]
-    if Kafka in kinds and not JARS.exists():
-        parser.error("Kafka's jars are missing: run `make kafka-jars`, or use --only klamm")
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    systems.prepare(parser, with_kafka=Kafka in kinds)
     results: dict[str, dict[int, Results]] = {kind.NAME: {} for kind in kinds}
     for partitions, kind in itertools.product(options.partitions, kinds):
         results[kind.NAME][partitions] = asyncio.run(run(kind, partitions, options))

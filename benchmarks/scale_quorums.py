@@ -7,10 +7,8 @@ stores nothing. One that follows the metadata log fetches its bytes, and does no
 
 import asyncio
 import io
-import re
 import struct
 import subprocess
-import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -25,7 +23,9 @@ from uuid import UUID, uuid4
 import grpc
 from kio.serial import entity_reader, entity_writer
 
+from benchmarks import systems
 from benchmarks.etcd import free_ports
+from benchmarks.systems import CLUSTER_ID, HOST
 from klamm.common.errors import ErrorCode
 from klamm.common.rpc import liveness
 from klamm.v1 import (
@@ -40,13 +40,13 @@ from klamm.v1 import (
 
 T = TypeVar("T")
 
-HOST = "127.0.0.1"
 NODES = (1, 2, 3)
-CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
-JARS = Path(__file__).parent.parent / "build" / "kafka-jars"
 CAUGHT_UP = 2**40
 """The offset up to which imitated brokers claim to have applied the metadata."""
+KAFKA_HEAP_GB = 4
 DEADLINE_S = 900
+LONG_SESSION_MS = 60_000
+"""Longer than any step, so that no session expires while a controller is busy."""
 RETRY_S = 0.02
 FETCH_BYTES, FETCH_WAIT_MS = 1024 * 1024, 500
 FEATURES = [
@@ -61,7 +61,7 @@ controller.listener.names=CONTROLLER
 listeners=CONTROLLER://{host}:{port}
 log.dirs={directory}/data
 auto.leader.rebalance.enable=false
-broker.session.timeout.ms=60000
+broker.session.timeout.ms={session_timeout_ms}
 {settings}
 """
 
@@ -110,12 +110,11 @@ class Quorum(ABC):
     """The processes of three controllers, and the requests that they get."""
 
     NAME: str
-    STORAGE: Sequence[str]
-    SERVER: Sequence[str]
+    SYSTEM: systems.System
     HEARTBEAT_S = 2.0
     SETTINGS = ""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, session_timeout_ms: int = LONG_SESSION_MS) -> None:
         self.ports = dict(zip(NODES, free_ports(len(NODES)), strict=True))
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.active = NODES[0]
@@ -131,10 +130,11 @@ class Quorum(ABC):
                 host=HOST,
                 port=port,
                 directory=own,
+                session_timeout_ms=session_timeout_ms,
                 settings=self.SETTINGS,
             )
             (own / "server.properties").write_text(text)
-            command = [*self.STORAGE, "format", "-t", CLUSTER_ID, "-c", "server.properties"]
+            command = [*self.SYSTEM.storage, "format", "-t", CLUSTER_ID, "-c", "server.properties"]
             subprocess.run(command, check=True, capture_output=True, cwd=own)
 
     def start(self) -> None:
@@ -142,7 +142,7 @@ class Quorum(ABC):
         for node in sorted(set(NODES) - set(self.processes)):
             own = self._directory / str(node)
             with (own / "log").open("ab") as log:
-                command = [*self.SERVER, "server.properties"]
+                command = [*self.SYSTEM.server, "server.properties"]
                 self.processes[node] = subprocess.Popen(command, stdout=log, stderr=log, cwd=own)
 
     def kill(self, nodes: Iterable[int]) -> None:
@@ -207,12 +207,11 @@ def _check(codes: Iterable[int]) -> None:
 
 class Klamm(Quorum):
     NAME = "Klamm"
-    STORAGE = (str(Path(sys.executable).with_name("kafka-storage")),)
-    SERVER = (sys.executable, "-m", "klamm.server")
+    SYSTEM = systems.KLAMM
     HEARTBEAT_S = liveness.HEARTBEAT_INTERVAL_MS / 1_000
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
+    def __init__(self, directory: Path, session_timeout_ms: int = LONG_SESSION_MS) -> None:
+        super().__init__(directory, session_timeout_ms)
         retry = [(f"grpc.{kind}_reconnect_backoff_ms", 100) for kind in ("initial", "max")]
         self._channels: dict[int, Any] = {
             node: grpc.aio.insecure_channel(f"{HOST}:{port}", retry)
@@ -295,7 +294,7 @@ class Klamm(Quorum):
     def _found_lost(self) -> set[str]:
         """The ids of the brokers that the active controller has found lost, by its log."""
         log = (self._directory / str(self.active) / "log").read_text()
-        return set(",".join(re.findall(r"fencing lost brokers brokers=(\S+)", log)).split(","))
+        return set(",".join(self.SYSTEM.fencing.findall(log)).split(","))
 
     async def create(self, node: int, names: Sequence[str], partitions: int) -> None:
         topics = [
@@ -382,18 +381,11 @@ class KlammWithoutPings(Klamm):
 
 class Kafka(Quorum):
     NAME = "Kafka"
-    STORAGE = ("java", "-cp", f"{JARS}/*", "kafka.tools.StorageTool")
-    SERVER = (
-        *("java", "-Xmx4g", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"),
-        # Those of Kafka's own script, kafka-run-class.sh.
-        *("-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:MaxInlineLevel=15"),
-        *("-XX:InitiatingHeapOccupancyPercent=35", "-XX:+ExplicitGCInvokesConcurrent"),
-        *("-cp", f"{JARS}/*", "kafka.Kafka"),
-    )
+    SYSTEM = systems.kafka(KAFKA_HEAP_GB, logs_fencings=False)
     METADATA_TOPIC = UUID(int=1)
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
+    def __init__(self, directory: Path, session_timeout_ms: int = LONG_SESSION_MS) -> None:
+        super().__init__(directory, session_timeout_ms)
         self._idle: dict[int, list[Any]] = {node: [] for node in NODES}
         """Connections that are not in use."""
         self._leader_epoch = 0

@@ -15,6 +15,8 @@ ROOT = Path(__file__).parent.parent
 JARS = ROOT / "build" / "kafka-jars"
 HOST = "127.0.0.1"
 CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
+DEFAULT_KAFKA_HEAP_GB = 1
+"""As in Kafka's own script, kafka-server-start.sh."""
 
 
 @dataclass(frozen=True)
@@ -38,8 +40,14 @@ KLAMM = System(
 )
 
 
-def kafka(heap_gb: int) -> System:
-    """Apache Kafka from `make kafka-jars`, with a heap that grows on demand up to `heap_gb`."""
+def kafka(heap_gb: int, *, logs_fencings: bool = True) -> System:
+    """Apache Kafka from `make kafka-jars`.
+
+    Args:
+        heap_gb: The heap grows on demand up to this size.
+        logs_fencings: Whether `fencing` can find anything. The same logger also writes a line for
+            each new partition.
+    """
     java = ("java", "-cp", f"{JARS}/*")
     # Those of Kafka's own script, kafka-run-class.sh.
     tuning = (
@@ -52,10 +60,10 @@ def kafka(heap_gb: int) -> System:
     )
     heap = (f"-Xmx{heap_gb}g", "-XX:+ExitOnOutOfMemoryError")
     # The jars' simple logger is slower than Kafka's own, so it writes as little as possible.
-    logging = (
-        "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
-        "-Dorg.slf4j.simpleLogger.log.org.apache.kafka.controller.ReplicationControlManager=info",
-    )
+    logging = ["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
+    if logs_fencings:
+        logger = "org.apache.kafka.controller.ReplicationControlManager"
+        logging.append(f"-Dorg.slf4j.simpleLogger.log.{logger}=info")
     return System(
         name="Kafka",
         storage=(*java, "kafka.tools.StorageTool"),
@@ -71,10 +79,12 @@ def chosen(only: str | None, kafka_heap_gb: int) -> list[System]:
     return [system for system in both if only in (None, system.name.lower())]
 
 
-def kafka_version() -> str:
-    """The version of the jars, such as 4.4.0."""
+def title(system: System) -> str:
+    """The heading of a system's column: "Klamm", or "Apache Kafka 4.4.0"."""
+    if system is KLAMM:
+        return system.name
     (jar,) = JARS.glob("kafka-clients-*.jar")
-    return jar.stem.removeprefix("kafka-clients-")
+    return f"Apache Kafka {jar.stem.removeprefix('kafka-clients-')}"
 
 
 def prepare(
@@ -85,6 +95,7 @@ def prepare(
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     # So that the nodes are stopped after SIGTERM, too.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # A background job ignores it.
     # As pip does when it installs Klamm. Otherwise a start would include the compiler's time.
     for package in ("klamm", "controller", "broker"):
         compileall.compile_dir(ROOT / package, quiet=1)

@@ -1,0 +1,176 @@
+"""How many imitated brokers the controllers carry, with and without `klamm.fast.failover.enable`.
+
+    python -m benchmarks.many_brokers                       at most four minutes
+
+The cluster is that of `scale.py`, without partitions, and with the default session timeout. Every
+broker sends heartbeats and follows the metadata log. Brokers are added in steps, until the
+controllers no longer carry them, or the time is over. They carry them if
+
+- there is no election, and no broker is fenced,
+- no change of the metadata takes more than a second, and
+- brokers get responses to at least three quarters of the heartbeats that are due.
+
+All brokers are imitated by this one process. If it takes nearly a core, or all processes together
+take the whole machine, then the controllers could carry more on machines of their own.
+"""
+
+import argparse
+import asyncio
+import statistics
+import sys
+import tempfile
+import time
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+from benchmarks import systems
+from benchmarks.results import markdown_table
+from benchmarks.scale import Run
+from benchmarks.scale_quorums import Klamm, KlammWithoutPings
+
+STEPS = (50, 100, 150, 200, 300, 400, 600, 800, 1_200, 1_600, 2_400, 3_200, 4_800)
+FIRST_BROKER_ID = 100
+JOINING_AT_ONCE = 25
+SESSION_TIMEOUT_MS = 9_000
+"""The default of broker.session.timeout.ms."""
+WINDOW_S = 6.0
+CHANGE_PAUSE_S = 0.5
+CHANGE_MAX_S = 1.0
+HEARTBEAT_SHARE_MIN = 0.75
+HEAD = (
+    "brokers",
+    "cores: active controller",
+    "other controllers",
+    "imitation",
+    "heartbeats",
+    "a change: median",
+    "slowest",
+    "carried",
+)
+
+
+@dataclass(frozen=True)
+class Step:
+    """What was seen with one number of brokers."""
+
+    brokers: int
+    active_cores: float
+    standby_cores: float
+    imitation_cores: float
+    heartbeat_share: float
+    changes_s: list[float]
+    elections: int
+    fencings: int
+
+    def problem(self) -> str | None:
+        """Why these brokers are too many. None if the controllers carry them."""
+        if self.elections:
+            return "an election"
+        if self.fencings:
+            return f"{self.fencings} brokers fenced"
+        if max(self.changes_s) > CHANGE_MAX_S:
+            return "a slow change"
+        if self.heartbeat_share < HEARTBEAT_SHARE_MIN:
+            return "late heartbeats"
+        return None
+
+    def cells(self) -> list[str]:
+        problem = self.problem()
+        return [
+            f"{self.brokers:,}",
+            f"{self.active_cores:.2f}",
+            f"{self.standby_cores:.2f}",
+            f"{self.imitation_cores:.2f}",
+            f"{100 * self.heartbeat_share:.0f} %",
+            f"{statistics.median(self.changes_s):.3f} s",
+            f"{max(self.changes_s):.3f} s",
+            f"no: {problem}" if problem else "yes",
+        ]
+
+
+class GrowingRun(Run):
+    """A cluster that gets more and more brokers."""
+
+    async def grow(self, counts: list[int], steps: list[Step]) -> None:
+        """Append a step for each number of brokers, up to the first that is too large."""
+        self._quorum.start()
+        for count in counts:
+            while len(self.brokers) < count:
+                first_id = FIRST_BROKER_ID + len(self.brokers)
+                joining = min(JOINING_AT_ONCE, count - len(self.brokers))
+                async with asyncio.TaskGroup() as tasks:
+                    for broker_id in range(first_id, first_id + joining):
+                        tasks.create_task(self._add_broker(broker_id, follows=True))
+            steps.append(await self._observe())
+            print(f"{self._quorum.NAME}: {' | '.join(steps[-1].cells())}", file=sys.stderr)
+            if steps[-1].problem():
+                return
+
+    async def _observe(self) -> Step:
+        active_pid = self._quorum.processes[self._quorum.active].pid
+        began_s = time.monotonic()
+        active_before_s = systems.cpu_s(active_pid)
+        all_before_s = self._cpu_s()
+        imitation_before_s = time.process_time()
+        heartbeats_before = self._heartbeat_count
+        changes_s = []
+        while time.monotonic() < began_s + WINDOW_S:
+            changes_s.append(await self._small_change())
+            await asyncio.sleep(CHANGE_PAUSE_S)
+        took_s = time.monotonic() - began_s
+        active_cores = (systems.cpu_s(active_pid) - active_before_s) / took_s
+        heartbeats_due = len(self.brokers) * took_s / self._quorum.HEARTBEAT_S
+        return Step(
+            brokers=len(self.brokers),
+            active_cores=active_cores,
+            standby_cores=(self._cpu_s() - all_before_s) / took_s - active_cores,
+            imitation_cores=(time.process_time() - imitation_before_s) / took_s,
+            heartbeat_share=(self._heartbeat_count - heartbeats_before) / heartbeats_due,
+            changes_s=changes_s,
+            elections=max(0, len(self._epochs) - 1),
+            fencings=len(self._wrongly_fenced),
+        )
+
+
+async def measure(kind: type[Klamm], counts: list[int], seconds: float) -> str:
+    """Returns a table of the steps, and the conclusion."""
+    steps: list[Step] = []
+    with (
+        tempfile.TemporaryDirectory(prefix="many-brokers-") as directory,
+        closing(GrowingRun(kind(Path(directory), SESSION_TIMEOUT_MS))) as run,
+    ):
+        try:
+            await asyncio.wait_for(run.grow(counts, steps), seconds)
+        except TimeoutError:
+            ending = f"the time was over while it had {len(run.brokers):,}"
+        else:
+            ending = f"not {steps[-1].brokers:,}" if steps[-1].problem() else "no more were tried"
+    carried = max((step.brokers for step in steps if not step.problem()), default=0)
+    table = markdown_table(HEAD, (step.cells() for step in steps))
+    return f"{table}\n\nThe quorum carried {carried:,} brokers; {ending}."
+
+
+async def measure_both(counts: list[int], seconds: float) -> None:
+    """On one event loop, because gRPC keeps calling back into the first one."""
+    for setting, kind in (("true", Klamm), ("false", KlammWithoutPings)):
+        report = await measure(kind, counts, seconds)
+        print(f"\nklamm.fast.failover.enable={setting}\n\n{report}", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    add = parser.add_argument
+    add("brokers", type=int, nargs="*", default=STEPS, help="the steps; default: 50 to 4,800")
+    add("--seconds", type=float, default=115, help="for each setting; default: %(default)s")
+    options = parser.parse_args()
+    if min(options.brokers) < 3:
+        parser.error(f"each step must have at least 3 brokers, got {min(options.brokers)}")
+    systems.prepare(parser, with_kafka=False)
+    asyncio.run(measure_both(sorted(options.brokers), options.seconds))
+
+
+if __name__ == "__main__":
+    main()
