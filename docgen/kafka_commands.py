@@ -13,8 +13,14 @@ _HEAD = f"""\
 
 `pip install` installs these commands of Apache Kafka, rewritten in Python, so that they need no
 JVM. In the image they are `/opt/kafka/bin/kafka-topics.sh` and so on, too, as in `apache/kafka`.
-They work with Klamm and with Apache Kafka. Options, output and exit status are those of version
-{KAFKA_VERSION}, except that
+
+**They can hide Kafka's own commands.** Homebrew and Confluent Platform install commands with the
+same names, and an active virtual environment comes first on the `PATH`. `type -a kafka-topics`
+lists all of them, beginning with the one that runs. To run Kafka's own, give its full path, or
+`deactivate` the environment. The scripts in Apache's archive end in `.sh`, and are not hidden.
+
+Klamm's commands work with Klamm and with Apache Kafka. Options, output and exit status are those
+of version {KAFKA_VERSION}, except that
 
 - there are no stack traces and no log lines,
 - after a usage error, they refer to `--help` instead of printing all options,
