@@ -10,13 +10,24 @@
 
 FROM python:3.11-slim-bookworm AS build
 WORKDIR /src
-COPY pyproject.toml README.md LICENSE ./
+ENV PIP_NO_CACHE_DIR=1 \
+    PIP_DISABLE_PIP_VERSION_CHECK=1
+# The dependencies and the build backend come first, in the versions of constraints.txt. So after an
+# edit of the source, this layer is reused, and the build downloads nothing.
+COPY pyproject.toml constraints.txt ./
+RUN python -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["project"]["dependencies"], sep="\n")' \
+      < pyproject.toml > requirements.txt \
+ && python -m venv /opt/klamm \
+ && /opt/klamm/bin/pip install --constraint constraints.txt --requirement requirements.txt \
+ && python -m venv /opt/build \
+ && /opt/build/bin/pip install --constraint constraints.txt hatchling
+COPY README.md LICENSE NOTICE ./
 COPY klamm klamm
 COPY controller controller
 COPY broker broker
 COPY docs docs
-RUN python -m venv /opt/klamm \
- && /opt/klamm/bin/pip install --no-cache-dir --disable-pip-version-check . \
+RUN /opt/build/bin/hatchling build --target wheel \
+ && /opt/klamm/bin/pip install --no-index dist/*.whl \
  && /opt/klamm/bin/python -m compileall -q /opt/klamm/lib
 
 FROM python:3.11-slim-bookworm

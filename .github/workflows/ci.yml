@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
-        with: {python-version: "3.11", cache: pip}
+        with: {python-version: "3.11", cache: pip, cache-dependency-path: constraints.txt}
       - run: make lint
 
   test:
@@ -28,10 +28,35 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, macos-latest]
+        python: ["3.11", "3.14"]  # The oldest and the newest that Klamm supports.
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
-        with: {python-version: "3.11", cache: pip}
+        with:
+          python-version: ${{ matrix.python }}
+          cache: pip
+          cache-dependency-path: constraints.txt
       - run: make test
+
+  compose:
+    name: the README's steps with Docker Compose
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with: {python-version: "3.11", cache: pip, cache-dependency-path: constraints.txt}
+      - run: make dev
+      - run: GOBIN="$PWD/.venv/bin" go install github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3
+      - name: Allow the test's namespaces, and keep the ports of the containers free
+        run: |
+          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+          sudo sysctl net.ipv4.ip_local_reserved_ports=39092-39095,49092-49095
+      - name: Run the steps. The test skips itself if a tool is missing, which counts as a failure here
+        shell: bash
+        run: |
+          source .venv/bin/activate
+          pytest -q "tests/docker/test_pages.py::test_a_page_works_as_written[README.md]" | tee report.txt
+          grep -q "^1 passed" report.txt

@@ -1,0 +1,32 @@
+# Once a week, checks Klamm with the newest versions of all packages, as users of the wheel get them.
+# See "Dependencies" in CONTRIBUTING.md.
+name: newest
+
+on:
+  schedule:
+    - cron: "17 4 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  without-constraints:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {target: lint, python: "3.11"}
+          - {target: test, python: "3.11"}
+          - {target: test, python: "3.x"}  # The newest release of Python.
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+          check-latest: true
+      - run: make CONSTRAINTS= dev
+      - run: .venv/bin/pip freeze
+      - run: make CONSTRAINTS= ${{ matrix.target }}
