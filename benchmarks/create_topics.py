@@ -16,7 +16,9 @@ from uuid import uuid4
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
-WARM_UP = 300
+WARM_UP = 1_600
+"""About half a minute of load for Kafka's JVM. A number and not a time, so that all clusters have
+the same number of topics when they are measured."""
 ROUNDS = 3
 TOPICS = 60
 """Topics that each client creates in a round."""
@@ -44,9 +46,9 @@ def main(arguments: list[str]) -> None:
     }
     alone: dict[str, list[float]] = {name: [] for name in clusters}
     together: dict[str, list[float]] = {name: [] for name in clusters}
-    for admins in clients.values():
-        create(admins[0], WARM_UP)
     with ThreadPoolExecutor(CLIENTS) as threads:
+        for admins in clients.values():
+            list(threads.map(create, admins, [WARM_UP // CLIENTS] * CLIENTS))
         for _ in range(ROUNDS):
             for name, admins in clients.items():
                 alone[name] += create(admins[0], TOPICS)

@@ -12,6 +12,7 @@ commits          COMMITTERS groups without members, each of which commits again 
                  librdkafka; the result is the longest round. Kill the group's coordinator
                  meanwhile, which is printed at the beginning
 
+A cluster is warmed up after its first group, which therefore meets a cold JVM.
 All clusters should have group.initial.rebalance.delay.ms=0, and the same number of partitions of
 __consumer_offsets.
 """
@@ -27,6 +28,7 @@ from uuid import uuid4
 from confluent_kafka import Consumer, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from benchmarks.warm_up import WARM_UP_S
 from klamm.common.errors import ErrorCode
 from klamm.common.protocol import codec, header
 from klamm.common.protocol.api import ApiKey
@@ -235,6 +237,11 @@ async def measure(where: str) -> dict[str, float]:
     producer.produce(topic, b"one")
     producer.flush()
     found = {"first record of the first group": 1_000 * first_record_s(where, topic)}
+    warm_s = time.monotonic() + WARM_UP_S
+    while time.monotonic() < warm_s:
+        first_record_s(where, topic)
+        await rebalance_s(where, max(MEMBERS))
+        await commits_a_second(where, topic)
     again = [first_record_s(where, topic) for _ in range(ROUNDS)]
     found["first record of the next"] = 1_000 * statistics.median(again)
     for count in MEMBERS:

@@ -3,7 +3,7 @@
     python -m benchmarks.idle_partitions klamm=localhost:9092 kafka=localhost:19092
 
 Measures a small record on the cluster as it is, and again with IDLE additional partitions with
-three replicas each. The client is librdkafka.
+three replicas each. The client is librdkafka. Each cluster is warmed up first.
 """
 
 import statistics
@@ -15,9 +15,12 @@ from uuid import uuid4
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from benchmarks.warm_up import warm_up
+
 IDLE = 2_000
 TOPIC_PARTITIONS = 100
-WARM_UP = 100
+SKIPPED = 100
+"""The first records of a producer, which wait for its connections."""
 RECORDS = 500
 
 
@@ -32,12 +35,12 @@ def produce(where: str, topic: str) -> float:
     """The median time in milliseconds until all replicas have a record."""
     producer = Producer({"bootstrap.servers": where, "acks": "all", "linger.ms": 0})
     took = []
-    for _ in range(WARM_UP + RECORDS):
+    for _ in range(SKIPPED + RECORDS):
         began = time.monotonic()
         producer.produce(topic, bytes(100))
         producer.flush()
         took.append((time.monotonic() - began) * 1_000)
-    return statistics.median(took[WARM_UP:])
+    return statistics.median(took[SKIPPED:])
 
 
 def main(arguments: list[str]) -> None:
@@ -47,6 +50,7 @@ def main(arguments: list[str]) -> None:
     for name, where in clusters.items():
         busy, *idle = (f"bench-{uuid4().hex}" for _ in range(1 + IDLE // TOPIC_PARTITIONS))
         create(where, [NewTopic(busy, 1, 3)])
+        warm_up(name, produce, where, busy)
         before = produce(where, busy)
         create(where, (NewTopic(name, TOPIC_PARTITIONS, 3) for name in idle))
         after = produce(where, busy)

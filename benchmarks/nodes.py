@@ -1,19 +1,33 @@
 """Three controllers and three brokers of Klamm or of Apache Kafka, each a process of its own.
 
 Both systems get the same properties, which name only roles, ports and directories. All other
-settings are the defaults.
+settings are the defaults. For the benchmarks that take the address of a running cluster, this
+starts one, prints its address, and deletes it after Ctrl-C:
+
+    python -m benchmarks.nodes klamm
+    python -m benchmarks.nodes kafka
 """
 
+import argparse
 import asyncio
 import signal
 import subprocess
 import tempfile
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
-from benchmarks.systems import CLUSTER_ID, HOST, System, cpu_s, memory_mb
+from benchmarks.systems import (
+    CLUSTER_ID,
+    DEFAULT_KAFKA_HEAP_GB,
+    HOST,
+    System,
+    chosen,
+    cpu_s,
+    memory_mb,
+    prepare,
+)
 from benchmarks.wire_client import DEADLINE_S, Client
 from klamm.local_cluster.processes.ports import PortLocks, choose_ports
 
@@ -173,3 +187,27 @@ async def run_with_nodes(
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def serve(nodes: Nodes) -> None:
+    nodes.start(*NODES)
+    with nodes.client() as client:
+        await client.wait_for_brokers()
+    print(f"{nodes.system.name.lower()}={HOST}:{nodes.ports[BROKERS[0]]}", flush=True)
+    await asyncio.Event().wait()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("system", choices=("klamm", "kafka"))
+    name = parser.parse_args().system
+    prepare(parser, with_kafka=name == "kafka")
+    (system,) = chosen(name, DEFAULT_KAFKA_HEAP_GB)
+    with suppress(KeyboardInterrupt):
+        asyncio.run(run_with_nodes(system, serve))
+
+
+if __name__ == "__main__":
+    main()

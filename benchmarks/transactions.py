@@ -20,6 +20,7 @@ from uuid import uuid4
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from benchmarks.warm_up import warm_up
 from klamm.admin_client.kafka_client import CoordinatorType, KafkaClient
 from klamm.common.config.security import PLAIN_TEXT
 
@@ -49,6 +50,15 @@ def commit(producer: Producer, topic: str, count: int) -> list[float]:
         producer.commit_transaction(TIMEOUT_S)
         took.append((time.monotonic() - began) * 1_000)
     return took
+
+
+def commit_together(producers: list[Producer], topic: str) -> float:
+    """Let all producers commit at the same time. Returns transactions a second."""
+    count = TRANSACTIONS // 4
+    began = time.monotonic()
+    with ThreadPoolExecutor(len(producers)) as threads:
+        list(threads.map(lambda producer: commit(producer, topic, count), producers))
+    return len(producers) * count / (time.monotonic() - began)
 
 
 def new_topic(where: str) -> str:
@@ -99,16 +109,12 @@ def main(arguments: list[str]) -> None:
     }
     alone: dict[str, list[float]] = {name: [] for name in clusters}
     together: dict[str, list[float]] = {name: [] for name in clusters}
-    with ThreadPoolExecutor(PRODUCERS) as threads:
-        for round_ in range(ROUNDS + 1):
-            for name, topic in topics.items():
-                took = commit(producers[name][0], topic, TRANSACTIONS)
-                began = time.monotonic()
-                many = PRODUCERS * [TRANSACTIONS // 4]
-                list(threads.map(commit, producers[name], PRODUCERS * [topic], many))
-                if round_:  # The first one warms up.
-                    alone[name] += took
-                    together[name].append(sum(many) / (time.monotonic() - began))
+    for name, topic in topics.items():
+        warm_up(name, commit_together, producers[name], topic)
+    for _ in range(ROUNDS):
+        for name, topic in topics.items():
+            alone[name] += commit(producers[name][0], topic, TRANSACTIONS)
+            together[name].append(commit_together(producers[name], topic))
     for name in clusters:
         one, rate = statistics.median(alone[name]), statistics.median(together[name])
         print(
