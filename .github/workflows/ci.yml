@@ -33,6 +33,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
+        with: {fetch-depth: 0}  # A test compares the golden protos with the baseline commit.
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}

@@ -32,7 +32,7 @@ RECORDS = 200
 APPLICATION = """
 import json, sys
 from confluent_kafka import Consumer, KafkaException, Producer
-source, target = sys.argv[2:]
+source, target, protocol, batch_size = sys.argv[2:]
 cluster = json.loads(sys.argv[1])
 
 def work():
@@ -41,6 +41,7 @@ def work():
     consumer = Consumer({
         **cluster,
         "group.id": source,
+        "group.protocol": protocol,
         "group.instance.id": "the only one",
         "auto.offset.reset": "earliest",
         "enable.auto.commit": False,
@@ -48,7 +49,7 @@ def work():
     })
     consumer.subscribe([source])
     while True:
-        messages = [each for each in consumer.consume(10, 0.2) if not each.error()]
+        messages = [each for each in consumer.consume(int(batch_size), 0.2) if not each.error()]
         if not messages:
             continue
         producer.begin_transaction()
@@ -84,7 +85,7 @@ def test_each_record_is_processed_exactly_once(cluster: Running, tmp_path: Path)
     # With an idempotent producer. Otherwise, the input may have duplicates when a broker is killed.
     producer = Producer({**cluster.client_settings, "enable.idempotence": True})
     settings = json.dumps(cluster.client_settings)
-    command = [sys.executable, "-c", APPLICATION, settings, source, target]
+    command = [sys.executable, "-c", APPLICATION, settings, source, target, "classic", "10"]
     log = (tmp_path / "application.log").open("w")
     application = subprocess.Popen(command, stderr=log)
     sent = 0

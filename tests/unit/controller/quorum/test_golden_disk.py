@@ -1,8 +1,8 @@
 """Reads and writes the directory of a controller in tests/golden/disk.
 
 If this version writes other bytes, the format has changed, and `python -m
-tests.unit.controller.quorum.test_golden_disk` writes the directory anew. From the first release on,
-the directories of releases must remain readable.
+tests.unit.controller.quorum.test_golden_disk` writes the directory anew. The directories in
+tests/golden/baseline must remain readable.
 """
 
 import shutil

@@ -1,0 +1,181 @@
+"""A cluster of the baseline is upgraded to this version, node by node and under traffic.
+
+While the versions are mixed, nodes are killed, and each version has to take over from the other.
+Skipped if git does not have the baseline.
+"""
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from klamm.common.telemetry import build
+from klamm.local_cluster.processes.layout import NodeLayout
+from klamm.local_cluster.processes.node_process import python_module
+from tests.baseline import source
+from tests.deadline import PROCESSES_S, until
+from tests.process.commands import klamm, run_kafka_command
+from tests.process.running import Running, running
+from tests.process.test_transactions import APPLICATION
+from tests.process.workload import Workload, read_to_the_end
+
+pytestmark = [pytest.mark.long, pytest.mark.process]
+
+PARTITIONS = 6
+PROTOCOLS = ("classic", "consumer")
+RECORDS_PER_TRANSACTION = 2_000
+"""At most. The application has to keep up with a workload."""
+
+
+class Versions:
+    """Which nodes run the baseline's source, and which have been upgraded."""
+
+    def __init__(self, baseline: Path) -> None:
+        self.baseline = baseline
+        self.upgraded: set[str] = set()
+
+    def command(self, node: NodeLayout, properties: Path) -> Sequence[str]:
+        command = python_module(node, properties)
+        return command if node.name in self.upgraded else source.with_source(self.baseline, command)
+
+    def check(self, cluster: Running) -> None:
+        """Check that each node runs the code that it should."""
+        old_digest = build.digest_of(self.baseline / "klamm")
+        for node in (*cluster.controllers, *cluster.brokers):
+            digest = build.DIGEST if node in self.upgraded else old_digest
+            assert f'klamm_build_info{{build="{digest}"' in cluster.metrics(node), node
+
+
+class Traffic:
+    """For each protocol of groups, a producer with acks=all, and an application that doubles the
+    producer's numbers in transactions."""
+
+    def __init__(self, cluster: Running, stack: ExitStack) -> None:
+        """`stack` ends the clients."""
+        self._cluster = cluster
+        self._workloads: list[Workload] = []
+        for topic in PROTOCOLS:
+            for name in (topic, f"{topic}-doubled"):
+                cluster.fresh_topic(name, PARTITIONS, min_insync_replicas="2")
+            workload = Workload(cluster.client_settings, topic, PARTITIONS)
+            self._workloads.append(stack.enter_context(workload))
+            stack.enter_context(application(cluster, topic))
+
+    def wait_for_progress(self) -> None:
+        """Wait until each partition has accepted records, and transactions have committed."""
+        for workload in self._workloads:
+            since = len(workload.acknowledged)
+            until(partial(has_all_partitions, workload, since), f"writes to {workload.topic}")
+            before = len(self._results(workload))
+            until(partial(self._has_results, workload, before + 1), "another transaction")
+
+    def check(self) -> None:
+        """Stop the producers. No record may be lost, and each must have exactly one result."""
+        for workload in self._workloads:
+            workload.stop()
+        for workload in self._workloads:
+            report = workload.report()
+            assert report.clean, report
+            assert report.failed == []
+            until(partial(self._has_results, workload, report.acknowledged), "all results")
+            doubled = [(record.partition, 2 * record.value) for record in workload.acknowledged]
+            assert sorted(self._results(workload)) == sorted(doubled)
+
+    def _has_results(self, workload: Workload, count: int) -> bool:
+        return len(self._results(workload)) >= count
+
+    def _results(self, workload: Workload) -> list[tuple[int | None, int]]:
+        settings = self._cluster.client_settings
+        records = read_to_the_end(settings, f"{workload.topic}-doubled", PARTITIONS)
+        return [(record.partition(), int(record.value() or b"")) for record in records]
+
+
+def has_all_partitions(workload: Workload, since: int) -> bool:
+    return len({record.partition for record in workload.acknowledged[since:]}) == PARTITIONS
+
+
+@contextmanager
+def application(cluster: Running, protocol: str) -> Iterator[None]:
+    """Run the application of test_transactions.py on the topic that is named like the protocol."""
+    settings = json.dumps(cluster.client_settings)
+    arguments = (settings, protocol, f"{protocol}-doubled", protocol, str(RECORDS_PER_TRANSACTION))
+    with subprocess.Popen([sys.executable, "-c", APPLICATION, *arguments]) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+@pytest.fixture
+def versions(tmp_path: Path) -> Versions:
+    commit = source.resolve(source.baseline_commit())
+    if commit is None:
+        pytest.skip(source.NO_HISTORY)
+    return Versions(source.export(commit, tmp_path / "baseline", *source.NODES))
+
+
+@pytest.mark.parametrize("first", ["controller", "broker"])
+def test_a_rolling_upgrade_loses_nothing(tmp_path: Path, versions: Versions, first: str) -> None:
+    prepare = partial(source.format_with, versions.baseline)
+    with (
+        running(
+            tmp_path / "cluster", prepare=prepare, command=versions.command, secure=False
+        ) as cluster,
+        ExitStack() as stack,
+    ):
+        traffic = Traffic(cluster, stack)
+        nodes = (*cluster.controllers, *cluster.brokers)
+        for node in sorted(nodes, key=lambda name: not name.startswith(first)):
+            versions.check(cluster)
+            traffic.wait_for_progress()
+            if node.endswith("-3"):
+                cluster.kill(node)  # This version also has to read what a crash has left.
+            else:
+                cluster.stop(node)
+            versions.upgraded.add(node)
+            start_and_wait(cluster, node)
+            if node.endswith("-1"):
+                # It is the only one of its kind with this version.
+                for victim in (node, node.replace("-1", "-2")):
+                    kill_while_it_leads(cluster, traffic, victim)
+        versions.check(cluster)
+        traffic.wait_for_progress()
+        traffic.check()
+
+
+def start_and_wait(cluster: Running, node: str) -> None:
+    """Start a node, and wait as the how-to says."""
+    cluster.start_node(node)
+    until(lambda: cluster.page(node, "readyz")[0] == 200, f"{node} to be ready")
+    cluster.wait_in_sync(PROCESSES_S)
+
+
+def try_to_lead(cluster: Running, node: str) -> bool:
+    """Make a controller active, or a broker the leader of its share of the partitions. Returns
+    whether that has succeeded."""
+    if node in cluster.controllers:
+        status, _, _ = klamm("quorum", "transfer", "--to", node, "--dir", str(cluster.directory))
+        return status == 0
+    options = ("--election-type", "preferred", "--all-topic-partitions")
+    run_kafka_command(
+        "kafka-leader-election", *options, "--bootstrap-server", cluster.bootstrap_servers
+    )
+    return node in {cluster.leader(PROTOCOLS[0], partition) for partition in range(PARTITIONS)}
+
+
+def kill_while_it_leads(cluster: Running, traffic: Traffic, node: str) -> None:
+    """Let a node handle traffic and a change of the metadata as a leader. Then kill it, and start
+    it again."""
+    until(partial(try_to_lead, cluster, node), f"{node} to lead")
+    cluster.fresh_topic(f"before-{node}", 3)
+    traffic.wait_for_progress()
+    cluster.kill(node)
+    traffic.wait_for_progress()
+    start_and_wait(cluster, node)
+    cluster.produce(f"before-{node}", "written")
+    assert cluster.records(f"before-{node}") == ["written"]

@@ -1,0 +1,42 @@
+"""The golden protos are those of the baseline, and `buf breaking` finds a change against them."""
+
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
+
+from tests.baseline import source
+
+
+def own_files(compiled: bytes) -> list[FileDescriptorProto]:
+    """Without Google's files, which change with the version of buf."""
+    files = FileDescriptorSet.FromString(compiled).file
+    return [file for file in files if file.name.startswith("klamm/")]
+
+
+def test_the_baseline_is_named_by_its_full_hash() -> None:
+    assert re.fullmatch(r"[0-9a-f]{40}", source.baseline_commit())
+
+
+def test_the_golden_protos_are_those_of_the_named_commit(tmp_path: Path) -> None:
+    commit = source.resolve(source.baseline_commit())
+    if commit is None:
+        pytest.skip(source.NO_HISTORY)
+    compiled = source.compile_protos(source.export(commit, tmp_path / "baseline", "proto"))
+    assert own_files(compiled) == own_files(source.PROTOS_FILE.read_bytes()), (
+        f"run: make baseline COMMIT={commit}"
+    )
+
+
+@pytest.mark.slow
+def test_a_field_number_with_a_new_meaning_is_found(tmp_path: Path) -> None:
+    protos = shutil.copytree(source.ROOT / "proto", tmp_path / "proto")
+    changed = protos / "klamm" / "v1" / "controller.proto"
+    changed.write_text(changed.read_text().replace(" lease_offset =", " unfenced_offset ="))
+    command = (source.BUF, "breaking", protos, "--against", source.PROTOS_FILE)
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode != 0
+    assert 'changed name from "lease_offset" to "unfenced_offset"' in result.stdout
