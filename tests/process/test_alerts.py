@@ -9,6 +9,7 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -126,7 +127,7 @@ def restart_all_without_alerts(cluster: Running, prometheus: Prometheus) -> None
             address = cluster.cluster.node(node).layout.http_address
             is_down = f'ALERTS{{alertname="NodeDown", instance="{address}"}}'
             cluster.stop(node)
-            until(lambda: prometheus.query(is_down), f"Prometheus to miss {node}")  # noqa: B023
+            until(partial(prometheus.query, is_down), f"Prometheus to miss {node}")
             cluster.start_node(node)
             cluster.wait_in_sync(PROCESSES_S)
             workload.wait_acknowledged(6)
@@ -144,12 +145,12 @@ def damage_a_disk(cluster: Running, prometheus: Prometheus) -> None:
     directories: list[Path] = []
     for topic in ("damaged", "unreadable"):
         cluster.create_topic(topic, partitions=3, replicas=1)
-        (directory,) = wait_for_directories(data, topic)
-        partition = int(directory.name.rpartition("-")[2])
-        with Workload(cluster.client_settings, topic, partition + 1) as workload:
+        with Workload(cluster.client_settings, topic, 3) as workload:
             workload.wait_acknowledged(30)
+        (directory,) = data.glob(f"{topic}-*")
         directories.append(directory)
-    cluster.kill(broker)
+    cluster.stop(broker)
+    (data / "flushed-logs").unlink()  # It has the topic ids, too.
     with (directories[0] / f"{0:020}.log").open("r+b") as segment:
         segment.seek(30)
         segment.write(b"damage")
@@ -162,12 +163,6 @@ def damage_a_disk(cluster: Running, prometheus: Prometheus) -> None:
     prometheus.wait_firing("StrayPartitions", broker)
     lasting = 'ALERTS{alertname=~"(Unusable|Damaged|Offline)Partitions"}'
     until(lambda: not prometheus.query(lasting), "the alerts for deleted partitions to end")
-
-
-def wait_for_directories(data: Path, topic: str) -> list[Path]:
-    """The directories of a new topic on one broker."""
-    until(lambda: list(data.glob(f"{topic}-*")), f"a directory of {topic}")
-    return list(data.glob(f"{topic}-*"))
 
 
 def fill_two_disks(cluster: Running, prometheus: Prometheus) -> None:

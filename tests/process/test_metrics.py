@@ -1,10 +1,12 @@
 """Real nodes show in their metrics what needs a person. test_alerts.py runs the rules on them."""
 
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from tests.deadline import until
 from tests.process.commands import klamm
 from tests.process.running import Running, running
 
@@ -36,24 +38,26 @@ def test_nodes_show_the_version_that_the_command_prints(cluster: Running) -> Non
 
 
 def test_the_active_controller_names_lost_nodes(cluster: Running) -> None:
-    active = cluster.active_controller()
-    standby = next(name for name in cluster.controllers if name != active)
-    voter = f'raft_voter_lost{{voter="{cluster.node_id(standby)}"}}'
-    broker = 'controller_broker_fenced{broker="1"}'
-    assert cluster.metric(standby, voter) is None
-    for node, series in ((standby, voter), (BROKER, broker)):
+    def is_shown_once(series: str, value: float) -> bool:
+        values = (cluster.metric(controller, series) for controller in cluster.controllers)
+        return [shown for shown in values if shown is not None] == [value]
+
+    for node, series in (
+        ("controller-1", 'raft_voter_lost{voter="101"}'),
+        (BROKER, 'controller_broker_fenced{broker="1"}'),
+    ):
         cluster.kill(node)
-        cluster.wait_metric(active, series, 1)
+        until(partial(is_shown_once, series, 1), f"{node} to be shown as lost")
         cluster.start_node(node)
-        cluster.wait_metric(active, series, 0)
+        until(partial(is_shown_once, series, 0), f"{node} to be shown as healthy")
 
 
 def test_damaged_records_are_shown_until_their_topic_is_deleted(cluster: Running) -> None:
     segment = write_partition(cluster, "damaged") / f"{0:020}.log"
+    cluster.stop(BROKER)
     with segment.open("r+b") as file:
         file.seek(200)
         file.write(b"damage")
-    cluster.kill(BROKER)  # Its next start checks the log.
     cluster.start_node(BROKER)
     cluster.wait_metric(BROKER, "broker_damaged_partitions", 1)
     assert cluster.metric(BROKER, "broker_log_damage_total") == 1
@@ -63,7 +67,8 @@ def test_damaged_records_are_shown_until_their_topic_is_deleted(cluster: Running
 
 def test_an_unreadable_partition_is_shown_until_its_topic_is_deleted(cluster: Running) -> None:
     directory = write_partition(cluster, "unreadable")
-    cluster.kill(BROKER)  # After a clean shutdown, the file would not be read.
+    cluster.stop(BROKER)
+    (directory.parent / "flushed-logs").unlink()  # It has the topic id, too.
     (directory / "partition.metadata").write_text("damage")
     cluster.start_node(BROKER)
     cluster.wait_metric(BROKER, "broker_unusable_partitions", 1)

@@ -20,7 +20,7 @@ from klamm.common.protocol.messages.find_coordinator import FindCoordinatorReque
 from klamm.local_cluster.processes.layout import NodeLayout
 from klamm.local_cluster.processes.node_process import python_module
 from klamm.v1 import admin_pb2
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 from tests.process.raw_broker import RawBroker
 from tests.process.running import Running, running
 
@@ -117,8 +117,8 @@ def test_more_partitions_than_files(cluster: Running) -> None:
         return "too many open files" in cluster.not_ready(victim)
 
     cluster.wait_for(short, "a partition to be refused", PROCESSES_S)
-    assert cluster.metric(victim, "broker_unusable_partitions")
-    assert cluster.metric(victim, "klamm_ready") == 0
+    until(lambda: cluster.metric(victim, "broker_unusable_partitions"), "the metric to show it")
+    cluster.wait_metric(victim, "klamm_ready", 0)
     producer = Producer({**cluster.client_settings, "acks": "all"})
     for _ in range(9):
         producer.produce("existing", b"x")
