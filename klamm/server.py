@@ -98,6 +98,7 @@ def start_in_background(module: str, *argv: str) -> None:
             f"{DAEMON} cannot write {path}: {error.strerror}. Set the environment variable LOG_DIR "
             "to a directory for the node's output."
         ) from error
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # The node inherits this: Kafka uses `nohup`.
     with output:
         subprocess.Popen(  # noqa: S603 - this interpreter, this package
             (sys.executable, "-P", "-m", module, *argv),
@@ -159,8 +160,8 @@ def _overrides(config: BrokerConfig) -> dict[str, list[str]]:
 
 
 def stop_on_signals() -> asyncio.Event:
-    """An event that SIGTERM and SIGINT set. A second SIGINT raises KeyboardInterrupt in the event
-    loop, which must be running."""
+    """An event that SIGTERM, SIGHUP and SIGINT set. A second SIGINT raises KeyboardInterrupt in the
+    event loop, which must be running."""
     stop = asyncio.Event()
 
     def abort() -> None:

@@ -6,9 +6,9 @@
          │                                  │   MemoryError anywhere: message on stderr, at once, 1
          └ python -O: 1                     └── anything else: logged with its traceback, 1
 
-SIGTERM and SIGINT set `stop`; with --end-with-stdin, the end of standard input does, too. A second
-SIGINT (Ctrl-C) ends the process at once, like a crash. Further SIGTERMs are ignored, as by a JVM:
-systemd and scripts repeat them.
+SIGTERM, SIGHUP and SIGINT set `stop`; with --end-with-stdin, the end of standard input does, too. A
+second SIGINT (Ctrl-C) ends the process at once, like a crash. Further SIGTERMs are ignored, as by a
+JVM: systemd and scripts repeat them.
 """
 
 import asyncio
@@ -138,8 +138,8 @@ def on_started() -> None:
 
 
 def handle_signals(stop: Callable[[signal.Signals], None], abort: Callable[[], None]) -> None:
-    """Call `stop` for SIGTERM and the first SIGINT, and `abort` for any further SIGINT. Needs a
-    running event loop."""
+    """Call `stop` for SIGTERM, SIGHUP and the first SIGINT, and `abort` for any further SIGINT.
+    Under `nohup`, SIGHUP stays ignored. Needs a running event loop."""
     loop = asyncio.get_running_loop()
     was_interrupted = False
 
@@ -153,6 +153,8 @@ def handle_signals(stop: Callable[[signal.Signals], None], abort: Callable[[], N
 
     loop.add_signal_handler(signal.SIGTERM, stop, signal.SIGTERM)
     loop.add_signal_handler(signal.SIGINT, on_interrupt)
+    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+        loop.add_signal_handler(signal.SIGHUP, stop, signal.SIGHUP)
 
 
 async def _serve_until_stopped(config: Config, serve: Serve[Config], arguments: Arguments) -> None:

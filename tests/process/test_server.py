@@ -1,6 +1,7 @@
 """`kafka-server-start` runs a controller and a broker with a common configuration file."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -181,12 +182,13 @@ def test_both_processes_end_together(server: Server, victim: str) -> None:
     until(lambda: not server.nodes(), "its nodes to end")
 
 
-def test_sigterm_to_all_processes_stops_the_broker_first(server: Server) -> None:
-    """This is how systemd stops a unit by default."""
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP], ids=lambda number: number.name)
+def test_a_signal_to_all_processes_stops_the_broker_first(server: Server, number: int) -> None:
+    """This is how systemd stops a unit: with SIGTERM by default, and with SendSIGHUP=yes."""
     process = server.start()
     until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
     for pid in (*server.nodes(), process.pid):
-        os.kill(pid, signal.SIGTERM)
+        os.kill(pid, number)
     assert process.wait(PROCESSES_S) == 0, server.log.read_text()
     assert (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
     _, broker_stops, _ = server.log.read_text().split("shutting down: the parent")
@@ -220,6 +222,9 @@ def test_a_daemon_runs_until_kafka_server_stop(server: Server) -> None:
     subprocess.run(command, env=environment, capture_output=True, timeout=PROCESSES_S, check=True)
     try:
         until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+        for pid in server.nodes():
+            (ignored,) = re.findall(r"SigIgn:\t(\w+)", Path(f"/proc/{pid}/status").read_text())
+            assert int(ignored, 16) & (1 << (signal.SIGHUP - 1)), "a daemon must ignore SIGHUP"
         assert server_stop.run([f"--node-id={node_id}", "--process-role=broker"]) == 1
     finally:
         assert server_stop.run([f"--node-id={node_id}"]) == 0

@@ -53,6 +53,18 @@ def test_only_a_second_ctrl_c_aborts(signals: str, expected: str) -> None:
     assert asyncio.run(reactions()) == expected.split()
 
 
+def test_sighup_stays_ignored_under_nohup() -> None:
+    async def disposition() -> object:
+        node.handle_signals(lambda _: None, lambda: None)
+        return signal.getsignal(signal.SIGHUP)
+
+    before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        assert asyncio.run(disposition()) is signal.SIG_IGN
+    finally:
+        signal.signal(signal.SIGHUP, before)
+
+
 def test_a_failed_start_prints_one_sentence(capsys: pytest.CaptureFixture[str]) -> None:
     async def serve(config: ControllerConfig, stop: asyncio.Event) -> None:
         raise StartError("port 9093 is in use.")
