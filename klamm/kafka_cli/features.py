@@ -14,7 +14,9 @@ from klamm.kafka_cli.options import SubcommandParser
 if TYPE_CHECKING:
     from klamm.admin_client.quorum import Client
 
-UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE = 1, 2, 3
+UPGRADE = 1
+SAFE_DOWNGRADE = 2
+UNSAFE_DOWNGRADE = 3
 """Kafka's numbers for the types of an update."""
 
 LEVEL_MAX = 32_767

@@ -324,12 +324,17 @@ class Segment:
                 not the end offset of the batch before it. The error has the position at which the
                 damaged batch begins.
         """
-        end, expected = self.size_bytes, None if position else self.base_offset
-        window, window_start, before = b"", position, position
+        end = self.size_bytes
+        expected = None if position else self.base_offset
+        window = b""
+        window_start = position
+        before = position
         while position < end:
             at = position - window_start
             if len(window) < at + HEADER_BYTES:
-                window, window_start, at = self.read_some(position, window_bytes), position, 0
+                window = self.read_some(position, window_bytes)
+                window_start = position
+                at = 0
             if len(window) < HEADER_BYTES:
                 raise self._damage_at(position, before, "a header is truncated")
             try:
