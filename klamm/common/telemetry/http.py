@@ -83,6 +83,7 @@ class HealthServer:
             with socket.dup() as listening:
                 listening.listen(BACKLOG)
         bound: int = self._server.sockets[0].getsockname()[1]
+        _log.info("serving metrics and health checks", port=bound)
         return bound
 
     async def close(self) -> None:

@@ -172,3 +172,14 @@ async def test_tls() -> None:
             writer.close()
     finally:
         await server.close()
+
+
+async def test_the_port_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    """By default a node picks a free one, which nobody could find otherwise."""
+    server = HealthServer(
+        Pages(not_alive=tuple, not_ready=tuple, metrics=lambda: bytes, metrics_content_type="")
+    )
+    with caplog.at_level("INFO"):
+        port = await server.start("127.0.0.1", 0)
+    await server.close()
+    assert [vars(record)["fields"] for record in caplog.records] == [{"port": port}]
