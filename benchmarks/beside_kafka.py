@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from benchmarks import many_partitions, scale, scale_quorums, small_cluster, systems
-from benchmarks.results import COLD_NOTE, Results, Row, Unit, as_json, markdown
+from benchmarks.results import COLD_NOTE, Results, Row, Unit, as_json, longest_steps, markdown
 
 LOST_BROKERS = 10
 QUIET_WAIT_S = 15
@@ -107,6 +107,8 @@ def imitated_part(partitions: int, brokers: int) -> Part:
             finally:
                 for what in run.results.keys() & IMITATED_ROWS.keys():
                     results.figures[IMITATED_ROWS[what]] = run.results[what]
+                if step_s := run.results.get(scale.LONGEST_STEP):
+                    results.remarks.append(longest_steps({"controller": step_s}))
 
     size = f"{partitions:,} partitions"
     return Part(

@@ -2,6 +2,7 @@
 
     python -m benchmarks.many_partitions                    10,000 partitions, both systems
     python -m benchmarks.many_partitions --only klamm --steps kill pause --keep logs
+    python -m benchmarks.many_partitions --only klamm --steps roll --cores 0.1
 
 Three controllers and three brokers with default settings (`nodes.py`). Topics have 100 partitions
 with 3 replicas, and each partition gets a record. Then these steps follow:
@@ -12,7 +13,8 @@ pause   the same with SIGSTOP and SIGCONT
 roll    one broker after the other shuts down gracefully, and starts again
 
 While a broker returns, and during the rolling restart, writers send ten records a second each, with
-acks=all, to random partitions. The wait of a write includes its retries.
+acks=all, to random partitions. The wait of a write includes its retries. For Klamm, the longest
+step of the event loop is printed for each kind of node.
 
 Needs Linux; for Kafka, Java and `make kafka-jars`.
 """
@@ -26,13 +28,13 @@ import sys
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
 from benchmarks import systems
 from benchmarks.nodes import BROKERS, NODES, Nodes, run_with_nodes
-from benchmarks.results import COLD_NOTE, Results, Row, Unit, as_json, markdown
+from benchmarks.results import COLD_NOTE, Results, Row, Unit, as_json, longest_steps, markdown
 from benchmarks.wire_client import Partition, does_without, is_in_sync
 
 PARTITIONS_PER_TOPIC = 100
@@ -90,6 +92,7 @@ class Plan:
     steps: Sequence[str] = tuple(STEPS)
     idle_s: int = 30
     restarts: int = len(BROKERS)
+    cores: float | None = None
 
     def rows(self) -> list[Row]:
         of_steps = [row for step in STEPS if step in self.steps for row in STEPS[step]]
@@ -112,6 +115,7 @@ class Run:
         ]
         self._caused_fencings = 0
         """Those of brokers that were down."""
+        self._longest_steps_s = {"controller": 0.0, "broker": 0.0}
 
     async def measure(self) -> None:
         steps = self._plan.steps
@@ -123,8 +127,20 @@ class Run:
         if "pause" in steps:
             await self._outage(PAUSED_BROKER, self._nodes.pause, self._nodes.resume, PAUSE)
         if "roll" in steps:
-            await self._roll()
+            cores = self._plan.cores
+            with self._nodes.throttled(BROKERS, cores) if cores else nullcontext():
+                await self._roll()
         self._results.note(FENCINGS, self._wrong_fencings())
+        if self._nodes.system is systems.KLAMM:
+            self._read_longest_steps()
+            self._results.remarks.append(longest_steps(self._longest_steps_s))
+
+    def _read_longest_steps(self) -> None:
+        """To be called before a node ends, since its metrics end with it."""
+        for node in NODES if self._nodes.system is systems.KLAMM else ():
+            role = "broker" if node in BROKERS else "controller"
+            step_s = systems.longest_step_s(self._nodes.log(node))
+            self._longest_steps_s[role] = max(self._longest_steps_s[role], step_s)
 
     async def _fill(self) -> None:
         with self._nodes.client() as client:
@@ -154,6 +170,7 @@ class Run:
         bring_back: Callable[[int], None],
         rows: OutageRows,
     ) -> None:
+        self._read_longest_steps()
         fencings_before = self._nodes.fencings()
         with self._nodes.client(avoid=broker) as client:
             began_s = time.monotonic()
@@ -176,6 +193,7 @@ class Run:
         times_s = []
         all_waits_s = []
         for broker in BROKERS[: self._plan.restarts]:
+            self._read_longest_steps()
             fencings_before = self._nodes.fencings()
             with self._nodes.client(avoid=broker) as client:
                 async with self._writers(avoid=broker) as waits_s:
@@ -257,6 +275,7 @@ def main() -> int:
     add("--writers", type=int, default=Plan.writers, help="default: %(default)s")
     add("--idle", type=int, default=Plan.idle_s, metavar="SECONDS", help="default: %(default)s")
     add("--restarts", type=int, choices=BROKERS, default=Plan.restarts, help="brokers to roll")
+    add("--cores", type=float, help="of each broker in the rolling restart; default: no limit")
     add("--keep", type=Path, metavar="DIRECTORY", help="keep the data and logs there")
     add("-o", "--output", choices=("table", "json"), default="table")
     options = parser.parse_args()
@@ -264,9 +283,18 @@ def main() -> int:
         parser.error(f"--writers must be positive, got {options.writers}")
     if options.idle < IDLE_WINDOW_S:
         parser.error(f"--idle must be at least {IDLE_WINDOW_S}, got {options.idle}")
+    if options.cores is not None and not 0 < options.cores < 1:
+        parser.error(f"--cores must be between 0 and 1, got {options.cores}")
     if options.keep and options.keep.exists():
         parser.error(f"--keep must name a new directory, but {options.keep} exists")
-    plan = Plan(options.partitions, options.writers, options.steps, options.idle, options.restarts)
+    plan = Plan(
+        options.partitions,
+        options.writers,
+        options.steps,
+        options.idle,
+        options.restarts,
+        options.cores,
+    )
     systems.prepare(parser, with_kafka=options.only != "klamm", replicas_per_broker=plan.partitions)
     columns = []
     for system in systems.chosen(options.only, KAFKA_HEAP_GB):

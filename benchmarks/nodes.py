@@ -13,9 +13,10 @@ import asyncio
 import signal
 import subprocess
 import tempfile
+import threading
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 from benchmarks.systems import (
@@ -35,6 +36,8 @@ BROKERS = (1, 2, 3)
 CONTROLLERS = (101, 102, 103)
 NODES = (*CONTROLLERS, *BROKERS)
 WATCH_S = 0.5
+THROTTLE_PERIOD_S = 0.1
+"""As for the CPU limit of a container."""
 LOG_TAIL_CHARACTERS = 1_000
 PROPERTIES = """
 process.roles={role}
@@ -112,6 +115,30 @@ class Nodes:
 
     def resume(self, *nodes: int) -> None:
         self._signal(signal.SIGCONT, *nodes)
+
+    @contextmanager
+    def throttled(self, nodes: Iterable[int], share: float) -> Iterator[None]:
+        """Let these nodes run for only this share of the time, also after they are restarted."""
+        is_over = threading.Event()
+        chosen_nodes = list(nodes)
+
+        def send(number: signal.Signals) -> None:
+            for process in filter(None, map(self._processes.get, chosen_nodes)):
+                process.send_signal(number)
+
+        def throttle() -> None:
+            while not is_over.wait(share * THROTTLE_PERIOD_S):
+                send(signal.SIGSTOP)
+                is_over.wait((1 - share) * THROTTLE_PERIOD_S)
+                send(signal.SIGCONT)
+
+        thread = threading.Thread(target=throttle, name="throttle")
+        thread.start()
+        try:
+            yield
+        finally:
+            is_over.set()
+            thread.join()
 
     def client(self, *, avoid: int | None = None) -> Client:
         """A new client, which gets its metadata from another broker than `avoid`."""

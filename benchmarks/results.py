@@ -3,7 +3,7 @@
 import sys
 import time
 import traceback
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import Enum
@@ -45,6 +45,8 @@ class Results:
     system: str
     figures: dict[Row, float] = field(default_factory=dict)
     errors: list[str] = field(default_factory=list)
+    remarks: list[str] = field(default_factory=list)
+    """Sentences with figures that the other system has no counterpart for."""
 
     def note(self, row: Row, value: float) -> None:
         self.figures[row] = value
@@ -64,6 +66,12 @@ class Results:
             self.errors.append(f"{self.system}, {name}: {type(error).__name__}: {error}")
 
 
+def longest_steps(by_role_s: Mapping[str, float]) -> str:
+    """The remark on the longest step of each kind of node."""
+    steps = ", ".join(f"{1_000 * step_s:.0f} ms on a {role}" for role, step_s in by_role_s.items())
+    return f"The longest step of Klamm's event loops, in CPU time: {steps}."
+
+
 def markdown_table(head: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
     """A table whose first column is aligned left, and the others right."""
     alignment = ["---", *("---:" for _ in head[1:])]
@@ -71,7 +79,7 @@ def markdown_table(head: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
 
 
 def markdown(title: str, rows: Iterable[Row], columns: Sequence[Results]) -> str:
-    """A table with a column for each system."""
+    """A table with a column for each system, and their remarks."""
     lines = []
     for row in rows:
         cells = (
@@ -79,7 +87,8 @@ def markdown(title: str, rows: Iterable[Row], columns: Sequence[Results]) -> str
             for column in columns
         )
         lines.append([f"{row.what} {COLD}" if row.is_cold else row.what, *cells])
-    return markdown_table([title, *(column.system for column in columns)], lines)
+    table = markdown_table([title, *(column.system for column in columns)], lines)
+    return "\n\n".join([table, *(remark for column in columns for remark in column.remarks)])
 
 
 def as_json(rows: Iterable[Row], columns: Sequence[Results]) -> list[dict[str, object]]:

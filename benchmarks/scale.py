@@ -54,6 +54,7 @@ ELECTIONS = "elections without a cause"
 KILLED = "active controller killed"
 RESTARTED = "all controllers start again"
 FENCINGS = "brokers fenced without a cause"
+LONGEST_STEP = "longest step of the event loop, CPU time"
 Results = dict[str, float]
 """Figures by what they measure; seconds, unless that names another unit."""
 
@@ -90,6 +91,9 @@ class Run:
         await self._time_median(SHUT_DOWN, lambda: self._shut_down(next(victims)))
         await self._time(LOST, quorum.lose(list(itertools.islice(victims, lost))))
         self._note(ELECTIONS, len(self._epochs) - elections)
+        if quorum.SYSTEM is systems.KLAMM:
+            logs = map(quorum.log, quorum.processes)
+            self._note(LONGEST_STEP, max(map(systems.longest_step_s, logs)))
         quorum.kill([quorum.active])
         self._note(KILLED, await self._small_change())
         await self._wait_until_quiet()
@@ -203,7 +207,7 @@ def show(results: dict[str, dict[int, Results]]) -> None:
     table = Table("seconds", *(f"{name}\n{size:,}" for size, _, name in columns))
     cells = [results[name][size] for size, _, name in columns]
     for what in cells[0]:
-        table.add_row(what, *(f"{column[what]:g}" for column in cells))
+        table.add_row(what, *(f"{column[what]:g}" if what in column else "" for column in cells))
     Console().print(table)
 
 

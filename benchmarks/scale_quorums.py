@@ -145,6 +145,9 @@ class Quorum(ABC):
                 command = [*self.SYSTEM.server, "server.properties"]
                 self.processes[node] = subprocess.Popen(command, stdout=log, stderr=log, cwd=own)
 
+    def log(self, node: int) -> str:
+        return (self._directory / str(node) / "log").read_text()
+
     def kill(self, nodes: Iterable[int]) -> None:
         for node in list(nodes):
             self.processes[node].kill()
@@ -293,8 +296,7 @@ class Klamm(Quorum):
 
     def _found_lost(self) -> set[str]:
         """The ids of the brokers that the active controller has found lost, by its log."""
-        log = (self._directory / str(self.active) / "log").read_text()
-        return set(",".join(self.SYSTEM.fencing.findall(log)).split(","))
+        return set(",".join(self.SYSTEM.fencing.findall(self.log(self.active))).split(","))
 
     async def create(self, node: int, names: Sequence[str], partitions: int) -> None:
         topics = [

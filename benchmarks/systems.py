@@ -8,6 +8,7 @@ import resource
 import shutil
 import signal
 import sys
+import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,6 +16,7 @@ ROOT = Path(__file__).parent.parent
 JARS = ROOT / "build" / "kafka-jars"
 HOST = "127.0.0.1"
 CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
+SCRAPE_TIMEOUT_S = 60
 DEFAULT_KAFKA_HEAP_GB = 1
 """As in Kafka's own script, kafka-server-start.sh."""
 
@@ -122,3 +124,14 @@ def memory_mb(pid: int) -> float:
     """The resident set size of a process."""
     pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
     return pages * resource.getpagesize() / 2**20
+
+
+def longest_step_s(log: str) -> float:
+    """The CPU time of the longest step of the event loop, for the running node of Klamm that has
+    written this log. See docs/decisions/053-one-rule-for-the-event-loop.md."""
+    port = re.findall(r"serving metrics and health checks port=(\d+)", log)[-1]
+    without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with without_proxy.open(f"http://{HOST}:{port}/metrics", timeout=SCRAPE_TIMEOUT_S) as response:
+        page = response.read().decode()
+    (value,) = re.findall(r"^klamm_event_loop_longest_step_seconds (\S+)", page, re.MULTILINE)
+    return float(value)
