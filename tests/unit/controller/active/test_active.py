@@ -28,6 +28,7 @@ from klamm.common.ids import NodeId, Offset
 from klamm.common.metadata.features import METADATA_VERSION_LEVEL
 from klamm.common.metadata.image import TopicImage
 from klamm.common.metadata.records import Cause, Endpoint, ResourceType
+from klamm.common.turns import ITERATIONS_OF_OTHERS
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS
 from tests.unit.controller.fake_quorum import FakeQuorum, incarnation
@@ -100,8 +101,9 @@ class ActiveWorld:
 
 
 async def run_ready_tasks() -> None:
-    """Let other tasks run until they wait."""
-    for _ in range(10):
+    """Let other tasks run until they wait, even if the machine is so slow that some decisions use
+    up their turns."""
+    for _ in range(10 + 5 * ITERATIONS_OF_OTHERS):
         await asyncio.sleep(0)
 
 

@@ -18,6 +18,7 @@ from klamm.common.log.records import NewRecord
 from klamm.common.metadata.records import Cause
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS, DEADLINE_S
+from tests.unit.controller.active.test_active import run_ready_tasks
 from tests.unit.controller.fake_quorum import ME, FakeQuorum, incarnation
 
 CAUSE = Cause(principal="User:a", request="CreateTopics")
@@ -85,11 +86,6 @@ class LateController:
             if task.done():
                 return
             self.quorum.commit()
-
-
-async def run_ready_tasks() -> None:
-    for _ in range(10):
-        await asyncio.sleep(0)
 
 
 @pytest.mark.parametrize("decided", ["before the refusal", "right after it"])
