@@ -282,10 +282,13 @@ class EarlyAbort(Transactional):
     """Writes into `in` and aborts without waiting for the response. A late batch must not begin a
     transaction that nobody ends."""
 
-    async def run(self) -> None:
-        for number in range(HASTY):
+    is_done = False
+
+    async def run(self, transactions: int = HASTY) -> None:
+        for number in range(transactions):
             with suppress(RefusedError):  # It took too long, and was aborted by its coordinator.
                 await self._write_and_abort(f"hasty-{number}")
+        self.is_done = True
 
     async def _write_and_abort(self, name: str) -> None:
         producer = await self.begin(name)

@@ -93,7 +93,7 @@ class Copies(Scenario):
             await asyncio.sleep(0.3)
         for found in copies:
             assert sorted(record.value for record in found) == expected
-        await self._check_nothing_open()
+        await _check_nothing_open(self.world)
 
     async def _committed(self, index: int) -> list[Read]:
         reader, found, position = self.readers[index], [], 0
@@ -115,22 +115,23 @@ class Copies(Scenario):
         before = [record for record in found if record.offset < reader.position]
         assert reader.seen[: len(before)] == before, "a reader has seen what was not committed"
 
-    async def _check_nothing_open(self) -> None:
-        """Check that no transaction stays open: read_committed consumers must reach the end of
-        every partition."""
-        end_s = self.world.loop.time() + END_S
-        while True:
-            left = [
-                partition.name
-                for broker in self.world.brokers.values()
-                for partition in broker.replicas or ()
-                if partition.leader is not None
-                and partition.last_stable_offset < partition.log.end_offset
-            ]
-            if not left:
-                return
-            assert self.world.loop.time() < end_s, f"a transaction stays open in {left[0]}"
-            await asyncio.sleep(0.3)
+
+async def _check_nothing_open(world: "BrokersWorld") -> None:
+    """Check that no transaction stays open: read_committed consumers must reach the end of
+    every partition."""
+    end_s = world.loop.time() + END_S
+    while True:
+        left = [
+            partition.name
+            for broker in world.brokers.values()
+            for partition in broker.replicas or ()
+            if partition.leader is not None
+            and partition.last_stable_offset < partition.log.end_offset
+        ]
+        if not left:
+            return
+        assert world.loop.time() < end_s, f"a transaction stays open in {left[0]}"
+        await asyncio.sleep(0.3)
 
 
 class NearCopies(Copies):
@@ -140,6 +141,26 @@ class NearCopies(Copies):
         super().__init__(world)
         for client in (*self.applications, *self.readers):
             client.rack = rack(BROKERS[-1])
+
+
+class EarlyAborts(Scenario):
+    """Many transactions that are aborted while their batch is still on its way. Among the faults
+    of `Copies`, only a few of them get that far."""
+
+    topics = TOPICS
+    TRANSACTIONS = 60
+
+    def start(self) -> None:
+        self._aborts = EarlyAbort(self.world)
+        self.world.go_on(self._aborts.run(self.TRANSACTIONS))
+
+    async def judge(self) -> None:
+        end_s = self.world.loop.time() + END_S
+        while not self._aborts.is_done:
+            assert self.world.loop.time() < end_s, "it does not go on"
+            await asyncio.sleep(0.1)
+        await asyncio.sleep(1)  # Late batches arrive.
+        await _check_nothing_open(self.world)
 
 
 class Hurry(Scenario):

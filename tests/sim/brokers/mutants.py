@@ -200,6 +200,7 @@ MUTANTS = (
         "transactions are not verified",
         "a late batch begins a transaction that nobody ends",
         _patch(producer_state, "check_transaction", lambda *_: ErrorCode.NONE),
+        "early aborts",
     ),
     Mutant(
         "pending offsets are valid at once",

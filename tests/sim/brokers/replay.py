@@ -30,6 +30,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "heirs": (copies.Copies, fault_profiles.Heirs),
     "movers": (copies.Copies, fault_profiles.Movers),
     "hurry": (copies.Hurry, FaultProfile),
+    "early aborts": (copies.EarlyAborts, FaultProfile),
     "groups": (groups.Groups, fault_profiles.GroupFaults),
     "crowds": (groups.Groups, fault_profiles.Crowds),
     "shares": (shares.Shares, fault_profiles.GroupFaults),
