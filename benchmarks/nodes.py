@@ -145,6 +145,9 @@ class Nodes:
         source = next(broker for broker in BROKERS if broker != avoid)
         return Client({broker: self.ports[broker] for broker in BROKERS}, source)
 
+    def pid(self, node: int) -> int:
+        return self._processes[node].pid
+
     def cpu_s(self, nodes: Iterable[int]) -> float:
         """The CPU time that these nodes have used together."""
         return sum(cpu_s(self._processes[node].pid) for node in nodes)

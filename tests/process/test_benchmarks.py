@@ -1,4 +1,4 @@
-"""The benchmark behind the README's table still works. Its figures are not judged."""
+"""The benchmarks behind the README's table and the page on sizing work. No time is judged."""
 
 import json
 import subprocess
@@ -25,3 +25,13 @@ def test_the_comparison_has_a_figure_in_every_row() -> None:
     tables = [report["summary"], *report["tables"].values()]
     assert len(tables) == 4
     assert [row for table in tables for row in table if row["figures"]["Klamm"] is None] == []
+
+
+def test_sizing_counts_the_files_of_replicas_and_connections() -> None:
+    load = ("--connections=200", "--consumers=5", "--records=50", "--watchers=40", "--seconds=2")
+    command = [sys.executable, "-m", "benchmarks.sizing", *load]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    _, _, _, broker_files, _, _, controller_files = done.stdout.splitlines()[-1].split(" | ")
+    assert int(broker_files) > 100 + 200 + 5
+    assert int(controller_files.strip(" |")) > 40
