@@ -7,6 +7,7 @@ docs/how-to/run-on-kubernetes.md. No partition was without a leader for longer t
 
 import json
 import os
+import re
 import secrets
 import subprocess
 from collections.abc import Callable, Iterator
@@ -28,10 +29,15 @@ NODES = "--selector=app.kubernetes.io/component in (controller,broker,node)"
 CLIENT = "deployment/klamm-console"
 """A pod with Klamm's image that no disruption touches."""
 LAYOUTS = {
-    "combined=false": ("klamm-broker-7", "4,5,6,7"),
+    "combined=false": ("klamm-broker-104", "101,102,103,104"),
     "combined=true": ("klamm-node-4", "1,2,3,4"),
 }
 """The pod of a fourth broker, and the ids of all four."""
+PLACED = (
+    r"nodeSelector.kubernetes\.io/os=linux,tolerations[0].key=spot,tolerations[0].operator=Exists,"
+    "podAnnotations.team=shop,networkPolicy.enabled=true"
+)
+RECORDS = 100
 
 pytestmark = pytest.mark.timeout(1_800)
 
@@ -78,6 +84,19 @@ def pods() -> dict[str, str]:
         is_ready = status.get("ready") and "deletionTimestamp" not in pod["metadata"]
         found[pod["metadata"]["name"]] = status["containerID"] if is_ready else ""
     return found
+
+
+def wait_until_ready(layout: str) -> None:
+    """Wait for the pods of the default numbers of nodes, and for no others."""
+    count = 3 if layout == "combined=true" else 6
+    until(lambda: list(map(bool, pods().values())) == count * [True], "ready nodes", every_s=1)
+
+
+def volumes() -> set[str]:
+    """The uids of the claims that are not being deleted."""
+    claims = json.loads(kubectl("get", "pvc", "-o", "json"))["items"]
+    found = (claim["metadata"] for claim in claims)
+    return {metadata["uid"] for metadata in found if "deletionTimestamp" not in metadata}
 
 
 def restart(names: list[str], action: Callable[[], object]) -> None:
@@ -127,7 +146,7 @@ def producing() -> Iterator[Callable[[], Any]]:
 
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_writes_go_on_while_one_pod_at_a_time_is_replaced(layout: str) -> None:
-    values = f"{layout},console=true"
+    values = f"{layout},console=true,{PLACED}"
     helm("install", "klamm", CHART, "--wait", "--set", values, "--set-string", image())
     helm("test", "klamm")
     in_client("klamm", "topics", "create", "orders", "--partitions", "6")
@@ -159,20 +178,94 @@ def test_writes_go_on_while_one_pod_at_a_time_is_replaced(layout: str) -> None:
         before = pods()
         restart([added], partial(upgrade, "brokers=4"))
         in_client("klamm", "reassign", "--to", brokers)
-        in_client("klamm", "reassign", "--away-from", brokers[-1])
+        in_client("klamm", "reassign", "--away-from", brokers.split(",")[-1])
         upgrade("brokers=3")
         until(lambda: added not in pods(), "the broker to be gone", every_s=1)
         check("a broker is added, drained and removed")
         assert pods() == before
 
     assert cluster_id() == first_id
-    describe = ("--describe", "--all", "--broker", brokers[0], "--bootstrap-server=klamm:9092")
+    first_broker = brokers.split(",")[0]
+    describe = ("--describe", "--all", "--broker", first_broker, "--bootstrap-server=klamm:9092")
     assert " num.partitions=2 " in in_client("kafka-configs", *describe)
-    upgrade(r"settings.min\.insync\.replicas=2")
-    for name in ("controllers", r"settings.min\.insync\.replicas"):
-        with pytest.raises(RuntimeError, match=f"{name} cannot be changed"):
-            upgrade(f"{name}=1")
     assert {what: wait_s for what, wait_s in waits_s.items() if wait_s > WAIT_S_MAX} == {}
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_upgrades_and_installs_that_cannot_work_do_no_harm(layout: str) -> None:
+    other_layout = next(other for other in LAYOUTS if other != layout)
+    install = partial(helm, "install", "klamm", CHART, "--wait", "--set-string", image(), "--set")
+    install(layout)
+    before = pods()
+    for values, name in (
+        ("controllers=1", "controllers"),
+        (other_layout, "combined"),
+        ("storage.size=2Gi", "storage.size"),
+        (r"settings.min\.insync\.replicas=1", "settings.min.insync.replicas"),
+    ):
+        with pytest.raises(RuntimeError, match=f"{name} cannot be changed"):
+            upgrade(values)
+    upgrade(r"settings.min\.insync\.replicas=2")
+    assert pods() == before
+
+    # Only a broker can tell that this is no list of addresses. The rollout stops at the first one.
+    *old_brokers, failing = sorted(name for name in before if "controller" not in name)
+    upgrade(r"settings.max\.connections\.per\.ip\.overrides=nonsense")
+    reason = "jsonpath={.status.containerStatuses[0].lastState.terminated.message}"
+    until(
+        lambda: "nonsense" in kubectl("get", "pod", failing, "--ignore-not-found", "-o", reason),
+        "the first broker to fail",
+        every_s=1,
+    )
+    restart(old_brokers[:1], partial(kill, old_brokers[0]))
+    helm("rollback", "klamm", "--wait")
+    wait_until_ready(layout)
+
+    kept = volumes()
+    helm("uninstall", "klamm", "--wait")
+    until(lambda: not pods(), "the pods to be gone", every_s=1)
+    for values, name in ((f"{layout},controllers=1", "controllers"), (other_layout, "combined")):
+        with pytest.raises(RuntimeError, match=f"{name} cannot be changed"):
+            install(values)
+    install(f"{layout},storage.keep=false")
+    assert volumes() == kept
+    helm("uninstall", "klamm", "--wait")
+    until(lambda: not volumes(), "the volumes to be deleted", every_s=1)
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_without_helm_no_value_costs_a_volume(layout: str, tmp_path: Path) -> None:
+    """As Argo CD applies the chart: rendered without the cluster, and with pruning."""
+
+    def apply(values: str) -> None:
+        options = ("--no-hooks", "--namespace", name, "--set", values, "--set-string", image())
+        file = tmp_path / "manifests"
+        file.write_text(helm("template", "klamm", CHART, *options))
+        kubectl("apply", "-f", str(file), "--prune", "--selector=app.kubernetes.io/instance=klamm")
+
+    def in_node(script: str) -> str:
+        return kubectl("exec", min(pods()), "--", "sh", "-ec", script)
+
+    name = kubectl("config", "view", "--minify", "-o", "jsonpath={..namespace}")
+    other_layout = next(other for other in LAYOUTS if other != layout)
+    apply(layout)
+    wait_until_ready(layout)
+    in_node("klamm topics create orders")
+    before = pods()
+    kept = volumes()
+    for values in ("controllers=1", "controllers=5,brokers=5"):
+        with pytest.raises(RuntimeError, match=r"updates to statefulset spec .* are forbidden"):
+            apply(f"{layout},{values}")
+        in_node(f"seq {RECORDS // 2} | klamm produce orders --bootstrap-server klamm:9092")
+        assert pods() == before
+
+    apply(other_layout)
+    until(lambda: before.keys().isdisjoint(pods()), "the former pods to be gone", every_s=1)
+    apply(layout)
+    wait_until_ready(layout)
+    assert kept <= volumes()
+    consume = f"klamm consume orders --from-beginning --max-messages {RECORDS} --timeout 60"
+    assert len(in_node(f"{consume} --bootstrap-server klamm:9092").split()) == RECORDS
 
 
 def test_full_volumes_of_combined_nodes_can_be_freed(tmp_path: Path) -> None:
@@ -189,7 +282,7 @@ def test_full_volumes_of_combined_nodes_can_be_freed(tmp_path: Path) -> None:
             manifest["spec"]["template"]["spec"]["volumes"].append(small)
     file.write_text(json.dumps(manifests))
     kubectl("apply", "-f", str(file))
-    until(lambda: len(pods()) == 3 and all(pods().values()), "ready nodes", every_s=1)
+    wait_until_ready("combined=true")
     kubectl("rollout", "status", CLIENT)
 
     def restart_each() -> None:
@@ -200,13 +293,23 @@ def test_full_volumes_of_combined_nodes_can_be_freed(tmp_path: Path) -> None:
     fill_and_free(partial(in_client, "python", "-c", CLIENT_SOURCE, "klamm:9092"), restart_each)
 
 
-def test_the_page_works_as_written(tmp_path: Path) -> None:
+def with_combined_names(page: str) -> str:
+    """The page with the pods, ids and ports that it gives for `combined=true`."""
+    page = re.sub(r"klamm-(controller-|broker-10)(?=\d)", "klamm-node-", page)
+    page = re.sub(r"\b2910(?=\d\b)", "2900", page)
+    return re.sub(r"\b10(?=[1-4]\b)", "", page)
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_the_page_works_as_written(layout: str, tmp_path: Path) -> None:
     # The trap ends the page's port-forwards, which are in its process group.
     before = f"""trap 'trap "" TERM; kill 0' EXIT
     helm() {{
-      if [ $1 = install ]; then set -- "$@" --set-string {image()}; fi
+      if [ $1 = install ]; then set -- "$@" --set {layout} --set-string {image()}; fi
       command helm "$@"
     }}
     """
-    page = doc_pages.ROOT / "docs" / "how-to" / "run-on-kubernetes.md"
-    check_page(page.read_text(), tmp_path, ("setsid", "--wait"), before)
+    page = (doc_pages.ROOT / "docs" / "how-to" / "run-on-kubernetes.md").read_text()
+    if layout == "combined=true":
+        page = with_combined_names(page)
+    check_page(page, tmp_path, ("setsid", "--wait"), before)

@@ -5,7 +5,7 @@
 
 {{/*
 The StatefulSets, as YAML: for each name the node id of its first pod, and the number of pods.
-A pod's number is its node id, and the controllers have the first ids, as in the Compose file.
+A pod's number is its node id. A broker's id must not depend on any other value: its volume has that id.
 With `combined` there is only one set, so that an upgrade never restarts two brokers at once.
 */}}
 {{- define "klamm.sets" -}}
@@ -13,7 +13,7 @@ With `combined` there is only one set, so that an upgrade never restarts two bro
 node: {first: 1, count: {{ .Values.brokers }}}
 {{- else }}
 controller: {first: 1, count: {{ .Values.controllers }}}
-broker: {first: {{ add1 .Values.controllers }}, count: {{ .Values.brokers }}}
+broker: {first: 101, count: {{ .Values.brokers }}}
 {{- end }}
 {{- end }}
 
@@ -35,11 +35,24 @@ broker: {first: {{ add1 .Values.controllers }}, count: {{ .Values.brokers }}}
 {{- toYaml $nodes }}
 {{- end }}
 
-{{/* The lines of server.properties that all nodes share. */}}
+{{/* storage.size in bytes. */}}
+{{- define "klamm.volumeBytes" -}}
+{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 0x400 "Mi" 0x100000 "Gi" 0x40000000 "Ti" 0x10000000000 }}
+{{- $number := regexFind "^[0-9.]+" .Values.storage.size }}
+{{- mulf $number (get $units (trimPrefix $number .Values.storage.size)) | int64 }}
+{{- end }}
+
+{{/*
+The settings that all nodes share, as variables of a container. They are in the pods' template and not in a
+ConfigMap, so that a pod keeps the settings with which it was created.
+*/}}
 {{- define "klamm.settings" -}}
 {{- $replicas := min 3 .Values.brokers }}
 {{- $inSync := max 1 (sub $replicas 1) }}
+{{- /* Brokers limit segments to this share of their file system, too, but that may be a whole machine's. */}}
+{{- $segmentBytes := min 0x40000000 (div (include "klamm.volumeBytes" .) 16) }}
 {{- $settings := dict
+  "log.segment.bytes" $segmentBytes
   "default.replication.factor" $replicas
   "offsets.topic.replication.factor" $replicas
   "transaction.state.log.replication.factor" $replicas
@@ -50,8 +63,9 @@ broker: {first: {{ add1 .Values.controllers }}, count: {{ .Values.brokers }}}
 {{- if eq (int .Values.controllers) 1 }}{{ $_ := set $settings "klamm.quorum.begin.alone" true }}{{ end }}
 {{- range $key, $value := .Values.settings }}{{ $_ := set $settings $key $value }}{{ end }}
 {{- range $key, $value := $settings }}
-{{- /* JSON's escapes are those of a properties file, and it has no exponent in large numbers. */}}
-{{ $key }}={{ toJson $value | trimPrefix "\"" | trimSuffix "\"" }}
+{{- /* JSON has no exponent in large numbers. Kubernetes would expand $(NAME), and turns $$ into $. */}}
+- name: KAFKA_{{ $key | replace "." "_" | upper }}
+  value: {{ kindIs "string" $value | ternary (toString $value) (toJson $value) | replace "$" "$$" | quote }}
 {{- end }}
 {{- end }}
 
@@ -63,14 +77,19 @@ value: {{ range $index, $node := (include "klamm.nodes" . | fromYaml).controller
 {{- end }}
 {{- end }}
 
+{{/* The labels that select all pods of the release. */}}
+{{- define "klamm.releaseLabels" -}}
+app.kubernetes.io/name: klamm
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
 {{/* The labels that select the pods of a component. Takes a list: the root, and its name. */}}
 {{- define "klamm.labels" -}}
-app.kubernetes.io/name: klamm
-app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+{{ include "klamm.releaseLabels" (first .) }}
 app.kubernetes.io/component: {{ last . }}
 {{- end }}
 
-{{/* What all pods have, and below, all containers. They meet the "restricted" Pod Security Standard. */}}
+{{/* What all pods have. They meet the "restricted" Pod Security Standard. */}}
 {{- define "klamm.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
@@ -79,6 +98,11 @@ securityContext:
   fsGroup: 1000
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
+{{- range $field, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
+{{- if $value }}
+{{ $field }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
 {{- with .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
@@ -87,10 +111,12 @@ imagePullSecrets:
 {{- end }}
 {{- end }}
 
+{{/* What all containers have. Takes a list: the root, and a key of `resources`. */}}
 {{- define "klamm.container" -}}
-image: {{ printf "%s:%s" .Values.image.repository .Values.image.tag | quote }}
-imagePullPolicy: {{ .Values.image.pullPolicy }}
-resources: {{ toJson .Values.resources }}
+{{- $values := (first .).Values -}}
+image: {{ printf "%s:%s" $values.image.repository $values.image.tag | quote }}
+imagePullPolicy: {{ $values.image.pullPolicy }}
+resources: {{ dig (last .) dict ($values.resources | default dict) | toJson }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   allowPrivilegeEscalation: false

@@ -8,30 +8,79 @@
   {{- fail (printf "brokers=%v: with combined=true, it must be at least controllers=%v" .Values.brokers .Values.controllers) }}
 {{- end }}
 
+{{- if lt (include "klamm.volumeBytes" . | int64) 67108864 }}
+  {{- fail (printf "storage.size=%s: it must be at least 64Mi" .Values.storage.size) }}
+{{- end }}
+
+{{- $ids := list }}
+{{- range (include "klamm.nodes" . | fromYaml).all }}{{ $ids = append $ids (int .id) }}{{ end }}
+{{- range .Values.hold }}
+  {{- if not (has (int .) $ids) }}
+    {{- fail (printf "hold has %v: it must be the id of a node, one of %v" . $ids) }}
+  {{- end }}
+{{- end }}
+
 {{- range $key, $value := .Values.settings }}
   {{- if has $key (list
     "node.id" "process.roles" "cluster.id" "log.dir" "log.dirs" "metadata.log.dir"
     "listeners" "advertised.listeners" "listener.security.protocol.map" "inter.broker.listener.name"
     "security.inter.broker.protocol" "controller.listener.names" "controller.quorum.voters"
-    "controller.quorum.bootstrap.servers" "klamm.liveness.port" "klamm.http.host" "klamm.http.port" "klamm.http.tls")
+    "controller.quorum.bootstrap.servers" "klamm.quorum.begin.alone" "klamm.liveness.port"
+    "klamm.http.host" "klamm.http.port" "klamm.http.tls" "klamm.faults.socket")
   }}
     {{- fail (printf "settings.%s cannot be set: the chart decides ids, directories and listeners" $key) }}
   {{- end }}
-  {{- if and (hasSuffix ".replication.factor" $key) (gt (int $value) (int $.Values.brokers)) }}
+  {{- if or (regexMatch "^(ssl|sasl|authorizer|principal)\\." $key) (has $key (list
+    "super.users" "allow.everyone.if.no.acl.found" "connections.max.reauth.ms"
+    "connection.failed.authentication.delay.ms"))
+  }}
+    {{- fail (printf "settings.%s cannot be set: the chart has no TLS, passwords or ACLs. networkPolicy limits who can connect" $key) }}
+  {{- end }}
+  {{- if regexMatch "\\$\\{[^}:]+:.+\\}" (toString $value) }}
+    {{- fail (printf "settings.%s=%s: Klamm does not support config providers" $key $value) }}
+  {{- end }}
+  {{- if and (has $key (list "max.connections" "max.connections.per.ip")) (eq (int $value) 0) }}
+    {{- fail (printf "settings.%s=0: it must be positive, or the brokers could not connect to each other" $key) }}
+  {{- end }}
+  {{- $countsBrokers := regexMatch "\\.(replication\\.factor|insync\\.replicas|min\\.isr|min\\.brokers)$" $key }}
+  {{- if and $countsBrokers (gt (int $value) (int $.Values.brokers)) }}
     {{- fail (printf "settings.%s=%v: it must be at most brokers=%v" $key $value $.Values.brokers) }}
   {{- end }}
 {{- end }}
 
-{{- /* Other voters or node ids would not match the volumes, and Kubernetes does not change their template. */}}
-{{- with (lookup "v1" "ConfigMap" .Release.Namespace (include "klamm.name" .)).data }}
-  {{- $inSync := get $.Values.settings "min.insync.replicas" }}
-  {{- if and $inSync (not (contains (printf "\nmin.insync.replicas=%v\n" $inSync) (values . | join ""))) }}
-    {{- fail "settings.min.insync.replicas cannot be changed by an upgrade: the metadata has kept it since the first start. Use kafka-configs --entity-type brokers --entity-default" }}
+{{- /*
+The rest compares the values with what is in the cluster, to refuse a change by name and before anything
+is applied. Under `helm template`, `lookup` finds nothing: see volumeClaimTemplates in statefulsets.yaml.
+*/}}
+{{- $name := include "klamm.name" . }}
+{{- $set := ternary "node" "controller" .Values.combined }}
+{{- $otherSet := ternary "controller" "node" .Values.combined }}
+{{- $startAnew := "To begin a new cluster, uninstall the release and delete its volumes" }}
+
+{{- /* Volumes outlast their release, so these two also hold for a new install. */}}
+{{- $volume := (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-%s-1" $name $set)).metadata }}
+{{- $otherVolume := (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-%s-1" $name $otherSet)).metadata }}
+{{- if and $otherVolume (not $otherVolume.deletionTimestamp) (not $volume) }}
+  {{- fail (printf "combined cannot be changed: the volumes are those of combined=%v. %s" (not .Values.combined) $startAnew) }}
+{{- end }}
+{{- if and $volume (not $volume.deletionTimestamp) }}
+  {{- $controllers := dig "labels" "klamm/controllers" "" $volume }}
+  {{- if and $controllers (ne (int $controllers) (int .Values.controllers)) }}
+    {{- fail (printf "controllers cannot be changed: the volumes are those of controllers=%s. %s" $controllers $startAnew) }}
   {{- end }}
-  {{- $installed := get . "fixed-values.json" | fromJson }}
-  {{- range $name, $value := $installed }}
-    {{- if ne (toJson $value) (toJson (get $.Values $name)) }}
-      {{- fail (printf "%s cannot be changed by an upgrade: it is %s. Uninstall the release first, which deletes its data" $name (toJson $value)) }}
+{{- end }}
+
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-%s" $name $set) }}
+  {{- $installed := dig "metadata" "annotations" "klamm/storage" "{}" . | fromJson }}
+  {{- range $key, $value := $installed }}
+    {{- if ne $value (get $.Values.storage $key) }}
+      {{- fail (printf "storage.%s cannot be changed by an upgrade: it is %q, and Kubernetes does not change the template of volumes" $key $value) }}
+    {{- end }}
+  {{- end }}
+  {{- $inSync := get $.Values.settings "min.insync.replicas" }}
+  {{- range (first .spec.template.spec.containers).env }}
+    {{- if and $inSync (eq .name "KAFKA_MIN_INSYNC_REPLICAS") (ne (int .value) (int $inSync)) }}
+      {{- fail "settings.min.insync.replicas cannot be changed by an upgrade: the metadata has kept it since the first start. Use kafka-configs --entity-type brokers --entity-default" }}
     {{- end }}
   {{- end }}
 {{- end }}

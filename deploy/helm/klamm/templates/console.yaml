@@ -12,17 +12,17 @@ spec:
   template:
     metadata:
       labels: {{- $labels | nindent 8 }}
-      annotations: {kubectl.kubernetes.io/default-container: klamm}
+      annotations: {{ merge (dict "kubectl.kubernetes.io/default-container" "klamm") .Values.podAnnotations | toJson }}
     spec:
       {{- include "klamm.pod" . | nindent 6 }}
       # The console ends if there is no broker yet, and Kubernetes would restart it ever more slowly.
       initContainers:
         - name: wait
-          {{- include "klamm.container" . | nindent 10 }}
+          {{- include "klamm.container" (list . "tools") | nindent 10 }}
           args: [sh, -c, "until nc -z -w 1 {{ include "klamm.name" . }} 9092; do sleep 1; done"]
       containers:
         - name: klamm
-          {{- include "klamm.container" . | nindent 10 }}
+          {{- include "klamm.container" (list . "tools") | nindent 10 }}
           args: [klamm, console, --host=0.0.0.0, --port=9099]
           env:
             - {{ include "klamm.voters" . | indent 14 | trim }}

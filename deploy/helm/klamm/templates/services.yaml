@@ -17,6 +17,9 @@ kind: Service
 metadata:
   name: {{ .pod }}
   labels: {{- include "klamm.labels" (list $ "address") | nindent 4 }}
+  annotations:
+    # If Kubernetes refuses fewer controllers, the remaining ones must not have lost their addresses.
+    argocd.argoproj.io/sync-options: PruneLast=true
 spec:
   selector: {statefulset.kubernetes.io/pod-name: {{ .pod }}}
   # Nodes have to reach each other to become ready, and to hand over their work when they stop.
@@ -25,8 +28,13 @@ spec:
     {{- if has "broker" .roles }}
     - {name: kafka, port: 9092}
     {{- end }}
-    {{- if has "controller" .roles }}
+    {{- /* For the same reason, these ports do not depend on the number of controllers. */}}
+    {{- if or $.Values.combined (has "controller" .roles) }}
     - {name: grpc, port: 9093}
     - {name: pings, port: 9193}
+    {{- end }}
+    - {name: metrics, port: 9464}
+    {{- if eq (len .roles) 2 }}
+    - {name: metrics-ctrl, port: 9465}
     {{- end }}
 {{- end }}

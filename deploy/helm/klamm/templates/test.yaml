@@ -7,12 +7,13 @@ metadata:
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    {{- with .Values.podAnnotations }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
   {{- include "klamm.pod" . | nindent 2 }}
   restartPolicy: Never
   containers:
     - name: klamm
-      {{- include "klamm.container" . | nindent 6 }}
+      {{- include "klamm.container" (list . "tools") | nindent 6 }}
       args:
         - bash
         - -euxo
