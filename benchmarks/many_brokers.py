@@ -1,12 +1,14 @@
 """How many imitated brokers the controllers carry, with and without `klamm.fast.failover.enable`.
 
     python -m benchmarks.many_brokers                       at most four minutes
+    python -m benchmarks.many_brokers 450 475 500 --fast-failover false
 
 The cluster is that of `scale.py`, without partitions, and with the default session timeout. Every
 broker sends heartbeats and follows the metadata log. Brokers are added in steps, until the
 controllers no longer carry them, or the time is over. They carry them if
 
 - there is no election, and no broker is fenced,
+- every broker keeps up with the metadata log,
 - no change of the metadata takes more than a second, and
 - brokers get responses to at least three quarters of the heartbeats that are due.
 
@@ -20,7 +22,6 @@ import statistics
 import sys
 import tempfile
 import time
-from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -29,11 +30,18 @@ from benchmarks.results import markdown_table
 from benchmarks.scale import Run
 from benchmarks.scale_quorums import Klamm, KlammWithoutPings
 
-STEPS = (50, 100, 150, 200, 300, 400, 600, 800, 1_200, 1_600, 2_400, 3_200, 4_800)
+KINDS = {"true": Klamm, "false": KlammWithoutPings}
+"""By the value of klamm.fast.failover.enable, as are the numbers of brokers in STEPS."""
+STEPS = {
+    "true": [100, 150, 200, 250, 300, 400, 500, 600],
+    "false": [200, 300, 400, 500, 600],
+}
 FIRST_BROKER_ID = 100
-JOINING_AT_ONCE = 25
+JOINING_AT_ONCE = 10
 SESSION_TIMEOUT_MS = 9_000
 """The default of broker.session.timeout.ms."""
+JOIN_DEADLINE_S = 20.0
+CATCH_UP_S = 2.0
 WINDOW_S = 6.0
 CHANGE_PAUSE_S = 0.5
 CHANGE_MAX_S = 1.0
@@ -62,6 +70,7 @@ class Step:
     changes_s: list[float]
     elections: int
     fencings: int
+    lagging: int
 
     def problem(self) -> str | None:
         """Why these brokers are too many. None if the controllers carry them."""
@@ -69,6 +78,8 @@ class Step:
             return "an election"
         if self.fencings:
             return f"{self.fencings} brokers fenced"
+        if self.lagging:
+            return f"{self.lagging} brokers lag behind the log"
         if max(self.changes_s) > CHANGE_MAX_S:
             return "a slow change"
         if self.heartbeat_share < HEARTBEAT_SHARE_MIN:
@@ -92,22 +103,39 @@ class Step:
 class GrowingRun(Run):
     """A cluster that gets more and more brokers."""
 
+    def __init__(self, quorum: Klamm) -> None:
+        super().__init__(quorum)
+        self._klamm = quorum
+        quorum.shares_connections = False
+
     async def grow(self, counts: list[int], steps: list[Step]) -> None:
         """Append a step for each number of brokers, up to the first that is too large."""
         self._quorum.start()
+        await self._add_broker(FIRST_BROKER_ID, follows=False)  # Waits for the controllers' start.
         for count in counts:
-            while len(self.brokers) < count:
-                first_id = FIRST_BROKER_ID + len(self.brokers)
-                joining = min(JOINING_AT_ONCE, count - len(self.brokers))
-                async with asyncio.TaskGroup() as tasks:
-                    for broker_id in range(first_id, first_id + joining):
-                        tasks.create_task(self._add_broker(broker_id, follows=True))
-            steps.append(await self._observe())
+            await self._add_brokers(count)
+            # Only now, or each registration would be sent to all brokers, which takes minutes.
+            async with asyncio.TaskGroup() as tasks:
+                followers = [tasks.create_task(self._follow(broker)) for broker in self.brokers]
+                await asyncio.sleep(CATCH_UP_S)
+                steps.append(await self._observe())
+                for follower in followers:
+                    follower.cancel()
             print(f"{self._quorum.NAME}: {' | '.join(steps[-1].cells())}", file=sys.stderr)
             if steps[-1].problem():
                 return
 
+    async def _add_brokers(self, count: int) -> None:
+        """Add brokers until there are `count`. Raises: TimeoutError: Some cannot join."""
+        while len(self.brokers) < count:
+            first_id = FIRST_BROKER_ID + len(self.brokers)
+            joining = min(JOINING_AT_ONCE, count - len(self.brokers))
+            async with asyncio.timeout(JOIN_DEADLINE_S), asyncio.TaskGroup() as tasks:
+                for broker_id in range(first_id, first_id + joining):
+                    tasks.create_task(self._add_broker(broker_id, follows=False))
+
     async def _observe(self) -> Step:
+        log_end = await self._klamm.high_watermark()
         active_pid = self._quorum.processes[self._quorum.active].pid
         began_s = time.monotonic()
         active_before_s = systems.cpu_s(active_pid)
@@ -130,31 +158,42 @@ class GrowingRun(Run):
             changes_s=changes_s,
             elections=max(0, len(self._epochs) - 1),
             fencings=len(self._wrongly_fenced),
+            lagging=sum(broker.log_end[0] < log_end for broker in self.brokers),
         )
 
 
 async def measure(kind: type[Klamm], counts: list[int], seconds: float) -> str:
     """Returns a table of the steps, and the conclusion."""
     steps: list[Step] = []
-    with (
-        tempfile.TemporaryDirectory(prefix="many-brokers-") as directory,
-        closing(GrowingRun(kind(Path(directory), SESSION_TIMEOUT_MS))) as run,
-    ):
+    end_s = time.monotonic() + seconds
+    with tempfile.TemporaryDirectory(prefix="many-brokers-") as directory:
+        run = GrowingRun(kind(Path(directory), SESSION_TIMEOUT_MS))
         try:
             await asyncio.wait_for(run.grow(counts, steps), seconds)
         except TimeoutError:
-            ending = f"the time was over while it had {len(run.brokers):,}"
+            active = sum(not broker.is_fenced for broker in run.brokers)
+            is_over = time.monotonic() >= end_s
+            reason = "the time was over" if is_over else "no more could join"
+            ending = f"{reason} when {active:,} had joined"
         else:
             ending = f"not {steps[-1].brokers:,}" if steps[-1].problem() else "no more were tried"
+        finally:
+            run.close()
+    # Their attempts to reconnect would take CPU time from the next measurement.
+    for broker in run.brokers:
+        for channel in broker.channels.values():
+            await channel.close()
     carried = max((step.brokers for step in steps if not step.problem()), default=0)
     table = markdown_table(HEAD, (step.cells() for step in steps))
     return f"{table}\n\nThe quorum carried {carried:,} brokers; {ending}."
 
 
-async def measure_both(counts: list[int], seconds: float) -> None:
+async def measure_all(settings: list[str], counts: list[int], seconds: float) -> None:
     """On one event loop, because gRPC keeps calling back into the first one."""
-    for setting, kind in (("true", Klamm), ("false", KlammWithoutPings)):
-        report = await measure(kind, counts, seconds)
+    end_s = time.monotonic() + seconds
+    for number, setting in enumerate(settings):
+        share_s = (end_s - time.monotonic()) / (len(settings) - number)
+        report = await measure(KINDS[setting], counts or STEPS[setting], share_s)
         print(f"\nklamm.fast.failover.enable={setting}\n\n{report}", flush=True)
 
 
@@ -163,13 +202,15 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("brokers", type=int, nargs="*", default=STEPS, help="the steps; default: 50 to 4,800")
-    add("--seconds", type=float, default=115, help="for each setting; default: %(default)s")
+    add("brokers", type=int, nargs="*", help="the steps; the default depends on the setting")
+    add("--fast-failover", choices=KINDS, help="default: true, and then false")
+    add("--seconds", type=float, default=235, help="the time for everything; default: %(default)s")
     options = parser.parse_args()
-    if min(options.brokers) < 3:
+    if any(count < 3 for count in options.brokers):
         parser.error(f"each step must have at least 3 brokers, got {min(options.brokers)}")
     systems.prepare(parser, with_kafka=False)
-    asyncio.run(measure_both(sorted(options.brokers), options.seconds))
+    settings = [options.fast_failover] if options.fast_failover else list(KINDS)
+    asyncio.run(measure_all(settings, sorted(options.brokers), options.seconds))
 
 
 if __name__ == "__main__":

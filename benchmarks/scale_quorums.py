@@ -96,6 +96,8 @@ class Broker:
     """Held during a heartbeat."""
     streams: dict[str, Any] = field(default_factory=dict)
     """Its open gRPC streams."""
+    channels: dict[int, Any] = field(default_factory=dict)
+    """Its own gRPC channels, by controller."""
     listener: asyncio.Server | None = None
 
     def end(self) -> None:
@@ -215,11 +217,22 @@ class Klamm(Quorum):
 
     def __init__(self, directory: Path, session_timeout_ms: int = LONG_SESSION_MS) -> None:
         super().__init__(directory, session_timeout_ms)
-        retry = [(f"grpc.{kind}_reconnect_backoff_ms", 100) for kind in ("initial", "max")]
-        self._channels: dict[int, Any] = {
-            node: grpc.aio.insecure_channel(f"{HOST}:{port}", retry)
-            for node, port in self.ports.items()
-        }
+        self.shares_connections = True
+        """False gives each broker its own, as real ones have. One connection carries the streams
+        of only about 250 brokers."""
+        self._channels = {node: self._connect(node) for node in NODES}
+
+    def _connect(self, node: int) -> Any:
+        options = [(f"grpc.{kind}_reconnect_backoff_ms", 100) for kind in ("initial", "max")]
+        options.append(("grpc.use_local_subchannel_pool", 1))
+        return grpc.aio.insecure_channel(f"{HOST}:{self.ports[node]}", options)
+
+    def _channel_of(self, broker: Broker, node: int) -> Any:
+        if self.shares_connections:
+            return self._channels[node]
+        if node not in broker.channels:
+            broker.channels[node] = self._connect(node)
+        return broker.channels[node]
 
     async def register(self, node: int, broker: Broker) -> None:
         loop = asyncio.get_running_loop()
@@ -254,7 +267,7 @@ class Klamm(Quorum):
     async def _exchange(self, broker: Broker, name: str, stub: Any, node: int, request: Any) -> Any:
         """Send a request on one of the broker's streams, which is opened if necessary."""
         key = f"{name} {node}"
-        stream = broker.streams.get(key) or getattr(stub(self._channels[node]), name)()
+        stream = broker.streams.get(key) or getattr(stub(self._channel_of(broker, node)), name)()
         broker.streams[key] = stream
         try:
             await stream.write(request)
