@@ -93,7 +93,7 @@ async def test_starts_at_the_same_time_make_one_process() -> None:
 
 
 def test_a_program_that_does_not_exist_is_named(kafka: Cluster) -> None:
-    with pytest.raises(StartError, match=r"no-such-program does not start\. No such file"):
+    with pytest.raises(StartError, match=r"no-such-program failed to start\. No such file"):
         kafka.application("no-such-program")
 
 

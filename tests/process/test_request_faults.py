@@ -263,10 +263,10 @@ def test_mistakes_are_errors_that_say_what_there_is(kafka: Cluster) -> None:
             {"node": "broker-9"},
             "node: unknown value broker-9; choose from broker-1, broker-2, broker-3",
         ),
-        ({"node": "controller-1"}, "node: there is no controller-1"),
+        ({"node": "controller-1"}, "node: unknown value controller-1"),
         ({"topic": "ordres"}, "topic: unknown value ordres; choose from .*orders"),
         ({"topic": "orders", "partition": 2}, "partition: unknown value 2; choose from 0, 1"),
-        ({"then": "NOT_LEADER"}, "then: there is no NOT_LEADER; .*NOT_LEADER_OR_FOLLOWER"),
+        ({"then": "NOT_LEADER"}, "then: unknown value NOT_LEADER; .*NOT_LEADER_OR_FOLLOWER"),
     ):
         values: dict[str, Any] = {"then": "request lost", **wrong}
         with pytest.raises(ValueError, match=message):

@@ -79,7 +79,9 @@ def test_requests_without_authentication_or_authorization_are_refused(
             (directory / "security/authority.pem").read_bytes(),
         )
     )
-    with pytest.raises(ApiError, match="User:CN=alice may not CREATE the topic mine") as refused:
+    with pytest.raises(
+        ApiError, match="User:CN=alice is not authorized to CREATE the topic mine"
+    ) as refused:
         call(kafka, directory, authority.issue("CN=alice"))
     assert refused.value.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
     with pytest.raises(HandshakeError, match="does not accept clients without a certificate"):
