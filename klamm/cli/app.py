@@ -106,7 +106,8 @@ app = typer.Typer(
     rich_markup_mode=None,
     pretty_exceptions_enable=False,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
-    help="""A Kafka cluster with a quorum of controllers, on this machine or elsewhere.
+    help="""Klamm is a KRaft-style metadata controller that does ZooKeeper's job, plus
+    Kafka-compatible brokers for it to manage, all in Python.
 
     \b
     klamm up                      # start three controllers and three brokers

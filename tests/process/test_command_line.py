@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -14,6 +15,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.deadline import PROCESSES_S
+from tests.process import doc_pages
 from tests.process.commands import klamm
 
 pytestmark = pytest.mark.process
@@ -247,3 +249,13 @@ def test_the_tour_succeeds(tmp_path: Path) -> None:
     said = other.type("tour", "--leave", "--base-port", "0").stdout
     assert "kill -STOP broker-" in said
     assert "Verified: all" in said
+
+    readme = (doc_pages.ROOT / "README.md").read_text()
+    shown = [line.rstrip("…") for line in readme.splitlines() if line.startswith("▸")]
+    printed = " ".join(without_numbers(said).split())
+    assert shown
+    assert [line for line in shown if without_numbers(line) not in printed] == []
+
+
+def without_numbers(text: str) -> str:
+    return re.sub(r"\d+(,\d{3})*", "N", text)
