@@ -81,7 +81,7 @@ class Loader(Protocol):
 
     def load(self, batches: bytes, high_watermark: Offset) -> None: ...
 
-    def adopt(self, reader: SnapshotReader) -> None: ...
+    async def adopt(self, reader: SnapshotReader) -> None: ...
 
     @property
     def end(self) -> OffsetAndEpoch: ...
@@ -291,7 +291,7 @@ class MetadataFollower:
             reader = await download(controller, caller, self._epoch, snapshot_id)
         except CorruptSnapshotError as error:
             raise ConnectionLostError(str(error)) from error
-        self._loader.adopt(reader)
+        await self._loader.adopt(reader)
         _log.info("a snapshot was loaded", controller=controller.address, offset=snapshot_id.offset)
 
     def _mark_diverged(self, address: str) -> None:

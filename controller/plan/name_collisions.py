@@ -19,14 +19,17 @@ def collision_key(name: str) -> str:
 def update(collisions: Collisions, delta: MetadataDelta) -> Collisions:
     """The index after `delta`. Takes time in proportion to the topics created or deleted."""
     before = delta.image.topics.by_id
-    for topic_id, topic in delta.topics_removed.items():
-        key = collision_key(topic.name)
-        if topic_id in before and collisions.get(key) == topic.name:
-            collisions = collisions.delete(key)
-    for topic_id, topic in delta.topics_changed.items():
-        if _may_collide(topic.name) and topic_id not in before:
-            collisions = collisions.set(collision_key(topic.name), topic.name)
-    return collisions
+    removed = [
+        collision_key(topic.name)
+        for topic_id, topic in delta.topics_removed.items()
+        if topic_id in before and collisions.get(collision_key(topic.name)) == topic.name
+    ]
+    added = {
+        collision_key(topic.name): topic.name
+        for topic_id, topic in delta.topics_changed.items()
+        if _may_collide(topic.name) and topic_id not in before
+    }
+    return collisions.update(added, removed) if added or removed else collisions
 
 
 def _may_collide(name: str) -> bool:

@@ -97,7 +97,7 @@ class PastImages:
             while position < end:
                 position = end
                 end = await asyncio.to_thread(_read_piece, files, reader, snapshot_id, position)
-            await asyncio.to_thread(loader.adopt, reader)
+            await loader.adopt(reader)
         except (OSError, CorruptSnapshotError) as error:
             raise UnreachableError(f"controller {self._quorum.node_id}: {error}") from error
 

@@ -114,15 +114,16 @@ class MetadataLoader:
         for batch in batches:
             reader.take(batch)
             await turns.wait()
-        self.adopt(reader)
+        await self.adopt(reader)
 
-    def adopt(self, reader: SnapshotReader) -> None:
+    async def adopt(self, reader: SnapshotReader) -> None:
         """As `load_snapshot`, for a snapshot that was read already."""
-        after = reader.finish()
-        delta = difference(self.image, after)
+        # In a thread, because it takes a second for 100,000 topics. Images are immutable.
+        delta, image = await asyncio.to_thread(_change_to, self.image, reader)
+        assert delta.image is self.image, "batches were loaded beside a snapshot"
         self.last_timestamp_ms = reader.last_timestamp_ms
         self.snapshots_loaded += 1
-        self._publish(delta, delta.apply(after.provenance))
+        self._publish(delta, image)
 
     def wake(self) -> None:
         """Wake the callers of `wait_for` whose offset is included by now."""
@@ -171,3 +172,12 @@ class MetadataLoader:
                     f"{name} failed to apply the metadata up to offset {end}"
                 ) from error
         self.wake()
+
+
+def _change_to(
+    before: MetadataImage, reader: SnapshotReader
+) -> tuple[MetadataDelta, MetadataImage]:
+    """The delta from an image to a snapshot, and the image after it."""
+    after = reader.finish()
+    delta = difference(before, after)
+    return delta, delta.apply(after.provenance)

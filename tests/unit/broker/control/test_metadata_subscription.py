@@ -164,7 +164,7 @@ class Loader:
         self.changed.set()
         self.changed = asyncio.Event()
 
-    def adopt(self, reader: SnapshotReader) -> None:
+    async def adopt(self, reader: SnapshotReader) -> None:
         self.images.append(reader.finish())
         self.end = self.images[-1].provenance
         self.changed.set()
