@@ -95,7 +95,10 @@ def test_three_disks_that_were_wiped_one_by_one_get_advice_that_works(tmp_path: 
             reasons = cluster.not_ready(name)
             return KEEP in reasons and f"{NOBODY_LEADS} in epoch 0" not in reasons
 
-        *others, last = cluster.controllers
+        # A leader would stay in office long enough for the wiped disks to copy its log.
+        active = cluster.active_controller()
+        standby, last = (name for name in cluster.controllers if name != active)
+        others = (active, standby)
         wipe(*others)
         until(lambda: all(map(has_met_the_last, others)), "the advice to keep the last disk")
         wipe(last)
