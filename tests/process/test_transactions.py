@@ -30,7 +30,7 @@ RECORDS = 200
 """Records that are sent at a time."""
 
 APPLICATION = """
-import json, sys
+import json, os, sys, threading
 from confluent_kafka import Consumer, KafkaException, Producer
 source, target, protocol, batch_size = sys.argv[2:]
 cluster = json.loads(sys.argv[1])
@@ -42,7 +42,8 @@ def work():
         **cluster,
         "group.id": source,
         "group.protocol": protocol,
-        "group.instance.id": "the only one",
+        # With the protocol `consumer`, a successor with the same id would be refused.
+        "group.instance.id": "the only one" if protocol == "classic" else None,
         "auto.offset.reset": "earliest",
         "enable.auto.commit": False,
         "isolation.level": "read_committed",
@@ -56,7 +57,14 @@ def work():
         for each in messages:
             producer.produce(target, str(2 * int(each.value())), partition=each.partition())
         positions = consumer.position(consumer.assignment())
-        producer.send_offsets_to_transaction(positions, consumer.consumer_group_metadata(), 30)
+        group = consumer.consumer_group_metadata()
+        # After a broker's restart, this call may ignore its timeout: librdkafka's issue 5511.
+        restart = threading.Timer(35, os.execv, (sys.executable, sys.orig_argv))
+        restart.start()
+        try:
+            producer.send_offsets_to_transaction(positions, group, 30)
+        finally:
+            restart.cancel()
         producer.commit_transaction(30)
 
 while True:
