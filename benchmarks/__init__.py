@@ -19,7 +19,8 @@
     security.py         the cost of TLS and ACLs
     yardstick/          which bugs of public projects the sweep finds
 
-Results are medians and ratios from one machine in one run. No test depends on them.
+Results are medians and ratios from one machine in one run. No test depends on them, except that the
+Helm chart's requests must cover the table of sizing.py.
 """
 
 import os

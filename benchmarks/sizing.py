@@ -28,7 +28,7 @@ from pathlib import Path
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from benchmarks import systems
-from benchmarks.nodes import BROKERS, CONTROLLERS, NODES, Nodes, run_with_nodes
+from benchmarks.nodes import BROKERS, CONTROLLERS, NODES, NodeFailedError, Nodes, run_with_nodes
 from benchmarks.systems import HOST
 from benchmarks.wire_client import REQUEST_TIMEOUT_MS, Partition, is_in_sync
 from klamm.client import connect
@@ -155,7 +155,7 @@ async def send_and_read(port: int, records_per_s: int) -> None:
             producer.poll(0)
             received += len(reader.consume(BACKLOG_MAX, timeout=0))
             if sent - received > min(BACKLOG_MAX, BACKLOG_S_MAX * records_per_s):
-                raise TimeoutError(f"too many records: {sent:,} sent, only {received:,} read")
+                raise TimeoutError(f"{sent:,} records were sent, but only {received:,} read")
 
 
 async def observe(nodes: Nodes, seconds: int) -> str:
@@ -207,7 +207,7 @@ async def measure(load: Load, seconds: int, nodes: Nodes) -> None:
         print(f"{load}: the machine is too busy, {fencings} brokers were fenced", file=sys.stderr)
 
 
-def main() -> None:
+def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -224,9 +224,15 @@ def main() -> None:
     seconds = given.pop("seconds")
     systems.prepare(parser, with_kafka=False)
     print(HEAD)
+    status = 0
     for load in [Load(**given)] if given else LOADS:
-        asyncio.run(run_with_nodes(systems.KLAMM, partial(measure, load, seconds)))
+        try:
+            asyncio.run(run_with_nodes(systems.KLAMM, partial(measure, load, seconds)))
+        except* (OSError, NodeFailedError) as errors:
+            print(f"{load}: too much for this machine: {errors.exceptions[0]}", file=sys.stderr)
+            status = 1
+    return status
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())
