@@ -1,6 +1,6 @@
 """Three containers with both roles lose the one with the active controller.
 
-With `-s`, each test prints for how long `acks=all` was stopped: the times in the README.
+With `-s`, each test prints for how long `acks=all` was stopped.
 Skipped if there is no Docker engine.
 """
 
