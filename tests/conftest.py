@@ -1,6 +1,7 @@
 """What holds for all tests."""
 
 import gc
+import logging
 import signal
 from collections.abc import Iterator
 
@@ -66,3 +67,12 @@ def pytest_collection_finish() -> None:
     simulators collect before every run, and it took them 0.4 s each."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def restores_the_log_level() -> Iterator[None]:
+    """Some tests run code that sets it for the process, and others count the records logged."""
+    root = logging.getLogger()
+    level = root.level
+    yield
+    root.setLevel(level)
