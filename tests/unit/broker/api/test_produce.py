@@ -20,6 +20,8 @@ from klamm.common.ids import Epoch, NodeId, Offset, TopicId
 from klamm.common.log.compression import Compression
 from klamm.common.log.record_batch import build_batch, read_header, read_records
 from klamm.common.log.records import NewRecord
+from klamm.common.metadata.image import TopicImage, TopicsImage
+from klamm.common.persistent_map import Map
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import (
     FetchPartition,
@@ -42,6 +44,7 @@ from tests.unit.broker.api.worlds import (
     TOPIC,
     TOPIC_ID,
     TWO,
+    Delta,
     Replicas,
     batch,
     context,
@@ -427,3 +430,19 @@ async def test_a_producer_continues_its_sequence_in_a_topic_that_is_created_agai
     )
     assert (await answer_to(replicas, new)).error_code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
     assert (await answer_to(replicas, old)).error_code == ErrorCode.NONE
+
+
+def test_records_for_a_recreated_topic_do_not_go_to_the_deleted_one(replicas: Replicas) -> None:
+    """Between the steps of a change, the image has the new topic, and the old log is still open."""
+    old = replicas.image.topics.by_id[TOPIC_ID]
+    new = TopicImage(topic_id=TopicId(UUID(int=5)), name=TOPIC, partitions=(partition_image(),))
+    topics = TopicsImage(Map({new.topic_id: new}), Map({TOPIC: new.topic_id}))
+    delta = Delta(topics_changed={new.topic_id: new}, topics_removed={TOPIC_ID: old})
+    acknowledged = 0
+    for _ in replicas.manager.publish_in_steps(delta, replace(replicas.image, topics=topics)):
+        sent = request(batch(b"a"), acks=1)
+        sent.topic_data[0].topic_id = new.topic_id
+        response = send(replicas, sent, produce.TOPIC_IDS_VERSION)
+        assert isinstance(response, ProduceResponse)
+        acknowledged += not response.responses[0].partition_responses[0].error_code
+    assert replicas.partition().log.end_offset == acknowledged
