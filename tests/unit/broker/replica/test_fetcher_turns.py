@@ -8,10 +8,13 @@ from types import SimpleNamespace
 from typing import Any, cast
 from uuid import UUID
 
+import pytest
+
 from broker.api import fetch
 from broker.replica.fetcher import Fetcher
-from broker.replica.follower import FetchPosition
+from broker.replica.follower import FetchAnswer, FetchPosition
 from broker.replica.link import FETCH_VERSION, Link
+from klamm.common import turns
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId, TopicPartition
@@ -27,6 +30,8 @@ from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.worlds import (
     EPOCHS,
     ME,
+    THREE,
+    TOPIC_ID,
     TWO,
     Replicas,
     batch,
@@ -108,6 +113,7 @@ class RecordingLink:
 
     async def fetch(self, request: FetchRequest, timeout_ms: int) -> FetchResponse:
         self._asked.append(replace(request))  # The handler changes it.
+        await asyncio.sleep(0)  # Otherwise responses that come at once would hold the event loop.
         version = context(ApiKey.FETCH, FETCH_VERSION)
         response = fetch.handle(self._leader.services, version, request)
         answered = await response if isinstance(response, Awaitable) else response
@@ -210,3 +216,49 @@ async def test_refused_partitions_are_sent_again() -> None:
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
     assert [len(request.topics) for request in asked[:2]] == [1, 1]
+
+
+async def test_partitions_that_move_while_a_request_is_made_leave_the_session(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A refused row that the leader keeps is in every response, which then comes at once."""
+    monkeypatch.setattr(turns, "TURN_MS", 0)
+    monkeypatch.setattr("broker.replica.fetcher.PORTION_ROWS", 1)
+    leader = Replicas(tmp_path)
+    leader.publish(partition_image(0), partition_image(1, leader=THREE))
+    asked: list[FetchRequest] = []
+
+    async def connect(host: str, port: int) -> Link:
+        return cast("Link", RecordingLink(leader, asked))
+
+    fetcher = Fetcher(
+        ME,
+        "broker-1",
+        9092,
+        broker_epoch=lambda: EPOCHS[TWO],
+        connect=connect,
+        config=BrokerConfig.for_tests(node_id="2", replica_fetch_wait_max_ms="5"),
+        clock=SlowClock(),
+    )
+    staying = partition(0)
+    moving = partition(1)
+    errors: list[ErrorCode] = []
+
+    def on_fetch_answered(answer: FetchAnswer, records: bytes) -> ErrorCode:
+        if answer.error:
+            errors.append(answer.error)
+            asyncio.get_running_loop().call_soon(fetcher.unfollow, moving)
+        return answer.error
+
+    position = replace(staying.fetch_position(), current_leader_epoch=Epoch(1))
+    for followed in (staying, moving):
+        followed.topic_id = TOPIC_ID
+        followed.fetch_position = lambda: position
+        followed.on_fetch_answered = on_fetch_answered
+        fetcher.follow(followed)
+    running = asyncio.create_task(fetcher.run())
+    await wait_until(lambda: len(asked) >= 5)
+    running.cancel()
+    await asyncio.gather(running, return_exceptions=True)
+    assert errors == [ErrorCode.NOT_LEADER_OR_FOLLOWER]
+    assert leader.partition(1).counters.refused_reads == 1
