@@ -33,7 +33,7 @@ class Reader:
         self._session_id = 0
         self._epoch = 0 if has_session else fetch_sessions.FINAL_EPOCH
 
-    def fetch(self) -> list[int]:
+    def fetch(self, max_bytes: int = 1_000_000) -> list[int]:
         """Return the partitions in the response, which must come at once."""
         rows = [
             FetchPartition(
@@ -45,6 +45,7 @@ class Reader:
             replica_id=self._replica_id,
             max_wait_ms=LONG_POLL_MS,
             min_bytes=1,
+            max_bytes=max_bytes,
             session_id=self._session_id,
             session_epoch=self._epoch,
             topics=[FetchTopic(topic=TOPIC, partitions=rows)],
@@ -103,3 +104,21 @@ def test_others_get_all_partitions_at_once(
     leader: Replicas, replica_id: NodeId, has_session: bool
 ) -> None:
     assert len(Reader(leader, replica_id, has_session=has_session).fetch()) == PARTITIONS
+
+
+@pytest.mark.parametrize("busy_count", [2, 2 * PORTION_ROWS])
+def test_busy_partitions_that_fill_each_response_do_not_starve_others(
+    leader: Replicas, busy_count: int
+) -> None:
+    """A follower that got nothing of the others would fall out of their ISRs."""
+    follower = Reader(leader, TWO)
+    images = [
+        partition_image(index, replicas=(ME, TWO), partition_epoch=9) for index in range(PARTITIONS)
+    ]
+    leader.publish(*images)
+    room_for_two = 2 * len(batch(b"old"))
+    for _ in range(3 * PARTITIONS):
+        for index in range(busy_count):
+            leader.partition(index).append_as_leader(batch(b"new"), needs_in_sync=True)
+        follower.fetch(room_for_two)
+    assert 0 not in follower.offsets.values()
