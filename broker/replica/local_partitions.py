@@ -231,8 +231,9 @@ class LocalPartitions:
         repeated, because they may not be in sync yet."""
         for name in sorted(self._offline):
             topic = image.topics.named(name.topic)
-            partitions = () if topic is None else topic.partitions[name.partition :]
-            if topic is not None and partitions and partitions[0].leader == self._context.me:
+            if topic is None or name.partition >= len(topic.partitions):
+                continue
+            if topic.partitions[name.partition].leader == self._context.me:
                 self._context.losses.report(topic.topic_id, name.partition, perhaps=True)
 
     # Deletions.

@@ -9,7 +9,7 @@ client is served. So no step may take more than 100 ms of CPU time, and work tha
 the number of partitions, records or callers is divided into pieces.
 
 Each kind of work has its own `Turns`, which all tasks of that kind share. So a hundred long
-requests delay others no more than one does, and they do not queue in front of a failover.
+requests delay others no more than one does, and queries do not queue in front of a decision.
 
 Anything may have changed when `wait` returns. The rule and its exceptions are in
 docs/decisions/053-one-rule-for-the-event-loop.md.
