@@ -2,20 +2,20 @@
 
 import os
 import signal
-import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
 from klamm.local_cluster.processes.cluster import LocalCluster
+from klamm.local_cluster.processes.fork_server import can_fork
 from klamm.local_cluster.processes.health import not_ready
 from tests.deadline import DEADLINE_S, PROCESSES_S
 from tests.process.running import parent_of
 
 pytestmark = [
     pytest.mark.process,
-    pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, nodes start as commands"),
+    pytest.mark.skipif(not can_fork(), reason="without pidfds, nodes start as commands"),
 ]
 
 BROKER = "broker-1"
