@@ -38,6 +38,10 @@ from benchmarks.results import COLD_NOTE, Results, Row, Unit, as_json, longest_s
 from benchmarks.wire_client import Partition, does_without, is_in_sync
 
 PARTITIONS_PER_TOPIC = 100
+TOPICS_AT_ONCE = 10
+"""The next topics are created when these have their records. If all are created at once, Kafka's
+brokers fall so far behind on two cores that they leave ISRs, while their metadata still say that
+all replicas are in sync."""
 KAFKA_HEAP_GB = 2
 IDLE_WINDOW_S = 5
 WRITE_PAUSE_S = 0.1
@@ -149,8 +153,10 @@ class Run:
             await client.wait_for_brokers()
             self._results.note(START, time.monotonic() - began_s)
             began_s = time.monotonic()
-            await client.create(self._topics, PARTITIONS_PER_TOPIC)
-            await client.write(self._partitions)
+            for first in range(0, len(self._topics), TOPICS_AT_ONCE):
+                topics = self._topics[first : first + TOPICS_AT_ONCE]
+                await client.create(topics, PARTITIONS_PER_TOPIC)
+                await client.write(row for row in self._partitions if row.topic in topics)
             await client.wait_until(self._topics, is_in_sync)
             self._results.note(CREATE, time.monotonic() - began_s)
         self._results.note(MEMORY, max(self._nodes.memory_mb(BROKERS)))
