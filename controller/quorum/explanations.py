@@ -80,7 +80,7 @@ def advise_without_leader(state: RaftState) -> str:
     if state.log.end_offset > LOG_START:
         return (
             "a majority of the voters must run, with the disks that the log names; if those are "
-            "lost for good, `klamm quorum recover` continues with one that is left"
+            "lost permanently, `klamm quorum recover` continues with a remaining one"
         )
     responded = {disk.node_id for disk in state.disks}
     return LOGS_LOST if state.others and responded.issuperset(state.others) else NOT_BEGUN

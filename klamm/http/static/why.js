@@ -25,5 +25,5 @@ export async function showWhy(topic, index) {
     if (decision?.after) why.append(element("div", `after: ${decision.after.what}`, "quiet"));
     return [element("dt", `${field}: ${value}`), why];
   }));
-  open("why", `Why is ${topic}-${index} so?`, () => {});
+  open("why", `Last changes of ${topic}-${index}`, () => {});
 }
