@@ -161,7 +161,7 @@ async def test_without_a_supervisor_nodes_are_stopped_by_signals(
     os.close(cluster._lock)
     await asyncio.to_thread(lifecycle.change_node, directory, "kill", "broker-1")
     await cluster.node("broker-1")._ended()
-    with pytest.raises(CommandError, match="There is no broker-7 here"):
+    with pytest.raises(CommandError, match="Unknown node broker-7"):
         lifecycle.change_node(directory, "kill", "broker-7")
     with pytest.raises(CommandError, match="No cluster is running"):
         lifecycle.change_node(directory, "start", "broker-1")

@@ -198,7 +198,7 @@ async def test_which_controllers_cannot_be_added_or_removed(
     await cluster.add_controller(102)
     for name in ("broker-1", "controller-7"):
         with pytest.raises(
-            CommandError, match=r"is not a controller, or is the only one|There is no"
+            CommandError, match=r"is not a controller, or is the only one|Unknown node"
         ):
             await cluster.remove_controller(name)
     await cluster.remove_controller("controller-2")
