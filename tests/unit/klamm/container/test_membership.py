@@ -216,5 +216,6 @@ async def test_a_broker_says_what_it_has_found_instead(srvr: bytes, said: str) -
     ids=range(4),
 )
 def test_invalid_requests_are_refused(data: bytes) -> None:
-    with pytest.raises(ValueError, match=r"^it"):
+    # Python 3.14 reads deeply nested arrays to their end, and then misses a value.
+    with pytest.raises(ValueError, match=r"^it|^Expecting value"):
         membership.decode(Request, data)

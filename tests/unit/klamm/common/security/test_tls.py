@@ -134,13 +134,24 @@ async def test_a_listener_serves_with_a_jks_file_of_keytool() -> None:
     [
         ({"keystore_password": "wrong"}, "the keystore password is wrong"),
         ({"key_password": "wrong"}, "the private key password is wrong"),
-        ({"client_auth": "required"}, "too weak. Create one"),
     ],
 )
 def test_a_jks_file_is_refused(keys: dict[str, str], said: str) -> None:
     made = config(**JKS_KEYS | keys)
     with pytest.raises(StartError, match=said):
         tls.server_context(made, tls.load(made))
+
+
+def test_a_listener_that_verifies_clients_does_not_lower_its_security_level(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    lenient = config(**JKS_KEYS)
+    tls.server_context(lenient, tls.load(lenient))
+    if not caplog.records:
+        pytest.skip("this OpenSSL loads a certificate that was signed with SHA-1 at any level")
+    strict = config(**JKS_KEYS, client_auth="required")
+    with pytest.raises(StartError, match=r"too weak\. Create one"):
+        tls.server_context(strict, tls.load(strict))
 
 
 def test_a_truncated_jks_file_is_refused(tmp_path: Path) -> None:
