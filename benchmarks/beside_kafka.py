@@ -146,7 +146,7 @@ def summarize(measured: Measured) -> tuple[list[Row], list[Results]]:
 def show_markdown(measured: Measured, errors: list[str]) -> None:
     setting = (
         "Three controllers and three brokers with default settings, "
-        f"all on one machine with {len(os.sched_getaffinity(0))} cores."
+        f"all on one machine with {os.cpu_count()} cores."
     )
     notes = [setting, *(part.note for part, _ in measured if part.note), COLD_NOTE]
     print(markdown("", *summarize(measured)), "\n".join(notes), sep="\n\n")
