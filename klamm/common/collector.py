@@ -8,8 +8,8 @@ YOUNG_OBJECTS_MAX = 50_000
 default of 700 is reached by twenty concurrent calls. With hundreds of them, the collector would
 take a tenth of a busy controller's time, without finding garbage."""
 
-YOUNG_OBJECTS_OF_BROKERS_MAX = 10_000
-"""The same for brokers, whose objects take several times as long to examine: up to 2 µs each."""
+YOUNG_OBJECTS_OF_NODES_MAX = 10_000
+"""The same for nodes, where a run holds the event loop: it takes up to 2 µs for each object."""
 
 YOUNG_RUNS_MAX = 1
 """Survivors are examined once more when this number of runs is exceeded. A run cannot be divided:
