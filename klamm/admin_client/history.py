@@ -178,7 +178,8 @@ class History:
             what = f"{changed[0].after} became the active controller"
             who, why = "", Reason(what, reasons.ELECTION)
         elif first.HasField("voters"):
-            who, why = "", Reason("the voter set changed")
+            who = ""
+            why = Reason("the voter set changed")
         else:
             if first.principal:  # Otherwise, the decision began in the response before.
                 self._cause = first.principal, first.request

@@ -152,7 +152,8 @@ class Report:
             wanted = json.dumps(fault.to_dict(), ensure_ascii=False)
             words = ("klamm", "sweep", *self.options, "--fault", wanted, "--", *self.command)
             return ["To run the test with only this fault:", f"  {shlex.join(words)}"]
-        where, comment = "once the topic exists" if fault.topic else "at the beginning", ""
+        where = "once the topic exists" if fault.topic else "at the beginning"
+        comment = ""
         if before > fault.after:
             where = f"to the first fixture that uses kafka, {where}"
         else:
