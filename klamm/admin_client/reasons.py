@@ -12,7 +12,8 @@ ANONYMOUS = "User:ANONYMOUS"
 
 FAILOVER = "docs/explanation/failover.md"
 DIES, RETURNS = f"{FAILOVER}#a-broker-dies", f"{FAILOVER}#it-comes-back"
-STOPS, LAGS = f"{FAILOVER}#a-broker-shuts-down-gracefully", f"{FAILOVER}#a-replica-falls-behind"
+STOPS = f"{FAILOVER}#a-broker-shuts-down-gracefully"
+LAGS = f"{FAILOVER}#a-replica-falls-behind"
 
 ELECTION = "docs/explanation/quorum.md#one-leader-per-epoch"
 NEW_DISK = "docs/how-to/manage-partitions.md#the-only-replica-gets-a-new-disk"
