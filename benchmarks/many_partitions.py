@@ -59,7 +59,6 @@ class OutageRows:
     longest_wait: Row
 
 
-START = Row("Start the empty cluster", is_cold=True)
 CREATE = Row("Create all partitions, and write to each", is_cold=True)
 MEMORY = Row("Memory of the largest broker", Unit.MEGABYTES)
 IDLE = Row("CPU use of an idle broker, of one core", Unit.PERCENT)
@@ -100,7 +99,7 @@ class Plan:
 
     def rows(self) -> list[Row]:
         of_steps = [row for step in STEPS if step in self.steps for row in STEPS[step]]
-        return [START, CREATE, MEMORY, *of_steps, FENCINGS]
+        return [CREATE, MEMORY, *of_steps, FENCINGS]
 
 
 class Run:
@@ -148,10 +147,8 @@ class Run:
 
     async def _fill(self) -> None:
         with self._nodes.client() as client:
-            began_s = time.monotonic()
             self._nodes.start(*NODES)
             await client.wait_for_brokers()
-            self._results.note(START, time.monotonic() - began_s)
             began_s = time.monotonic()
             for first in range(0, len(self._topics), TOPICS_AT_ONCE):
                 topics = self._topics[first : first + TOPICS_AT_ONCE]
