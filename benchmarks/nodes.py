@@ -2,7 +2,8 @@
 
 Both systems get the same properties, which name only roles, ports and directories. All other
 settings are the defaults. For the benchmarks that take the address of a running cluster, this
-starts one, prints its address, and deletes it after Ctrl-C:
+starts one, prints its address, and deletes it after Ctrl-C. Its new groups do not wait for more
+members, or `groups.py` would only measure that delay:
 
     python -m benchmarks.nodes klamm
     python -m benchmarks.nodes kafka
@@ -86,6 +87,12 @@ class Nodes:
         failed = [node for node, process in formatters.items() if process.wait(DEADLINE_S)]
         if failed:
             raise self._failure(failed[0], "could not be formatted")
+
+    def configure(self, key: str, value: str) -> None:
+        """Add a property for the next start of all nodes."""
+        for node in NODES:
+            with (self._home(node) / "server.properties").open("a") as properties:
+                properties.write(f"{key}={value}\n")
 
     def start(self, *nodes: int) -> None:
         """Start processes, without waiting for them."""
@@ -220,6 +227,7 @@ async def run_with_nodes(
 
 
 async def serve(nodes: Nodes) -> None:
+    nodes.configure("group.initial.rebalance.delay.ms", "0")
     nodes.start(*NODES)
     with nodes.client() as client:
         await client.wait_for_brokers()
