@@ -97,11 +97,10 @@ def _create_refusal(topic: CreatableTopic) -> ApiError | None:
         why = f"the topic name is too long: {len(topic.name)} characters"
         return ApiError(ErrorCode.INVALID_TOPIC_EXCEPTION, why)
     if topic.num_partitions == 0:
-        return ApiError(
-            ErrorCode.INVALID_PARTITIONS, "the number of partitions must be positive or -1"
-        )
+        why = "the number of partitions must be positive, or -1 for the default, got 0"
+        return ApiError(ErrorCode.INVALID_PARTITIONS, why)
     if topic.replication_factor == 0:
-        why = "the replication factor must be positive or -1"
+        why = "the replication factor must be positive, or -1 for the default, got 0"
         return ApiError(ErrorCode.INVALID_REPLICATION_FACTOR, why)
     if null := [config.name for config in topic.configs if config.value is None]:
         return ApiError(ErrorCode.INVALID_CONFIG, f"{null[0]} has no value")

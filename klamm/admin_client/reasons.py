@@ -11,7 +11,8 @@ NAMES_MAX = 3
 ANONYMOUS = "User:ANONYMOUS"
 
 FAILOVER = "docs/explanation/failover.md"
-DIES, RETURNS = f"{FAILOVER}#a-broker-dies", f"{FAILOVER}#it-comes-back"
+DIES = f"{FAILOVER}#a-broker-dies"
+RETURNS = f"{FAILOVER}#it-comes-back"
 STOPS = f"{FAILOVER}#a-broker-shuts-down-gracefully"
 LAGS = f"{FAILOVER}#a-replica-falls-behind"
 
