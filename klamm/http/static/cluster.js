@@ -49,4 +49,4 @@ function show(view) {
 
 const events = new EventSource("/events");
 events.onmessage = event => show(JSON.parse(event.data));
-events.onerror = () => tell("No connection to the console. Trying again …");
+events.onerror = () => tell("The connection to the web console was lost. Reconnecting…");

@@ -41,7 +41,7 @@ function table(topic, first, partitions, brokers) {
 function column(topic, index, states) {
   const hasLeader = Object.values(states).includes("leader"), label = `${topic}-${index}${hasLeader ? "" : ", no leader"}`;
   const why = button(hasLeader ? index : `${index}!`, label, () => { showWhy(topic, index) }, hasLeader ? "partition" : "partition bad");
-  why.title = `${label}. Why?`;
+  why.title = `${label}: show its history`;
   if (index) why.tabIndex = -1;   // Tab stops once per topic; arrow keys lead to the other partitions.
   return heading("col", why);
 }

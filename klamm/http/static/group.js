@@ -14,7 +14,7 @@ export function showGroup(name, kind) {
     if (!group || !lags) return;
     by("group-state").hidden = false;
     by("group-state").textContent = `${group.state.toLowerCase().replaceAll("_", " ")}, ${isShared ? `a share group with ${group.consumer_count} members`
-      : `${group.type.toLowerCase()} protocol, assigned by ${group.partition_assignor || "nobody"}`}`;
+      : `${group.type.toLowerCase()} protocol, assignor: ${group.partition_assignor || "none"}`}`;
     fill(by("lags"), lags.data.map(lag => row(`${lag.topic_name}-${lag.partition_id}`, (isShared ? lag.start_offset : lag.current_offset) ?? "–", lag.log_end_offset ?? "–",
       element("span", lag.lag ?? "–", lag.lag ? "warn" : ""), isShared ? sharedWaitsFor(group, lag) : waitsFor(group, lag))));
   }, POLL_MS);
@@ -23,7 +23,7 @@ export function showGroup(name, kind) {
 function waitsFor(group, lag) {
   if (lag.consumer_id === null) return group.state === "EMPTY" ? "a member to join" : "an assignment";
   const who = `${lag.client_id} (${lag.consumer_id})`;
-  return lag.lag ? `${who} to read and commit` : `new records; ${who} reads them`;
+  return lag.lag ? `${who} to read and commit` : `new records for ${who}`;
 }
 
 function sharedWaitsFor(group, lag) {

@@ -41,7 +41,7 @@ function shown(record, form) {
   const value = data(record.value, form);
   for (const {name, value: bytes} of record.headers)
     value.append(element("div", `${name}: ${data(bytes === null ? null : {type: "BINARY", data: bytes}, "text").textContent}`, "quiet"));
-  if (record.value?.cut) value.append(button("all of it", `all of ${record.partition_id}:${record.offset}`, async () => {
+  if (record.value?.cut) value.append(button("show all", `show all of ${record.partition_id}:${record.offset}`, async () => {
     const place = `${record.partition_id}:${record.offset}`;
     const found = await ask(`${path()}?${new URLSearchParams({from: place, limit: 1})}`, {where: "topic-problem"});
     if (found?.data[0]?.offset === record.offset) value.replaceWith(data(found.data[0].value, form));

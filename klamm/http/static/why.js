@@ -10,7 +10,7 @@ export function described(name, {at_ms, what, changes, who, request, link}) {
   if (link) {
     const more = element("a", "Why?");
     Object.assign(more, {href: `/${link}`, target: "_blank"});
-    more.setAttribute("aria-label", `Explains: ${what}`);
+    more.setAttribute("aria-label", `Explain: ${what}`);
     made.append(" ", more);
   }
   for (const change of changes) made.append(element("div", change, "quiet"));
@@ -21,9 +21,9 @@ export async function showWhy(topic, index) {
   const reasons = await ask(`/api/why/${encodeURIComponent(topic)}/${index}`);
   if (!reasons) return;
   by("reasons").replaceChildren(...reasons.flatMap(({field, value, decision}) => {
-    const why = decision ? described("dd", decision) : element("dd", "Decided before the oldest record in the log.");
+    const why = decision ? described("dd", decision) : element("dd", "Set before the oldest record in the log.");
     if (decision?.after) why.append(element("div", `after: ${decision.after.what}`, "quiet"));
     return [element("dt", `${field}: ${value}`), why];
   }));
-  open("why", `Last changes of ${topic}-${index}`, () => {});
+  open("why", `Latest changes to ${topic}-${index}`, () => {});
 }
