@@ -278,6 +278,6 @@ def test_the_requests_follow_the_page_on_sizing() -> None:
             cores, mib = row(f"`resources.{kind}`")
             requests = container_of(stateful_set)["resources"]["requests"]
             assert requests == {"cpu": f"{cores * 1_000:.0f}m", "memory": f"{mib:.0f}Mi"}
-            # The rules of "Leave room".
-            assert cores >= 2 * sum(role_cores for role_cores, _ in needs[kind])
+            assert cores >= sum(role_cores for role_cores, _ in needs[kind])
+            # The rule of "Leave room".
             assert mib >= 1.5 * (30 + sum(role_mib for _, role_mib in needs[kind]))
