@@ -28,7 +28,7 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, macos-latest]
-        python: ["3.11", "3.14"]  # The oldest and the newest that Klamm supports.
+        python: ["3.11", "3.15"]  # The oldest and the newest that Klamm supports.
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     steps:
