@@ -6,10 +6,10 @@
 # Clients on this machine use   localhost:29092,localhost:39092,localhost:49092
 # clients in the network use    broker-4:19092,broker-5:19092,broker-6:19092
 # gRPC on this machine          localhost:29093,localhost:39093,localhost:49093
-# a page to look at             localhost:29099, with --profile console
+# the web console               localhost:29099, with --profile console
 # metrics on this machine       localhost:29094/metrics, 39094, 49094; of brokers 29095, 39095, 49095
 #
-# A second copy beside it, on ports 28092 and so on; any digit but 9 will do:
+# A second cluster, on ports 28092 and so on; any digit but 9 will do:
 #
 #   KLAMM_COPY=8 docker-compose -p klamm8 -f deploy/docker-compose.yml up
 #
@@ -24,22 +24,19 @@
 
 x-node: &node
   image: klamm
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
-    network: host
-  # A broker that is told to stop hands its partitions over first.
+  pull_policy: never
+  # A broker hands over its partitions before it shuts down.
   stop_grace_period: 30s
   healthcheck:
     test: ["CMD", "python", "-S", "/opt/klamm/share/healthcheck.py"]
-    # Each look starts a process in each container.
+    # Each check starts a process in each container.
     interval: 10s
     timeout: 5s
     retries: 2
     start_period: 20s
 
 x-environment: &environment
-  # `kafka-storage random-uuid` makes another: one for every cluster.
+  # `kafka-storage random-uuid` generates an id; every cluster needs its own.
   CLUSTER_ID: ${CLUSTER_ID:-5L6g3nShT-eMCtK--X86sw}
   KAFKA_CONTROLLER_QUORUM_VOTERS: 1@controller-1:9093,2@controller-2:9093,3@controller-3:9093
   KAFKA_CONTROLLER_LISTENER_NAMES: CONTROLLER
@@ -64,6 +61,12 @@ x-broker: &broker
 services:
   controller-1:
     <<: *node
+    # Only one service builds the image. Compose runs builds in parallel, and several builds of one
+    # image can fail with "already exists".
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
+      network: host
     container_name: klamm${KLAMM_COPY:-}-controller-1
     ports: ["2${KLAMM_COPY:-9}093:9093", "2${KLAMM_COPY:-9}094:9464"]
     volumes: ["controller-1:/var/lib/klamm"]
@@ -89,7 +92,7 @@ services:
       <<: *controller
       KAFKA_NODE_ID: 3
 
-  # Brokers wait for the controllers by themselves, and do without one of them.
+  # Brokers wait until the controllers are up, and keep working if one of them is down.
   broker-4:
     <<: *node
     container_name: klamm${KLAMM_COPY:-}-broker-4
@@ -129,6 +132,7 @@ services:
   # The web console: docker-compose --profile console up
   console:
     image: klamm
+    pull_policy: never
     profiles: [console]
     container_name: klamm${KLAMM_COPY:-}-console
     depends_on: [broker-4]
