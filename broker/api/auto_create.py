@@ -109,8 +109,10 @@ async def _create(services: BrokerServices, name: str, context: RequestContext |
             end = Offset(response.committed_offset)
             await services.metadata.wait_for(end, CREATE_TIMEOUT_MS)
     except (KlammError, TimeoutError) as error:
-        log.warning("topic not created", topic=name, reason=error)
+        log.warning("failed to create topic", topic=name, reason=error)
         return
     code = ErrorCode(result.error_code)
     if code not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
-        log.warning("topic not created", topic=name, error=code.name, reason=result.error_message)
+        log.warning(
+            "failed to create topic", topic=name, error=code.name, reason=result.error_message
+        )

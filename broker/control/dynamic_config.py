@@ -24,7 +24,7 @@ class DynamicConfigPublisher:
         own = [image.config(*resource) for resource in self._resources]
         names = sorted({name for keys in own for name in keys})
         invalid = self._dynamic.update(*own)
-        _log.info("dynamic configs", keys=", ".join(names))
+        _log.info("dynamic configs changed", keys=", ".join(names))
         if invalid:
             _log.warning("ignoring dynamic configs with invalid values", keys=", ".join(invalid))
         if ineffective := [name for name in names if not has_effect(name)]:

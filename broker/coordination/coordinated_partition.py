@@ -143,13 +143,15 @@ class CoordinatedPartition(ABC, Generic[Change]):
             try:
                 await self._read()
             except (ApiError, CorruptBatchError) as error:
-                _log.error("not loaded", partition=self.partition.name, error=error)
+                _log.error(
+                    "failed to load coordinator state", partition=self.partition.name, error=error
+                )
                 await asyncio.sleep(LOAD_AGAIN_S)
                 continue
             self.loaded = True
             count = self.on_loaded()
             _log.info(
-                "loaded",
+                "coordinator state loaded",
                 partition=self.partition.name,
                 count=count,
                 took_ms=self._clock.monotonic_ms() - began_ms,

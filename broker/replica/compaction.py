@@ -102,7 +102,7 @@ class Compaction:
         self._clock = clock
         self._storage = storage
         self._compacting = asyncio.Lock()
-        self._without_room = RepeatedFailures(_log, "not compacted")
+        self._without_room = RepeatedFailures(_log, "failed to compact log")
 
     async def run(self) -> None:
         """Compact periodically, until cancelled."""
@@ -152,11 +152,11 @@ class Compaction:
         except NoSpaceError as error:
             self._without_room.failed(str(partition.name), partition=partition.name, error=error)
         except CorruptLogError as error:
-            _log.warning("not compacted", partition=partition.name, error=error)
+            _log.warning("failed to compact log", partition=partition.name, error=error)
             partition.on_damage(error)
         except (OSError, StorageError, ApiError, CorruptBatchError) as error:
             # The last two: the log was truncated, and perhaps filled again.
-            _log.warning("not compacted", partition=partition.name, error=error)
+            _log.warning("failed to compact log", partition=partition.name, error=error)
 
     async def _compact(
         self, partition: Partition, closed: Sequence[Segment], dirty: DirtyPart
@@ -198,7 +198,7 @@ class Compaction:
         point = OffsetAndEpoch(epoch=epoch, offset=latest.end)
         await asyncio.to_thread(self._storage.write_cleaned, partition.name, point)
         _log.info(
-            "compacted",
+            "log compacted",
             partition=partition.name,
             up_to=latest.end,
             bytes_before=before_bytes,

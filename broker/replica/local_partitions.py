@@ -254,7 +254,7 @@ class LocalPartitions:
         self.loaded = {}
         log = log_for_each(_log, len(unused), "replicas dropped")
         for name, stored in unused.items():
-            log("dropped", partition=name, topic_id=stored.topic_id)
+            log("replica dropped", partition=name, topic_id=stored.topic_id)
             self._discard(name, stored)
 
     def drop_unusable(self, image: MetadataImage) -> bool:
@@ -300,7 +300,7 @@ class LocalPartitions:
         self, name: TopicPartition, stored: Stored, error: OSError | StorageError
     ) -> None:
         """Leave the directory to `drop_unusable`, which tries again."""
-        _log.warning("not renamed", partition=name, error=error)
+        _log.warning("failed to rename partition directory", partition=name, error=error)
         self._storage.topic_ids[name] = stored.topic_id
         self._storage.on_failed(name, error)
 
@@ -308,7 +308,7 @@ class LocalPartitions:
         try:
             self._storage.keep_as_stray(name, reason)
         except OSError as error:
-            _log.warning("not renamed", partition=name, error=error)
+            _log.warning("failed to rename partition directory", partition=name, error=error)
             return
         if name in self._offline:
             self._offline.remove(name)
@@ -321,7 +321,7 @@ class LocalPartitions:
             try:
                 await asyncio.to_thread(self._storage.remove, path)
             except OSError as error:
-                _log.warning("not removed", path=path, error=error)
+                _log.warning("failed to delete", path=path, error=error)
 
 
 def _stored(partition: Partition) -> Stored:

@@ -213,7 +213,7 @@ class PartitionLog:
 
     def truncate_to(self, offset: Offset) -> None:
         """Raises: StorageError."""
-        _log.info("truncated", partition=self._name, end_offset=self.log.end_offset, to=offset)
+        _log.info("log truncated", partition=self._name, end_offset=self.log.end_offset, to=offset)
         self._truncations += 1
         self.log.truncate_to(offset)
         if self._prepared is not None and self._preparing == offset:
@@ -224,7 +224,7 @@ class PartitionLog:
 
     def start_at(self, offset: Offset) -> None:
         """Delete everything, and begin at `offset`. Raises: StorageError."""
-        _log.info("started anew", partition=self._name, at=offset)
+        _log.info("log reset to a new start offset", partition=self._name, at=offset)
         self._truncations += 1
         self._preparing = self._prepared = None
         self._begin_log_at(offset)

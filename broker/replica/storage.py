@@ -239,7 +239,7 @@ class PartitionStorage:
         try:
             self._remove_tree(path)
         except OSError as error:  # The next start tries it again.
-            _log.warning("not removed", path=path, error=error)
+            _log.warning("failed to delete", path=path, error=error)
 
     def _load_checked(self, name: TopicPartition, config: TopicConfig) -> Stored | None:
         """Open a partition that is not in `flushed-logs`. Returns None if the directory has neither
@@ -599,7 +599,7 @@ class PartitionStorage:
             data.saved_version = data.version
         for cut in data.recovery.cuts:
             _log.warning(
-                "log cut",
+                "log truncated during recovery",
                 path=cut.path,
                 position=cut.position,
                 bytes_cut=cut.bytes_cut,

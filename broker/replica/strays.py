@@ -77,7 +77,7 @@ class FollowedHistory:
             self._files.remove(self._path)
             self._files.sync_directory(self._path.parent)
         except OSError as error:
-            _log.warning("not removed", path=self._path, error=error)
+            _log.warning("failed to delete", path=self._path, error=error)
 
     def adopt(self, history_id: UUID) -> None:
         """Follow this history. It must assign all partitions in the directory to this broker. If

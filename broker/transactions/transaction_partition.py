@@ -143,7 +143,9 @@ class TransactionPartition(CoordinatedPartition[Change]):
                     self.write(entry, [(entry.transactional_id, completed)])
                 except ApiError as error:
                     name = entry.transactional_id
-                    _log.warning("not completed", transactional_id=name, error=error)
+                    _log.warning(
+                        "failed to complete transaction", transactional_id=name, error=error
+                    )
                     await asyncio.sleep(WRITE_AGAIN_S)
         finally:
             entry.completion = None

@@ -162,7 +162,7 @@ async def test_compaction_waits_for_room_and_says_so_once(
     for _ in range(3):
         await world.compact()
     assert world.partition.log.size_bytes == size_bytes
-    assert caplog.messages.count("not compacted") == 1
+    assert caplog.messages.count("failed to compact log") == 1
     leave_free(world.replicas, world.files, 10_000)
     await world.compact()
     assert world.partition.log.size_bytes < size_bytes

@@ -90,7 +90,7 @@ def test_unchanged_partitions_of_a_changed_topic_take_no_steps(tmp_path: Path) -
 @pytest.mark.parametrize(
     ("count", "lines"),
     [
-        (1, ["leading", "following", "dropped"]),
+        (1, ["leading", "following", "replica dropped"]),
         (MANY, ["partitions changed", "partitions changed", "replicas dropped"]),
         (MADE_AT_ONCE + 9, ["partitions changed", "partitions changed", "replicas dropped"]),
     ],
