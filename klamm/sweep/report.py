@@ -21,8 +21,8 @@ HEADINGS = {
     Harm.STUCK: "The consumer is stuck",
     Harm.INVENTED: "Records are invented",
     Harm.DOUBLED: "Records are written twice",
-    Harm.FAILED: "The test failed, though no records were harmed,",
-    Harm.NOTICED: "The test passed, with these observations,",
+    Harm.FAILED: "The test fails, though no records are harmed,",
+    Harm.NOTICED: "Something unexpected happens, though the test passes,",
 }
 
 
@@ -138,7 +138,7 @@ class Report:
         if run.error or run.crashes or outcome.is_finding:
             lines += _outputs(run)
         if outcome.is_finding:
-            lines += _end_of("what happened to the cluster", run.timeline)
+            lines += _end_of("the cluster's timeline", run.timeline)
         lines += self._repetition(outcome)
         if outcome.is_finding:
             accepted = Accepted(self.test, outcome.harm, what)
@@ -201,7 +201,7 @@ def _outputs(run: Run) -> Iterator[str]:
 
 def _end_of(name: str, text: str) -> list[str]:
     lines = [line[:LINE_CHARACTERS_MAX] for line in text.splitlines() if line.strip()]
-    return [f"The end of {name}:", *_indented(lines[-LINES_MAX:])] if lines else []
+    return [f"Last lines of {name}:", *_indented(lines[-LINES_MAX:])] if lines else []
 
 
 def _indented(lines: Iterable[str]) -> Iterator[str]:

@@ -133,11 +133,7 @@ def difference(usual: Sequence[Run], run: Run, odd: int = 0) -> Difference:
             new = [value for value in extra if value not in expected]
             lines += [f"{name} is missing {_some(missing)}."] if missing else []
             lines += [f"{name} has duplicates of {_some(doubled)}."] if doubled else []
-            lines += (
-                [f"{name} has {_some(new)}, which it does not have without the fault."]
-                if new
-                else []
-            )
+            lines += [f"{name} unexpectedly has {_some(new)}."] if new else []
             surplus += len(new) - missing.total()
             doubled_in |= {key} if doubled else set()
         elif more:

@@ -101,9 +101,10 @@ def search(report: Report, run: RunTest, settings: Settings, say: Callable[[str]
         return
     searching = _Search(report, run, usual, settings.demands, say)
     for number, trial in enumerate(report.planned, start=1):
-        # After a finding, similar requests would show the same mistake.
-        if not any(one.is_finding and one.trial.cause == trial.cause for one in report.outcomes):
-            say(f"{number} of {len(report.planned)}: {trial.what}")
+        say(f"{number} of {len(report.planned)}: {trial.what}")
+        if any(one.is_finding and one.trial.cause == trial.cause for one in report.outcomes):
+            say("  skipped: a similar fault has already shown a finding")
+        else:
             searching.try_out(trial)
         if report.without_fault is not None:
             return
@@ -136,7 +137,7 @@ class _Search:
             self._say("  not triggered; trying again")
             run, outcome = self._judged(trial, AGAIN_FACTOR)
         if outcome and outcome.is_finding:
-            self._say(f"  {outcome.harm}; running again to confirm")
+            self._say(f"  possible finding ({outcome.harm}); running again to confirm")
             report.unconfirmed = outcome  # Ctrl-C may come first.
             run, outcome = self._judged(trial, AGAIN_FACTOR)
         if outcome and (outcome.is_finding or (outcome.run.error and not run.hits)):

@@ -57,12 +57,12 @@ test_shop: 1 finding in 2 faults
 FINDING: The application crashes if {WHAT}.
   shop failed once, with boom
   The test failed: test_shop.py:7: assert 2 == 1
-  The end of the test's output:
+  Last lines of the test's output:
     ordering
-  The end of the log of shop:
+  Last lines of the log of shop:
     started
     boom
-  The end of what happened to the cluster:
+  Last lines of the cluster's timeline:
     12:00:00.000  fault
   To write a test with this fault, add at the beginning:
     kafka.fault("Produce", then="response lost")
@@ -74,9 +74,9 @@ FINDING: The application crashes if {WHAT}.
 def test_so_does_a_failure_without_harm() -> None:
     assert swept(if_lost(Run(CHECK, output="ordering", hits=1))).text().splitlines() == [
         "test_shop: no findings, 1 note in 2 faults",
-        f"Note: The test failed, though no records were harmed, if {WHAT}.",
+        f"Note: The test fails, though no records are harmed, if {WHAT}.",
         "  The test failed: test_shop.py:7: assert 2 == 1",
-        "  The end of the test's output:",
+        "  Last lines of the test's output:",
         "    ordering",
         "  To write a test with this fault, add at the beginning:",
         '    kafka.fault("Produce", then="response lost")',
