@@ -23,10 +23,14 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
+        with: {fetch-depth: 0}  # A test compares the golden protos with the baseline commit.
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}
           check-latest: true
       - run: make CONSTRAINTS= dev
       - run: .venv/bin/pip freeze
+      - name: Download Kafka's jars, for the test that compares the protocol with its schemas
+        if: matrix.target == 'test'
+        run: make kafka-jars
       - run: make CONSTRAINTS= ${{ matrix.target }}

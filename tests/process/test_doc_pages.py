@@ -58,7 +58,9 @@ def check_page(text: str, tmp_path: Path, alone: tuple[str, ...], before: str = 
         before: Lines for bash that run first.
     """
     if subprocess.run([*alone, "true"], capture_output=True, check=False).returncode:
-        pytest.skip("no namespaces for processes and networks can be had here")
+        # `make release` sets COMMANDS, and must not pass without having run its pages.
+        leave = pytest.fail if "COMMANDS" in os.environ else pytest.skip
+        leave("this user cannot create namespaces for processes and networks")
     here, home = tmp_path / "here", tmp_path / "home"
     here.mkdir()
     home.mkdir()
