@@ -135,7 +135,7 @@ def test_each_setting_has_the_variable_that_the_chart_gives_it() -> None:
         ("storage.size=63Mi", "storage.size=63Mi"),
         ("resources.broker.limits.memory=lots", "memory"),
         ("resources.limits.memory=1Gi", "limits"),
-        ("hold={4}", "hold has 4"),
+        ("hold={4}", "hold must list only the node ids"),
         ("tolerations[0].efect=NoSchedule", "efect"),
         ("networkPolicy.clients[0].podSelector.app=shop", "clients"),
         (r"settings.num\.partitons=6", "num.partitons"),

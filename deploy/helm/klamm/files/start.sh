@@ -3,7 +3,7 @@
 id=${POD##*-}
 
 if grep -qw "$id" /etc/klamm/hold; then
-  echo "node $id does not start while the chart's value hold has its id"
+  echo "node $id is not starting, because the chart's hold value lists it"
   while grep -qw "$id" /etc/klamm/hold; do sleep 1; done
 fi
 

@@ -16,7 +16,7 @@
 {{- range (include "klamm.nodes" . | fromYaml).all }}{{ $ids = append $ids (int .id) }}{{ end }}
 {{- range .Values.hold }}
   {{- if not (has (int .) $ids) }}
-    {{- fail (printf "hold has %v: it must be the id of a node, one of %v" . $ids) }}
+    {{- fail (printf "hold must list only the node ids %v, got %v" $ids .) }}
   {{- end }}
 {{- end }}
 
