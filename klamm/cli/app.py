@@ -35,7 +35,7 @@ SECTIONS = {
             "Run a demo in which leaders fail and no record is lost.",
         ),
     },
-    "Its nodes": {
+    "Local nodes": {
         "kill": (_CLUSTER, "Kill a node (SIGKILL)."),
         "stop": (_CLUSTER, "Shut down a node gracefully (SIGTERM)."),
         "pause": (_CLUSTER, "Pause a node's process (SIGSTOP)."),

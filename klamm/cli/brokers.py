@@ -13,7 +13,7 @@ from klamm.common.config.listeners import format_address
 if TYPE_CHECKING:
     from klamm.v1 import metadata_pb2 as metadata
 
-app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="Brokers.")
+app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="List the brokers.")
 
 
 @app.callback()

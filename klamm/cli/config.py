@@ -5,7 +5,7 @@ import typer
 from klamm.cli import output
 from klamm.cli.options import Output, OutputOption
 
-app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="Configuration keys.")
+app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="Print all configuration keys.")
 
 
 @app.command("reference")

@@ -14,7 +14,11 @@ from klamm.cli.options import Output, OutputOption
 from klamm.cli.quorum import recover
 from klamm.common.ids import Offset
 
-app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="The cluster's metadata.")
+app = typer.Typer(
+    no_args_is_help=True,
+    rich_markup_mode=None,
+    help="Dump, back up and restore the cluster's metadata.",
+)
 
 PROGRESS_INTERVAL_MS = 100
 

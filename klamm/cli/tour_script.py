@@ -290,6 +290,7 @@ class Tour:
         self._console.print(
             "\nThe cluster keeps running until you press Ctrl-C. In another terminal, try:\n"
             f"  {klamm} status\n"
+            f"  {klamm} console\n"
             f"  echo hello | {klamm} produce orders\n"
             f"  {klamm} kill broker-1    and then: {klamm} topics describe orders",
             soft_wrap=True,

@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 FETCH_AGE_MS_MAX = 3_000
 """Somewhat more than Kafka's controller.quorum.fetch.timeout.ms."""
 
-app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="The controller quorum.")
+app = typer.Typer(
+    no_args_is_help=True, rich_markup_mode=None, help="Describe and change the controller quorum."
+)
 
 REPLICATION_COLUMNS = (
     "NodeId",
