@@ -72,7 +72,7 @@ def small_part(repeats: int) -> Part:
         title="3 controllers and 3 brokers",
         rows=small_cluster.ROWS,
         summary={row: row.what for row in summary},
-        note="On the lost machine, a broker and the active controller go silent. "
+        note="A lost machine means that a broker and the active controller go silent together. "
         "Kafka's failover times come from its default timeouts, which can be lowered.",
         kafka_heap_gb=systems.DEFAULT_KAFKA_HEAP_GB,
         measure=lambda system, results: small_cluster.measure(system, repeats, results),
@@ -111,12 +111,13 @@ def imitated_part(partitions: int, brokers: int) -> Part:
                     results.remarks.append(longest_steps({"controller": step_s}))
 
     size = f"{partitions:,} partitions"
+    imitated = f"{partitions:,} imitated partitions"
     return Part(
         title=f"{size} on {brokers} imitated brokers",
         rows=list(IMITATED_ROWS.values()),
         summary={
-            IMITATED_ROWS[scale.FENCED]: f"{size}: fail over one broker",
-            IMITATED_ROWS[scale.MEMORY]: f"{size}: memory of a controller",
+            IMITATED_ROWS[scale.FENCED]: f"{imitated}: fail over one fenced broker",
+            IMITATED_ROWS[scale.MEMORY]: f"{imitated}: memory of a controller",
         },
         note=f"The {size} are on {brokers} imitated brokers, which store nothing; "
         "that failover is timed from the moment the broker is fenced.",
