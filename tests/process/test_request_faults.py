@@ -131,7 +131,7 @@ def test_a_broker_that_is_restarted_has_the_same_faults(kafka: Cluster) -> None:
     address = kafka.bootstrap_servers.split(",")[0]
     # librdkafka reconnects until its deadline. It reports _TRANSPORT if the deadline falls between
     # two connections, and _TIMED_OUT if a request is in flight at that moment.
-    with pytest.raises(KafkaException, match="_TRANSPORT|_TIMED_OUT"):
+    with pytest.raises(KafkaException, match=r"_TRANSPORT|_TIMED_OUT"):
         AdminClient({"bootstrap.servers": address}).list_topics(timeout=1)
     assert fault.hits
 
