@@ -4,6 +4,7 @@ tests/process/test_unknown_brokers.py."""
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -70,8 +71,14 @@ async def controller() -> AsyncIterator[Controller]:
 
 @pytest.fixture
 async def broker(controller: Controller, tmp_path: Path) -> AsyncIterator[asyncio.Task[None]]:
-    """A broker that has created orders-0 in `tmp_path`."""
-    DataDirectory.open(tmp_path, CLUSTER, ME, FORMER.brokers[ME].log_dirs[0]).close()
+    async with running_broker(controller, tmp_path) as running:
+        yield running
+
+
+@asynccontextmanager
+async def running_broker(controller: Controller, path: Path) -> AsyncIterator[asyncio.Task[None]]:
+    """A broker that has created orders-0 in `path`."""
+    DataDirectory.open(path, CLUSTER, ME, FORMER.brokers[ME].log_dirs[0]).close()
     keys = {
         "process.roles": "broker",
         "node.id": str(ME),
@@ -79,15 +86,17 @@ async def broker(controller: Controller, tmp_path: Path) -> AsyncIterator[asynci
         "listeners": "PLAINTEXT://127.0.0.1:0",
         "controller.listener.names": "CONTROLLER",
         "controller.quorum.bootstrap.servers": controller.address,
-        "log.dirs": str(tmp_path),
+        "log.dirs": str(path),
     }
     text = "".join(f"{key}={value}\n" for key, value in keys.items())
     config = BrokerConfig.from_sources(from_file("server.properties", text))
     running = asyncio.create_task(serve(config, asyncio.Event()))
-    await wait_until(lambda: (tmp_path / "orders-0").exists() or running.done())
-    yield running
-    running.cancel()
-    await asyncio.gather(running, return_exceptions=True)
+    try:
+        await wait_until(lambda: (path / "orders-0").exists() or running.done())
+        yield running
+    finally:
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)
 
 
 async def test_a_snapshot_without_the_brokers_directory_deletes_nothing(
