@@ -3,7 +3,8 @@
 Requests and responses are the messages of proto/klamm/v1. `timeout_ms` limits the whole call: the
 search for the leader, retries, and the wait for the commit. A call that fails raises
 
-    ApiError, BadRequestError   the controller refused the request; a retry would not help
+    ApiError, BadRequestError   the controller refused the request; a retry would not help, except
+                                after KAFKA_STORAGE_ERROR: a leader with a full disk hands over
     UnreachableError            there was no leader in time; nothing was changed
     NotControllerError          the leader was still changing at the deadline; nothing was changed
     OverloadedError             the controller was still at a limit then; nothing was changed

@@ -13,8 +13,10 @@ from contextlib import aclosing, suppress
 from itertools import count
 
 from klamm.client import (
+    ApiError,
     CommitUnknownError,
     ControllerClient,
+    ErrorCode,
     NotControllerError,
     OverloadedError,
     UnreachableError,
@@ -85,6 +87,11 @@ class Caller:
         except CommitUnknownError:
             outcome = Outcome.UNKNOWN
         except _NOT_DONE:
+            outcome = Outcome.FAILED
+        except ApiError as error:
+            # A leader whose disk has just become full refuses the write, and then hands over.
+            if error.code != ErrorCode.KAFKA_STORAGE_ERROR:
+                raise
             outcome = Outcome.FAILED
         entry = Entry(
             kind=Kind.WRITE,
