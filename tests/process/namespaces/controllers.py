@@ -1,7 +1,6 @@
 """The controllers' processes, each in its network namespace, and a broker to create topics."""
 
 import asyncio
-import socket
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
@@ -16,7 +15,7 @@ from klamm.v1 import metadata_pb2 as metadata
 from tests.process import other_version
 from tests.process.namespaces import planted
 from tests.process.namespaces.network import Network
-from tests.process.running import node_at
+from tests.process.running import free_port, node_at
 from tests.process.small_disks import fill, mount, unmount
 
 Answer = TypeVar("Answer")
@@ -66,13 +65,12 @@ class Controllers:
         """The version as which each controller starts next, see other_version.py."""
         self.addresses = {node_id: f"{network.address(node_id)}:{PORT}" for node_id in IDS}
         self._asked = {node_id: node_at(address) for node_id, address in self.addresses.items()}
-        broker_port, broker_http = _free_ports(network.client_address)
         layouts = [
             NodeLayout(kind=NodeKind.CONTROLLER, node_id=node_id, port=PORT, http_port=HTTP_PORT)
             for node_id in IDS
         ]
         broker = NodeLayout(
-            kind=NodeKind.BROKER, node_id=BROKER, port=broker_port, http_port=broker_http
+            kind=NodeKind.BROKER, node_id=BROKER, port=free_port(), http_port=free_port()
         )
         self._layout = ClusterLayout(
             directory=directory,
@@ -260,8 +258,3 @@ async def wait_for(
     except TimeoutError:
         raise TimeoutError(f"waited {deadline_s} s for {what}, in vain") from None
     return answer
-
-
-def _free_ports(host: str) -> tuple[int, int]:
-    with socket.create_server((host, 0)) as one, socket.create_server(("127.0.0.1", 0)) as two:
-        return one.getsockname()[1], two.getsockname()[1]
