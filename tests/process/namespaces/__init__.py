@@ -8,6 +8,7 @@ nemesis      causes one fault after the other, from a seed
 history      checks the history against the controllers' log
 trial        one run of all this
 planted      bugs that a trial must find
+whole_log    starts controllers so that they keep the log from its beginning
 
 The clients run in the root namespace, which has an address on the bridge.
 """

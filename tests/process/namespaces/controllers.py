@@ -8,12 +8,13 @@ from typing import TypeVar
 
 import grpc.aio
 
+import controller.__main__
 from klamm.common.ids import random_cluster_id
 from klamm.local_cluster.processes.layout import ClusterLayout, NodeKind, NodeLayout
 from klamm.local_cluster.processes.node_process import NodeProcess
 from klamm.v1 import metadata_pb2 as metadata
 from tests.process import other_version
-from tests.process.namespaces import planted
+from tests.process.namespaces import planted, whole_log
 from tests.process.namespaces.network import Network
 from tests.process.running import free_port, node_at
 from tests.process.small_disks import fill, mount, unmount
@@ -108,17 +109,21 @@ class Controllers:
         )
 
         def command(layout: NodeLayout, properties: Path) -> Sequence[str]:
-            plain: tuple[str, ...] = (sys.executable, "-m", layout.kind.value, str(properties))
             if not is_controller:
-                return plain
-            version = self.versions[layout.node_id]
-            if version != other_version.PRESENT:
-                plain = (sys.executable, other_version.__file__, version, *plain[2:])
-            elif self._bug is not None:
-                plain = (sys.executable, "-P", planted.__file__, self._bug.__name__, plain[-1])
+                return (sys.executable, "-m", "broker", str(properties))
+            script = self._script(layout.node_id)
+            plain = (sys.executable, whole_log.__file__, *script, str(properties))
             return self.network.command(layout.node_id, (*self._clock(layout.node_id), *plain))
 
         return NodeProcess(node, self._layout, command, lambda: None)
+
+    def _script(self, node: int) -> tuple[str, ...]:
+        """The script that starts this controller next, and its arguments before the file."""
+        if self.versions[node] != other_version.PRESENT:
+            return (other_version.__file__, self.versions[node], "controller")
+        if self._bug is not None:
+            return (planted.__file__, self._bug.__name__)
+        return (controller.__main__.__file__,)
 
     def set_clock(self, node: int, ahead_s: int) -> None:
         """Set the controller's wall clock ahead of the machine's by this many seconds."""

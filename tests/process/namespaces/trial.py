@@ -32,8 +32,13 @@ READS_A_SECOND_MIN = 0.5
 """Minimum rates over the whole run: a tenth or less of what a slow machine achieves."""
 PROGRESS_MS = 100
 MS_A_CALL = 20_000
-KEYS = {"metadata.max.idle.interval.ms": "0"}
-"""Without no-op records, a former leader has nothing uncommitted until it gets a request."""
+KEYS = {
+    # Without no-op records, a former leader has nothing uncommitted until it gets a request.
+    "metadata.max.idle.interval.ms": "0",
+    # Without snapshots, a full disk does not delete the beginning of the log: see `whole_log`.
+    "metadata.log.max.record.bytes.between.snapshots": str(1 << 40),
+    "metadata.log.max.snapshot.interval.ms": "0",
+}
 
 
 class WrongHistoryError(AssertionError):
