@@ -2,6 +2,7 @@
 
     PUT /KEY ──▶ leader ──propose──▶ log on a majority ──on_commit──▶ the dict of every node
     GET /KEY ──▶ any node, once it has applied everything that the leader has committed
+    GET /    ──▶ any node: 204 once it is ready, that is, it has joined a leader and its vote counts
 
 Usage: python replicated_dict.py NODE_ID
 """
@@ -89,9 +90,17 @@ class ReplicatedDict:
         raise AssertionError("no node writes snapshots, so none can receive one")
 
 
-def http_api(store: ReplicatedDict, http_ports: dict[NodeId, int]) -> FastAPI:
+def http_api(store: ReplicatedDict, quorum: Quorum, http_ports: dict[NodeId, int]) -> FastAPI:
     """PUT and GET. A follower redirects writes to the leader; 503 means "try again"."""
     api = FastAPI(openapi_url=None)
+
+    @api.get("/")
+    async def ready() -> Response:
+        """A node's vote counts only once the log names its disk (controller/raft/voters.py). So a
+        new cluster survives the loss of its leader only once all three nodes are ready."""
+        has_joined = quorum.leader != NO_NODE and quorum.high_watermark > 0
+        reason = quorum.no_vote_reason if has_joined else "this node has not joined a leader yet"
+        return Response(f"{reason}\n", status_code=503) if reason else Response(status_code=204)
 
     @api.put("/{key}")
     async def put(key: str, request: Request) -> Response:
@@ -134,7 +143,7 @@ async def serve(node_id: NodeId, raft_ports: list[int], http_ports: list[int]) -
     await raft_server.start()
 
     store = ReplicatedDict(quorum)
-    api = http_api(store, dict(zip(NODES, http_ports, strict=True)))
+    api = http_api(store, quorum, dict(zip(NODES, http_ports, strict=True)))
     http_config = uvicorn.Config(api, HOST, http_ports[node_id - 1], log_level="warning")
     try:
         async with asyncio.TaskGroup() as tasks:

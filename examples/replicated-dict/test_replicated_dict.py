@@ -50,6 +50,10 @@ class Nodes:
             response = connection.getresponse()
             return response.status, response.read()
 
+    def are_ready(self) -> bool:
+        statuses = {self.request(node_id, "GET", "")[0] for node_id in self.running}
+        return statuses == {HTTPStatus.NO_CONTENT}
+
     def put(self, key: str, value: bytes) -> int:
         """Write to each node until one accepts, and return that node: the leader."""
         leaders: list[int] = []
@@ -89,6 +93,7 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
 
 
 def test_writes_survive_a_killed_leader(nodes: Nodes) -> None:
+    until(nodes.are_ready, "every node to have a vote")
     leader = nodes.put("color", b"red")
     nodes.kill(leader)
 
