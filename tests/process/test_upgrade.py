@@ -8,11 +8,12 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
 
 import pytest
+from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 from klamm.common.telemetry import build
 from klamm.local_cluster.processes.layout import NodeLayout
@@ -22,7 +23,7 @@ from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm, run_kafka_command
 from tests.process.running import Running, running
 from tests.process.test_transactions import APPLICATION
-from tests.process.workload import Workload, read_to_the_end
+from tests.process.workload import ATTEMPT_S, Placed, Workload, read_back
 
 pytestmark = [pytest.mark.long, pytest.mark.process]
 
@@ -59,20 +60,27 @@ class Traffic:
         """`stack` ends the clients."""
         self._cluster = cluster
         self._workloads: list[Workload] = []
+        self._observers: dict[str, Consumer] = {}
+        """By topic: a consumer with the group id of the application, which does not join."""
         for topic in PROTOCOLS:
             for name in (topic, f"{topic}-doubled"):
                 cluster.fresh_topic(name, PARTITIONS, min_insync_replicas="2")
             workload = Workload(cluster.client_settings, topic, PARTITIONS)
             self._workloads.append(stack.enter_context(workload))
             stack.enter_context(application(cluster, topic))
+            # With read_committed, it would wait until no transaction with offsets is open.
+            settings = {"group.id": topic, "isolation.level": "read_uncommitted"}
+            observer = Consumer({**cluster.client_settings, **settings})
+            self._observers[topic] = stack.enter_context(closing(observer))
 
     def wait_for_progress(self) -> None:
-        """Wait until each partition has accepted records, and transactions have committed."""
-        for workload in self._workloads:
-            since = len(workload.acknowledged)
-            until(partial(has_all_partitions, workload, since), f"writes to {workload.topic}")
-            before = len(self._results(workload))
-            until(partial(self._has_results, workload, before + 1), "another transaction")
+        """Wait until each partition has accepted records, and the applications have committed
+        records that were sent after this call."""
+        starts = [(len(workload.acknowledged), workload.sent) for workload in self._workloads]
+        for workload, (acknowledged, sent) in zip(self._workloads, starts, strict=True):
+            topic = workload.topic
+            until(partial(has_all_partitions, workload, acknowledged), f"writes to {topic}")
+            until(partial(self._has_processed, topic, sent + 1), f"a transaction of {topic}")
 
     def check(self) -> None:
         """Stop the producers. No record may be lost, and each must have exactly one result."""
@@ -82,17 +90,30 @@ class Traffic:
             report = workload.report()
             assert report.clean, report
             assert report.failed == []
-            until(partial(self._has_results, workload, report.acknowledged), "all results")
+            until(partial(self._has_processed, workload.topic, report.read), "the last transaction")
             doubled = [(record.partition, 2 * record.value) for record in workload.acknowledged]
-            assert sorted(self._results(workload)) == sorted(doubled)
+            assert sorted(self._results(workload.topic, len(doubled))) == sorted(doubled)
 
-    def _has_results(self, workload: Workload, count: int) -> bool:
-        return len(self._results(workload)) >= count
+    def _has_processed(self, topic: str, count: int) -> bool:
+        """Whether the application has committed the offsets of so many records of its input."""
+        partitions = [TopicPartition(topic, number) for number in range(PARTITIONS)]
+        try:
+            committed = self._observers[topic].committed(partitions, timeout=ATTEMPT_S)
+        except KafkaException:
+            return False  # The group's coordinator is down, or still loading.
+        return sum(max(partition.offset, 0) for partition in committed) >= count
 
-    def _results(self, workload: Workload) -> list[tuple[int | None, int]]:
-        settings = self._cluster.client_settings
-        records = read_to_the_end(settings, f"{workload.topic}-doubled", PARTITIONS)
-        return [(record.partition(), int(record.value() or b"")) for record in records]
+    def _results(self, topic: str, count: int) -> list[tuple[int, int]]:
+        """The partition and the value of each result. Waits until there are at least `count`: the
+        markers of the last transaction may arrive after its offsets were committed."""
+        results: list[Placed] = []
+
+        def read() -> bool:
+            results[:] = read_back(self._cluster.client_settings, f"{topic}-doubled", PARTITIONS)
+            return len(results) >= count
+
+        until(read, "all results")
+        return [(result.partition, result.value) for result in results]
 
 
 def has_all_partitions(workload: Workload, since: int) -> bool:

@@ -31,7 +31,8 @@ from tests.deadline import PROCESSES_S
 Settings = Mapping[str, Any]
 """Settings of confluent-kafka."""
 
-READ_BACK_DEADLINE_S = 60.0
+ATTEMPT_S = 2.0
+"""How long one request for offsets may wait for a broker, which may be down."""
 PAUSE_S = 0.01
 """Pause between two rounds of records. It is short, so that records are on their way at any
 moment."""
@@ -191,60 +192,50 @@ def placed(message: Message) -> Placed:
 
 
 def read_back(clients: Settings, topic: str, partitions: int) -> list[Placed]:
-    """Read everything in a topic, in the order of each partition, up to its present end."""
-    consumer = Consumer({**clients, "group.id": "read-back"})
-    try:
-        ends = {
-            partition: _ends(consumer, TopicPartition(topic, partition))
-            for partition in range(partitions)
-        }
-        left = {partition for partition, (low, high) in ends.items() if high > low}
-        consumer.assign(
-            [TopicPartition(topic, number, OFFSET_BEGINNING) for number in sorted(left)]
-        )
-        read: list[Placed] = []
-        deadline = time.monotonic() + READ_BACK_DEADLINE_S
-        while left:
-            assert time.monotonic() < deadline, f"partitions {sorted(left)} not read to the end"
-            for message in consumer.consume(10_000, timeout=0.1):
-                if message.error() is not None:
-                    continue
-                found = placed(message)
-                read.append(found)
-                if found.offset + 1 >= ends[found.partition][1]:
-                    left.discard(found.partition)
-        return read
-    finally:
-        consumer.close()
-
-
-def _ends(consumer: Consumer, partition: TopicPartition) -> tuple[int, int]:
-    """The first offset and the end offset of a partition. Repeated on errors, because librdkafka
-    reports one if the leader has just changed, or does not know yet what is committed."""
-    passing = (KafkaError.NOT_LEADER_FOR_PARTITION, KafkaError.OFFSET_NOT_AVAILABLE)
-    deadline = time.monotonic() + PROCESSES_S
-    while True:
-        try:
-            low, high = consumer.get_watermark_offsets(partition, timeout=PROCESSES_S)
-        except KafkaException as error:
-            if error.args[0].code() not in passing or time.monotonic() > deadline:
-                raise
-        else:
-            return low, high
+    """As `read_to_the_end`, for a topic whose values are numbers."""
+    return [placed(message) for message in read_to_the_end(clients, topic, partitions)]
 
 
 def read_to_the_end(clients: Settings, topic: str, partitions: int = 1) -> list[Message]:
-    """The records of a topic, by default the committed ones, until each partition has ended."""
+    """The records of a topic, by default the committed ones, in the order of each partition: at
+    least those up to the end offsets at the time of the call.
+
+    librdkafka reports the end of a partition only after an empty fetch, and there may be none
+    while producers go on.
+
+    Raises:
+        TimeoutError: They were not read within `PROCESSES_S`.
+    """
     messages: list[Message] = []
-    ended: set[int | None] = set()
-    settings = {"group.id": "judge", "enable.partition.eof": True, **clients}
-    with closing(Consumer(settings)) as reader:
-        reader.assign([TopicPartition(topic, number, 0) for number in range(partitions)])
-        while len(ended) < partitions:
-            message = reader.poll(PROCESSES_S)
-            assert message is not None, "the end of a partition was not reached"
-            if (error := message.error()) is None:
-                messages.append(message)
-            elif error.code() == KafkaError._PARTITION_EOF:
-                ended.add(message.partition())
+    settings = {"group.id": "read-back", "enable.auto.commit": False, **clients}
+    with closing(Consumer(settings)) as consumer:
+        offsets = [_offsets(consumer, TopicPartition(topic, at)) for at in range(partitions)]
+        ends = {number: end for number, (start, end) in enumerate(offsets) if end > start}
+        consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in ends])
+        deadline_s = time.monotonic() + PROCESSES_S
+        # The position also passes the markers of transactions, which are not returned.
+        while unread := [
+            position.partition
+            for position in consumer.position(consumer.assignment())
+            if position.offset < ends[position.partition]
+        ]:
+            if time.monotonic() >= deadline_s:
+                raise TimeoutError(f"partitions {unread} of {topic} were not read to the end")
+            fetched = consumer.consume(10_000, timeout=0.1)
+            messages += [message for message in fetched if message.error() is None]
     return messages
+
+
+def _offsets(consumer: Consumer, partition: TopicPartition) -> tuple[int, int]:
+    """The first offset and the end offset of a partition. Repeated on errors, because librdkafka
+    reports one if the leader is down, has just changed, or does not know yet what is committed."""
+    deadline_s = time.monotonic() + PROCESSES_S
+    while True:
+        try:
+            consumer.list_topics(partition.topic, timeout=ATTEMPT_S)  # Finds the present leader.
+            start, end = consumer.get_watermark_offsets(partition, timeout=ATTEMPT_S)
+        except KafkaException:
+            if time.monotonic() >= deadline_s:
+                raise
+        else:
+            return start, end

@@ -15,7 +15,7 @@ import kafka
 import kafka.admin
 import pytest
 
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, until
 from tests.process.workload import read_to_the_end
 from tests.unit.broker.api.one_broker import OneBroker
 
@@ -152,5 +152,9 @@ async def test_transactions(broker: OneBroker, client: Callable[[str, str], None
     await asyncio.to_thread(client, broker.address, "payments")
     await asyncio.to_thread(client, broker.address, "payments")
     committed = [VALUES[0], VALUES[2]]
+    # The response to a commit does not wait for its marker.
+    await asyncio.to_thread(
+        until, lambda: len(read("read_committed")) >= 2 * len(committed), "the last marker"
+    )
     assert await asyncio.to_thread(read, "read_committed") == 2 * committed
     assert await asyncio.to_thread(read, "read_uncommitted") == 2 * VALUES
