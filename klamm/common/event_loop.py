@@ -7,13 +7,19 @@ measured in CPU time, which does not depend on the load of the machine. `turns` 
 import asyncio
 import selectors
 import time
+from collections.abc import Callable
+from concurrent.futures import Executor
+from typing import TypeVar, TypeVarTuple
+
+Arguments = TypeVarTuple("Arguments")
+Result = TypeVar("Result")
 
 _longest_step_s = 0.0
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """An event loop that measures its steps. A process runs one node, and so one such loop."""
-    return asyncio.SelectorEventLoop(_MeasuringSelector())
+    return _NodeLoop(_MeasuringSelector())
 
 
 def longest_step_s() -> float:
@@ -25,6 +31,22 @@ def forget_steps() -> None:
     """Begin to measure anew. Steps before a node serves anybody may be long."""
     global _longest_step_s
     _longest_step_s = 0.0
+
+
+class _NodeLoop(asyncio.SelectorEventLoop):
+    def run_in_executor(
+        self, executor: Executor | None, func: Callable[[*Arguments], Result], *args: *Arguments
+    ) -> asyncio.Future[Result]:
+        """As asyncio's, but whoever waits gets every exception. A future of Python 3.11 refuses
+        StopIteration, and is then never done."""
+
+        def work() -> Result:
+            try:
+                return func(*args)
+            except StopIteration as error:
+                raise RuntimeError("work in a thread raised StopIteration") from error
+
+        return super().run_in_executor(executor, work)
 
 
 class _MeasuringSelector(selectors.DefaultSelector):

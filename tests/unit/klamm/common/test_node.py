@@ -13,6 +13,7 @@ from klamm.common import node
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.config.load import Arguments
 from klamm.common.errors import StartError
+from tests.deadline import DEADLINE_S
 
 
 def load(arguments: Arguments, environment: Mapping[str, str]) -> ControllerConfig:
@@ -80,6 +81,21 @@ def test_an_unexpected_error_prints_no_traceback(capsys: pytest.CaptureFixture[s
     assert node.main("controller", [], load, serve) == 1
     err = capsys.readouterr().err
     assert err == "klamm controller: stopped: RuntimeError: boom. See the log for details.\n"
+
+
+@pytest.mark.parametrize("error", [ValueError, StopIteration])
+def test_an_error_in_a_thread_ends_the_node(
+    capsys: pytest.CaptureFixture[str], error: type[Exception]
+) -> None:
+    def fail() -> None:
+        raise error
+
+    async def serve(config: ControllerConfig, stop: asyncio.Event) -> None:
+        async with asyncio.timeout(DEADLINE_S):
+            await asyncio.to_thread(fail)
+
+    assert node.main("controller", [], load, serve) == 1
+    assert error.__name__ in capsys.readouterr().err
 
 
 def test_invalid_arguments_exit_with_2() -> None:
