@@ -40,12 +40,10 @@ def _batch_in_order(segment: Segment, position: int) -> tuple[int, Offset]:
     """The position and offset of a batch before `position` that agrees with the index, or of the
     first one."""
     # What is damaged may keep the indexes from loading.
-    with suppress(CorruptLogError, StopIteration):
+    with suppress(CorruptLogError):
         entry = segment.entry_before(position)
-        if entry is not None:
-            _, header = next(segment.walk(entry.position))
-            if header.last_offset == entry.last_offset:
-                return entry.position, Offset(header.base_offset)
+        if entry is not None and (header := segment.header_of(entry)) is not None:
+            return entry.position, Offset(header.base_offset)
     return 0, segment.base_offset
 
 

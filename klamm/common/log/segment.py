@@ -126,8 +126,7 @@ class Segment:
     def first_timestamp_ms(self) -> int:
         """The timestamp of the first batch; NO_TIMESTAMP if there is none."""
         if self._first_timestamp_ms is None and self.size_bytes:
-            _, header = next(self.walk(0))
-            self._first_timestamp_ms = header.max_timestamp_ms
+            self._first_timestamp_ms = self.header_at(0).max_timestamp_ms
         return NO_TIMESTAMP if self._first_timestamp_ms is None else self._first_timestamp_ms
 
     @property
@@ -250,6 +249,25 @@ class Segment:
         with suppress(CorruptIndexError):
             return self._offset_index.at_or_before_position(position - 1) if position else None
         return None
+
+    def header_at(self, position: int) -> BatchHeader:
+        """The header of the batch at `position`.
+
+        Raises:
+            CorruptLogError: As `walk`, or the file ends before.
+        """
+        for _, header in self.walk(position):
+            return header
+        raise CorruptLogError(str(self.path), position, f"the file has {self.size_bytes} bytes")
+
+    def header_of(self, entry: OffsetEntry) -> BatchHeader | None:
+        """The header of the batch that an index entry describes; None if there is no such batch at
+        its position. No checksum covers an entry, so it may point anywhere."""
+        try:
+            header = self.header_at(entry.position)
+        except CorruptLogError:
+            return None
+        return header if header.last_offset == entry.last_offset else None
 
     def batch_end(self, position: int) -> int:
         """The position after the batch at `position`."""
@@ -378,12 +396,11 @@ class Segment:
             return
         # The time index has the largest timestamp up to the last entry of the offset index.
         self._youngest = time_index.last() or TimeEntry(NO_TIMESTAMP, self.base_offset)
-        entry = offset_index.last()
-        start = 0 if entry is None else entry.position
-        for _, header in self.walk(start):
+        for _, header in self._walk_from(OffsetIndex.last):
             if header.max_timestamp_ms > self._youngest.timestamp_ms:
                 self._youngest = TimeEntry(header.max_timestamp_ms, header.last_offset)
-        self._bytes_since_entry = position - start
+        entry = self._offset_index.last()
+        self._bytes_since_entry = position - (0 if entry is None else entry.position)
 
     def rollback_append(self, size_bytes: int) -> None:
         """Delete what a failed `append` has left after `size_bytes`. Durable after the next
@@ -545,13 +562,11 @@ class Segment:
         try:
             offset_index, time_index = self._read_indexes()
             entry = offset_index.at_or_before(Offset(before - 1))
-            if entry is None:
+            if entry is None or (header := self.header_of(entry)) is None:
                 return None
-            _, header = next(self.walk(entry.position))
             position = entry.position + header.size_bytes
             # With a damaged length, everything behind it would seem to be damaged.
-            is_whole = verify_checksum(self.read(entry.position, position))
-            if header.last_offset != entry.last_offset or not is_whole:
+            if not verify_checksum(self.read(entry.position, position)):
                 return None
             offset_index.truncate(position)
             time_index.truncate(header.next_offset)

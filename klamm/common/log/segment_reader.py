@@ -66,7 +66,7 @@ class SegmentReader:
     def read_batch(self, position: int) -> bytes:
         """The batch that begins at a position in the file."""
         with reading(self.segment):
-            _, header = next(self.segment.walk(position))
+            header = self.segment.header_at(position)
             end = position + header.size_bytes
             return self._read(position, end, Offset(header.base_offset))
 
@@ -99,7 +99,7 @@ class SegmentReader:
             raise error
         with reading(segment):
             if isinstance(error, LostRecordsError):
-                _, lost = next(segment.walk(error.position))
+                lost = segment.header_at(error.position)
                 return Offset(lost.base_offset), lost.next_offset
             position, base_offset = error.position, base_offset_at(segment, error.position)
             extent = find_extent(segment, position, base_offset, segment.end_offset)
@@ -126,7 +126,7 @@ class SegmentReader:
                 raise
             segment.forget_positions()
             # The damage may be further on: return the first batch alone.
-            _, header = next(segment.walk(first))
+            header = segment.header_at(first)
             end = first + header.size_bytes
             if header.next_offset <= stop:
                 return first, end

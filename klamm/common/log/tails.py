@@ -9,7 +9,6 @@ The epochs of their batches come from leader-epoch-checkpoint.
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from klamm.common.errors import CorruptLogError
 from klamm.common.ids import NO_EPOCH, Offset
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.index import CorruptIndexError
@@ -52,12 +51,12 @@ class Tails:
         """The end of a segment, found from its last index entry on; None if that fails."""
         try:
             entry = segment.last_entry()
-            if entry is None:
-                return self._check(segment, 0, segment.base_offset, epochs)
-            _, header = next(segment.walk(entry.position))
-        except (CorruptIndexError, CorruptLogError, StopIteration):
+        except CorruptIndexError:
             return None
-        if header.last_offset != entry.last_offset:
+        if entry is None:
+            return self._check(segment, 0, segment.base_offset, epochs)
+        header = segment.header_of(entry)
+        if header is None:
             return None
         return self._check(segment, entry.position, Offset(header.base_offset), epochs)
 

@@ -2,16 +2,20 @@
 them. `flips` must find each."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from broker.replica import checkpoints, partition_log, retention, storage
 from broker.replica.checkpoints import LOST
 from broker.replica.partition_log import _whole_batches
+from klamm.common.errors import CorruptLogError
 from klamm.common.ids import Offset
 from klamm.common.log import checkpoint, damage
 from klamm.common.log.epoch_checkpoint import EpochCheckpoint
+from klamm.common.log.index import OffsetEntry
 from klamm.common.log.log import Log
-from klamm.common.log.record_batch import iter_batches
+from klamm.common.log.record_batch import BatchHeader, iter_batches
+from klamm.common.log.segment import Segment
 from klamm.common.log.segment_reader import SegmentReader
 from tests.sim.planting import Mutant, Patch
 
@@ -45,6 +49,13 @@ def _as_in_the_headers(reader: SegmentReader, _now_ms: int) -> int:
 
 def _without_the_checksum(data: bytes) -> bytes:
     return data.partition(b"checksum")[0]
+
+
+def _wherever_it_points(self: Segment, entry: OffsetEntry) -> BatchHeader | None:
+    with suppress(CorruptLogError):
+        _, header = next(self.walk(entry.position))
+        return header if header.last_offset == entry.last_offset else None
+    return None
 
 
 def _nothing(*_: Any) -> None:
@@ -117,5 +128,11 @@ MUTANTS = (
         "a segment is deleted because its largest timestamp is damaged",
         _patches((retention, "_newest_ms", _as_in_the_headers)),
         "killed/only replica/first max timestamp",
+    ),
+    Mutant(
+        "index entries point into the log",
+        "a broker does not start, because an entry of an index points beyond its segment",
+        _patches((Segment, "header_of", _wherever_it_points)),
+        f"all killed/leader/{4:020d}.index",
     ),
 )

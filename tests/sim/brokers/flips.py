@@ -103,10 +103,12 @@ FILES = {
 }
 """The other files, each with a pattern that ends at a byte of an important value. Bits flip in that
 byte, in the first one, and in the last one."""
+FAR_BYTE = 5
+"""In an offset index also in this one, so that the first entry points beyond the segment."""
 
 PLACES = {
     **{f"{batch} {field}": len(bits) for batch in BATCHES for field, bits in FIELDS.items()},
-    **{path.name: 3 for path in FILES},
+    **{path.name: 4 if path.suffix == ".index" else 3 for path in FILES},
 }
 """The name of each place, and how many of its bits are flipped."""
 
@@ -283,6 +285,8 @@ class Flip(Scenario):
         await self._append(b"10", b"11")
         if self.case.moment != ALL_KILLED:
             await asyncio.sleep(0.8)  # Followers learn the high watermark, and save it.
+        if self.case.place.endswith("index") and (replica := self._replica(self.victim.id)):
+            replica.log.write_indexes()  # The first step of a checkpoint that does not end.
         assert len(self.leader.log.epochs.entries) == len(self.leader.log.readers()) == 2
 
     async def _wait_for_checkpoints(self) -> None:
@@ -409,7 +413,7 @@ class Flip(Scenario):
                 assert value is not None, f"{path} has no such value: {data!r}"
                 files.damage(
                     path,
-                    (value.end() - 1, 0, len(data) - 1)[bit],
+                    (value.end() - 1, 0, len(data) - 1, FAR_BYTE)[bit],
                     0b1 if "index" in place else 0b10,
                 )
                 return

@@ -13,6 +13,7 @@ from broker.replica import compaction, fetch_sessions, fetcher
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.broker_keys import RACK_AWARE
 from klamm.common.ids import NodeId
+from klamm.common.log import segment
 from tests.sim.brokers.broker import SimBroker, SimClock
 from tests.sim.brokers.controllers import Controllers, LeaseHeldError
 from tests.sim.brokers.network import Network
@@ -117,6 +118,8 @@ class BrokersWorld:
         with (
             mock.patch.object(fetch_sessions, "PORTION_ROWS", portion_rows),
             mock.patch.object(fetcher, "PORTION_ROWS", portion_rows),
+            # The indexes of these small segments are searched in their files, as large ones are.
+            mock.patch.object(segment, "INDEX_ENTRIES_KEPT", 1),
             mock.patch.object(compaction, "time", self.clock),
             mock.patch.object(dispatch, "_log_bug", lambda _, error: self.found(error)),
             mock.patch.object(groups, "uuid4", self._draw_id),

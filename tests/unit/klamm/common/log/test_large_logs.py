@@ -236,6 +236,28 @@ def test_an_index_file_that_is_damaged_while_in_use_changes_no_result(
 
 
 @pytest.mark.usefixtures("few_entries_kept")
+@pytest.mark.parametrize("path", INDEXES, ids=lambda path: path.suffix)
+@pytest.mark.parametrize("then", ["truncate", "restart"])
+def test_no_flipped_bit_of_an_index_changes_a_result(path: Path, then: str) -> None:
+    """The first entries are only in the file, where nothing has compared them with the log."""
+    entry_bytes = 8 if path.suffix == ".index" else 12
+    for bit in range(3 * 8 * entry_bytes):
+        files = SimFiles()
+        log = open_log(files, DENSE)
+        batches = fill(log, [1] * 3)
+        point = checkpoint(log)
+        batches += fill(log, [1] * 4)
+        checkpoint(log)
+        files.damage(path, bit // 8, 1 << bit % 8)
+        if then == "restart":
+            files.kill()
+            log = open_log(files, DENSE, recovery_point=point)
+        else:
+            del batches[log.truncate_to(point) :]
+        check(log, batches)
+
+
+@pytest.mark.usefixtures("few_entries_kept")
 @pytest.mark.parametrize("seed", range(60))
 def test_searches_are_right_after_power_cuts_at_any_step(seed: int) -> None:
     """With timestamps out of order, so that a time index without its last entries is noticed."""
