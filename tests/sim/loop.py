@@ -11,13 +11,16 @@ cut runs no `finally` blocks.
 To keep runs deterministic, the garbage collector is off and all tasks are kept until the end, since
 it would otherwise finalise tasks at arbitrary times; and work for threads runs in this thread,
 with a random delay. Computing takes no simulated time, so long work would never use up a turn:
-here it yields wherever it may.
+here it yields wherever it may. Sets of tasks and futures have an order that does not depend on
+their addresses, and `isolation.py` keeps real threads, clocks and chance out.
 """
 
 import asyncio
 import contextvars
+import copy
 import gc
 import heapq
+import itertools
 import random
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
@@ -27,6 +30,7 @@ from typing import Any, TypeVar, TypeVarTuple
 from unittest import mock
 
 from klamm.common import turns
+from tests.sim.isolation import isolated
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
@@ -48,6 +52,29 @@ class Deadlock(AssertionError):
     """No callback is ready and no timer is set, but the main coroutine has not finished."""
 
 
+class _Future(asyncio.Future[T]):
+    """Hashed by its number, since asyncio iterates over sets: a `TaskGroup` would otherwise cancel
+    its tasks in the order of their addresses."""
+
+    def __init__(self, number: int, loop: asyncio.AbstractEventLoop) -> None:
+        self._number = number
+        super().__init__(loop=loop)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
+class _Task(asyncio.Task[T]):
+    """Hashed like a `_Future`."""
+
+    def __init__(self, number: int, coro: Any, **options: Any) -> None:
+        self._number = number
+        super().__init__(coro, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
 class SimulatedLoop(asyncio.BaseEventLoop):
     """One event loop for all nodes of a simulated world."""
 
@@ -66,19 +93,25 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self._kept: list[asyncio.Task[Any]] = []
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
         self._timer_count = 0
+        self._future_numbers = itertools.count()
 
     def time(self) -> float:
         return self._now_s
 
     def run_world(self, main: Coroutine[Any, Any, T]) -> T:
-        """Run `main` to its end with the garbage collector off, and close the loop."""
+        """Run `main` to its end with the garbage collector off, and close the loop.
+
+        Raises:
+            NotSimulatedError: It has used something real.
+        """
+        seed = copy.copy(self.rng).getrandbits(64)
         gc.collect(1)  # The last world. To look at all older objects, too, takes long.
         gc.disable()
         previous = asyncio.events._get_running_loop()
         asyncio.events._set_running_loop(self)
         try:
             task = self.create_task(main)
-            with mock.patch.object(turns, "TURN_MS", 0):
+            with mock.patch.object(turns, "TURN_MS", 0), isolated(seed, self.time):
                 while not task.done():
                     self._step()
             return task.result()
@@ -116,10 +149,13 @@ class SimulatedLoop(asyncio.BaseEventLoop):
 
     # Overrides of asyncio's methods.
 
+    def create_future(self) -> asyncio.Future[Any]:
+        return _Future(next(self._future_numbers), self)
+
     def create_task(
         self, coro: Generator[Any, None, T] | Coroutine[Any, Any, T], **options: Any
     ) -> asyncio.Task[T]:
-        task = super().create_task(coro, **options)
+        task: asyncio.Task[T] = _Task(next(self._future_numbers), coro, loop=self, **options)
         self._kept.append(task)
         return task
 

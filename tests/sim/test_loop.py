@@ -1,9 +1,6 @@
 """Tests of the simulated loop: its time, the order of callbacks, and killed nodes."""
 
 import asyncio
-import os
-import subprocess
-import sys
 
 import pytest
 
@@ -89,36 +86,3 @@ def test_work_in_a_thread_completes_after_a_simulated_delay() -> None:
 
 async def _to_thread() -> int:
     return await asyncio.to_thread(lambda: 7)
-
-
-HISTORIES = {
-    "quorum": """
-from tests.sim.quorum.replay import history
-from tests.sim.quorum.world import QuorumWorld
-for seed in (1, 3):
-    world = QuorumWorld(seed, traced=True)
-    world.run(8_000)
-    print(world.steps, history(world))
-""",
-    "driver": """
-from tests.sim.driver.replay import describe
-from tests.sim.driver.scenario import run_seed
-print(describe(run_seed(7)), describe(run_seed(1, "states")))
-""",
-    "brokers": """
-from tests.sim.brokers.replay import describe, run_seed
-print(describe(run_seed(3)))
-""",
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("simulator", HISTORIES)
-def test_a_seed_gives_the_same_history_in_each_process(simulator: str) -> None:
-    """Also if the order of strings in sets differs."""
-    command = [sys.executable, "-c", HISTORIES[simulator]]
-    first, second = (
-        subprocess.check_output(command, env={**os.environ, "PYTHONHASHSEED": number})
-        for number in "01"
-    )
-    assert first == second != b""

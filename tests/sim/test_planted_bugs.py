@@ -1,7 +1,6 @@
 """Each planted bug is found: by the model alone if it can, and otherwise by all checks together."""
 
 import logging
-import sys
 import warnings
 
 import pytest
@@ -19,8 +18,6 @@ OF_RECORDS_MIN = 25
 IN_CI = 6
 """One in this many bugs is tested here, and all by `make sim`."""
 BY_MODEL_MIN = 45
-RECORDED_WITH_PYTHON = (3, 11)
-"""With another version, a seed may give another run, so the test has to search."""
 
 SEEDS = recorded()
 SEEDS_OF_MODEL = recorded(alone.JUDGES)
@@ -51,7 +48,7 @@ def test_planted_bug_is_found(simulator: Simulator, mutant: Mutant) -> None:
     assert seed is not None, (
         f"{mutant.name} ({mutant.description}) survived {simulator.seeds_max} seeds"
     )
-    if seed != likely and sys.version_info[:2] == RECORDED_WITH_PYTHON:
+    if seed != likely:
         what = f"seed {likely} no longer finds {mutant.name!r}, which makes this test slow"
         warnings.warn(f"{what}. Change it to {seed} in {RECORD}", stacklevel=1)
 

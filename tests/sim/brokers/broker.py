@@ -62,10 +62,6 @@ class SimClock:
     def wall_ms(self) -> int:
         return 1_700_000_000_000 + self.monotonic_ms() + self.ahead_ms
 
-    def monotonic(self) -> float:
-        """Replaces `time.monotonic` in patched modules."""
-        return self._loop.time()
-
 
 def new_disk(rng: Random, owner: NodeId, directory_id: UUID | None = None) -> SimFiles:
     """A formatted disk. By default, all disks of a broker have the same directory id."""

@@ -5,11 +5,9 @@ import random
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, ClassVar
 from unittest import mock
-from uuid import UUID
 
-from broker.api import groups
 from broker.listener import dispatch
-from broker.replica import compaction, fetch_sessions, fetcher
+from broker.replica import fetch_sessions, fetcher
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.broker_keys import RACK_AWARE
 from klamm.common.ids import NodeId
@@ -120,9 +118,7 @@ class BrokersWorld:
             mock.patch.object(fetcher, "PORTION_ROWS", portion_rows),
             # The indexes of these small segments are searched in their files, as large ones are.
             mock.patch.object(segment, "INDEX_ENTRIES_KEPT", 1),
-            mock.patch.object(compaction, "time", self.clock),
             mock.patch.object(dispatch, "_log_bug", lambda _, error: self.found(error)),
-            mock.patch.object(groups, "uuid4", self._draw_id),
         ):
             for broker in self.brokers.values():
                 broker.start()
@@ -143,9 +139,6 @@ class BrokersWorld:
                     await scenario.judge()
             except TimeoutError:
                 raise AssertionError(f"the last checks do not end: {scenario.describe()}") from None
-
-    def _draw_id(self) -> UUID:
-        return UUID(int=self.rng.getrandbits(128))
 
     def go_on(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine as a task. An exception in it fails the run."""
