@@ -12,7 +12,7 @@ from controller.plan.brokers import Registration
 from controller.plan.topics import CreateResult, NewTopic
 from controller.quorum.ports import LogMovedError
 from klamm.common.config.controller import ControllerConfig
-from klamm.common.errors import ErrorCode
+from klamm.common.errors import ErrorCode, OverloadedError
 from klamm.common.ids import Epoch, NodeId, Offset
 from klamm.common.log.records import NewRecord
 from klamm.common.metadata.records import Cause
@@ -165,3 +165,20 @@ async def test_sessions_are_checked_again_if_fencing_was_refused(meanwhile: str)
     else:
         assert broker is not None
         assert broker.fenced == (meanwhile == "as it was")
+
+
+async def test_a_decision_whose_time_has_run_out_while_it_waited_writes_nothing() -> None:
+    world = LateController()
+    await world.with_broker()
+    end = world.quorum.log_end.offset
+    appended: asyncio.Future[Offset] = asyncio.get_running_loop().create_future()
+    other = asyncio.ensure_future(world.active.log.append_other(lambda: appended, DEADLINE_MS))
+    late = asyncio.ensure_future(world.create("a"))
+    await run_ready_tasks()
+    world.clock.now_ms += DEADLINE_MS + 1
+    appended.set_result(end)
+    await other
+    await world.committed(late)
+    assert world.quorum.log_end.offset == end
+    with pytest.raises(OverloadedError):
+        await late
