@@ -7,8 +7,9 @@
     anything else                                                   after the session timeout
 
     ABSENT ──pings begin──▶ CONNECTED ──pings end──▶ ENDED ──most brokers' end──▶ ENDED_WITH_MOST
-      ▲                                               │ ▲                               │
-      └──── heartbeats go on for PINGS_RETURN_MS ─────┘ └──── most brokers' return ─────┘
+      ▲                                               │ ▲                               │ │
+      │                                               │ └──── most brokers' return ─────┘ │
+      └──── heartbeats go on for PINGS_RETURN_MS ─────┴───────────────────────────────────┘
 
 Pings that begin lead to CONNECTED from every state. A heartbeat does not undo the end of the pings:
 a machine that falters often fails for good before they are back.
@@ -55,6 +56,10 @@ class Pings(Enum):
     ENDED_WITH_MOST = auto()
     """Those of most brokers have ended, so the fault is more likely the controller's own."""
 
+    @property
+    def have_ended(self) -> bool:
+        return self in (Pings.ENDED, Pings.ENDED_WITH_MOST)
+
 
 @dataclass(slots=True)
 class _Process:
@@ -71,7 +76,7 @@ class _Process:
     pings_due_ms: int = 0
     """In ENDED: the broker has until this time to reconnect, however long it has been silent."""
     heard_without_pings_ms: int = 0
-    """In ENDED: for how long heartbeats have arrived since the pings ended."""
+    """In ENDED and ENDED_WITH_MOST: for how long heartbeats have arrived since the pings ended."""
 
     has_port_accepted: bool = False
     died_ms: int | None = None
@@ -101,7 +106,7 @@ class FailureDetector:
     def on_heartbeat(self, broker: BrokerImage, now_ms: int) -> None:
         """A heartbeat has arrived."""
         process = self._track(broker)
-        if process.pings is Pings.ENDED and process.heartbeat_ms is not None:
+        if process.pings.have_ended and process.heartbeat_ms is not None:
             # A long gap is an outage, in which the pings had no chance to return.
             process.heard_without_pings_ms += min(now_ms - process.heartbeat_ms, BROKER_SILENCE_MS)
             if process.heard_without_pings_ms >= PINGS_RETURN_MS:
@@ -171,7 +176,7 @@ class FailureDetector:
         """Whether the broker's process or its pings have ended. Any other broker that is lost has
         only sent no heartbeats."""
         process = self._find(broker)
-        return process.died_ms is not None or process.pings in (Pings.ENDED, Pings.ENDED_WITH_MOST)
+        return process.died_ms is not None or process.pings.have_ended
 
     def may_unfence(self, broker: BrokerImage) -> bool:
         """False while the broker's pings are expected back. Otherwise a broker on a slow link would

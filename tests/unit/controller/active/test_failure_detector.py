@@ -107,6 +107,23 @@ def test_when_a_broker_is_lost(case: str) -> None:
     assert ONE.broker_id not in detector.lost(BROKERS, expected_ms - 1)
 
 
+def test_pings_that_stay_blocked_for_most_brokers_do_not_delay_another_verdict() -> None:
+    brokers = {NodeId(number): replace(ONE, broker_id=NodeId(number)) for number in range(1, 6)}
+    lost, _, *blocked = brokers.values()
+    detector = FailureDetector(TIMEOUT_MS)
+    detector.on_elected(-60_000)
+    for broker in brokers.values():
+        detector.on_pings_began(broker, brokers, 0)
+    for broker in blocked:
+        detector.on_pings_ended(broker, brokers, 0)
+    for now_ms in range(0, 3_001, 200):
+        for broker in brokers.values():
+            detector.on_heartbeat(broker, now_ms)
+    detector.on_pings_ended(lost, brokers, 3_500)
+    assert detector.lost_at_ms(lost) == 3_000 + 850
+    assert detector.lost(brokers, 3_000 + 850) == (lost.broker_id,)
+
+
 def test_what_was_seen_of_one_process_says_nothing_about_the_next() -> None:
     detector, again = after(*DEAD), replace(ONE, broker_epoch=Offset(99))
     detector.on_heartbeat(again, 100)
