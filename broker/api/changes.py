@@ -1,8 +1,7 @@
-"""Sends changes of metadata to the active controller, and waits until this broker's image includes
-them.
+"""Sends changes of metadata to the active controller, and waits until this broker has applied them.
 
 client ─▶ any broker ─▶ active controller ─▶ committed at offset N
-             │ waits until its own image includes N
+             │ waits until it has applied N
 client ◀─────┘
 """
 
@@ -43,7 +42,7 @@ Response = TypeVar("Response", bound=Committed)
 async def change(
     services: BrokerServices, timeout_ms: int, call: Callable[[int], Awaitable[Response]]
 ) -> Response:
-    """Make a change, and wait until this broker's image includes it.
+    """Make a change, and wait until this broker has applied it.
 
     If the controller's response is lost, the change is not sent again: it could undo what another
     client has done in between. The client is told that the outcome is unknown.

@@ -15,11 +15,13 @@ from collections import deque
 from collections.abc import Iterator
 from itertools import islice
 
+from klamm.common.ids import Offset
+from klamm.common.metadata.image import MetadataImage
+from klamm.common.metadata.loader import MetadataLoader
 from klamm.common.turns import Turns
 
 STEPS_AT_ONCE = 250
-"""A smaller change is complete when `add` returns, so a client that has created a topic finds its
-partitions."""
+"""A smaller change is complete when `add` returns."""
 
 
 class Publications:
@@ -58,3 +60,27 @@ class Publications:
                 self._queue.popleft()
             self._has_work.clear()
             self._is_complete.set()
+
+
+class AppliedMetadata:
+    """The metadata for those who answer clients: a client that has made a change must find it in
+    all parts of the broker, and not only in the image."""
+
+    def __init__(self, loader: MetadataLoader, publications: Publications) -> None:
+        self._loader = loader
+        self._publications = publications
+
+    @property
+    def image(self) -> MetadataImage:
+        return self._loader.image
+
+    async def wait_for(self, offset: Offset, timeout_ms: int) -> None:
+        """Wait until all records before `offset` are in the image, and their publications are
+        complete.
+
+        Raises:
+            TimeoutError: They are not after `timeout_ms`.
+        """
+        async with asyncio.timeout(timeout_ms / 1_000):
+            await self._loader.wait_for(offset, timeout_ms)
+            await self._publications.wait_complete()

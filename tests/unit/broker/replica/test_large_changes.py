@@ -8,12 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from broker.control.publications import STEPS_AT_ONCE, Publications
+from broker.control.publications import STEPS_AT_ONCE, AppliedMetadata, Publications
 from broker.replica.pending_partitions import MADE_AT_ONCE
 from klamm.common import node, turns
 from klamm.common.metadata.image import PartitionImage, TopicsImage
+from klamm.common.metadata.loader import MetadataLoader
 from klamm.common.telemetry.logs import LINES_OF_A_CHANGE_MAX
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.broker.api.worlds import TOPIC, TWO, Delta, Replicas, partition_image
 
 MANY = LINES_OF_A_CHANGE_MAX + 1
@@ -46,6 +47,20 @@ async def test_a_large_change_yields_and_is_not_overtaken(monkeypatch: pytest.Mo
     await node.end([running])
     assert happened[-3:] == ["large is applied", "small", "small is applied"]
     assert happened.index("other work") < STEPS_AT_ONCE + 2
+
+
+async def test_a_client_waits_until_a_large_change_is_applied() -> None:
+    happened: list[str] = []
+    loader = MetadataLoader()
+    publications = Publications()
+    publications.add(publication("large", 2 * STEPS_AT_ONCE, happened))
+    metadata = AppliedMetadata(loader, publications)
+    with pytest.raises(TimeoutError):
+        await metadata.wait_for(loader.end.offset, timeout_ms=1)
+    running = asyncio.create_task(publications.run())
+    await metadata.wait_for(loader.end.offset, DEADLINE_MS)
+    assert happened[-1] == "large is applied"
+    await node.end([running])
 
 
 def steps_to(replicas: Replicas, partitions: list[PartitionImage]) -> Iterator[None]:
