@@ -9,7 +9,8 @@
                          isr ──AlterPartition──▶ broker/control
 
     manager        gives each replica its role, leader or follower, by the metadata
-    local_partitions  opens, creates and removes the partitions on the disk
+    directory_state  the states of a replica's directory, and what happens to it next
+    local_partitions  owns the directories: opens, creates, renames and removes them
     pending_partitions  new partitions whose creation is deferred
     partition      one replica: its role, its ISR, and the requests that wait for it
     partition_log  what a replica stores: its log and the state of producers; retention, flushes
@@ -20,7 +21,7 @@
     fetch_sessions clients that fetch the same partitions repeatedly (KIP-227)
     fetchers       one fetcher for each leader; link: its connection
     storage        the files of the data directory
-    strays         whether a partition that is not assigned here is deleted, or kept
+    strays         the history that proves a deletion, and what is kept without that proof
     disk_reserve   keeps a part of the disk free, so that a full disk has a way out
     checkpoints    saves offsets, and detects lost records after a start
     flushed_logs   the state of flushed logs, which the next start does not have to read

@@ -14,12 +14,13 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 
+from broker.replica.directory_state import NOT_CREATED, Assignment, Directory, State
 from broker.replica.isr import LossReports
 from broker.replica.partition import Partition
 from broker.replica.storage import PartitionStorage, Stored
 from klamm.common.ids import LOG_START, NO_NODE, NodeId, Offset, TopicPartition
 from klamm.common.log.log import Log
-from klamm.common.metadata.image import PartitionImage, TopicImage
+from klamm.common.metadata.image import TopicImage
 from klamm.common.metadata.strays import summarize_by_topic
 from klamm.common.telemetry.logs import RepeatedFailures, logger
 
@@ -139,12 +140,15 @@ class Checkpoints:
         return self._starts.pop(name, LOG_START)
 
     def forget(self, name: TopicPartition) -> None:
-        """Drop the offsets of a partition, because a new log replaces the old one."""
+        """Drop the offsets of a partition, because its log is gone."""
         self._former.pop(name, None)
         self._starts.pop(name, None)
 
     def report_losses(
-        self, me: NodeId, topics: Iterable[TopicImage], logs: Mapping[TopicPartition, Stored]
+        self,
+        me: NodeId,
+        topics: Iterable[TopicImage],
+        directory_of: Callable[[TopicPartition], Directory],
     ) -> None:
         """Report the replicas that have lost records to the controllers.
 
@@ -156,12 +160,14 @@ class Checkpoints:
         watermark. It is only possible if the log does not exist, because the partition may be new;
         if the machine has restarted without a clean shutdown; and see PERHAPS_LOST.
         """
-        waiting = frozenset(self._storage.waiting)
         replaced: list[TopicPartition] = []
         for topic in topics:
             for partition in topic.partitions:
                 name = TopicPartition(topic.name, partition.partition)
-                self._report_loss(me, topic, partition, logs.get(name), is_waiting=name in waiting)
+                if me not in partition.replicas:
+                    continue
+                assignment = Assignment(topic.topic_id, partition)
+                self.report_loss(me, name, assignment, directory_of(name))
                 if partition.replicas == (me,) and partition.awaits_unclean_election:
                     replaced.append(name)
         if replaced:
@@ -171,50 +177,45 @@ class Checkpoints:
                 "directory are lost",
                 topics=summarize_by_topic(replaced),
             )
+        for name in [*self._former, *self._starts]:
+            if directory_of(name).state in NOT_CREATED:
+                self.forget(name)
         self._registered.set()
         self.on_losses_received()
 
-    def on_reopened(
-        self, me: NodeId, topic: TopicImage, partition: int, stored: Stored | None
-    ) -> None:
-        """Report what a log has lost that was opened after the others."""
-        name = TopicPartition(topic.name, partition)
-        if stored is not None and (marks := _marks_of(stored.log)):
+    def on_opened(self, name: TopicPartition, stored: Stored) -> None:
+        """Note what a log has lost that was opened after the others."""
+        if marks := _marks_of(stored.log):
             self._former[name] = Offset(self._former.get(name, 0) | marks)
-        self._report_loss(me, topic, topic.partitions[partition], stored)
 
-    def _report_loss(
-        self,
-        me: NodeId,
-        topic: TopicImage,
-        image: PartitionImage,
-        stored: Stored | None,
-        *,
-        is_waiting: bool = False,
+    def report_loss(
+        self, me: NodeId, name: TopicPartition, assignment: Assignment, directory: Directory
     ) -> None:
-        """See `report_losses`. `is_waiting`: there was no disk space to open the log."""
+        """As `report_losses`, for one partition."""
+        topic_id, image = assignment
+        state = directory.state
         is_complete = me in (*image.isr, *image.elr)
-        name = TopicPartition(topic.name, image.partition)
-        matters = is_complete or image.leader == NO_NODE or name in self._storage.unidentified
-        if me not in image.replicas or not matters:
+        matters = is_complete or image.leader == NO_NODE or state is State.UNIDENTIFIED
+        if not matters:
             return
-        of_another = stored is not None and stored.topic_id != topic.topic_id
-        is_there = stored is not None and not of_another
-        end = Offset(0) if stored is None else stored.log.end_offset
+        is_of_another = directory.topic_id not in (None, topic_id)
+        end = directory.end_offset
         # A log that is there may have lost its checkpoint only.
         is_emptied = self._is_new and end == 0 and not image.awaits_unclean_election
         former = self._former.get(name, LOST if is_emptied else 0)
-        is_lost = (former & ~PERHAPS_LOST) > end and not of_another and not is_waiting
+        is_short = (former & ~PERHAPS_LOST) > end and state is not State.NO_ROOM_TO_OPEN
+        is_unreadable = state in (State.UNREADABLE, State.UNIDENTIFIED)
+        is_there = state is State.LOADED and not is_of_another
         may_lack = former & PERHAPS_LOST or self._boot_id_written != self._boot_id
-        if name in self._storage.damaged or is_lost:
+        if (is_short or is_unreadable) and not is_of_another:
             _log.error(
                 "committed records were lost: this replica must fetch them again",
                 partition=name,
                 end_offset=end,
             )
-            self._losses.report(topic.topic_id, image.partition)
+            self._losses.report(topic_id, image.partition)
         elif is_complete and (not is_there or may_lack):
-            self._losses.report(topic.topic_id, image.partition, perhaps=True)
+            self._losses.report(topic_id, image.partition, perhaps=True)
 
     def on_losses_received(self) -> None:
         """The controllers have all reports of losses."""
@@ -280,12 +281,7 @@ class Checkpoints:
 
     def _with_unopened(self, high_watermarks: Offsets, starts: Offsets) -> tuple[Offsets, Offsets]:
         """Add the former offsets of logs that could not be opened, for when they can."""
-        failed = self._storage.failed
-        if not failed:
-            return high_watermarks, starts
-        former = {name: at for name, at in self._former.items() if name in failed}
-        former_starts = {name: at for name, at in self._starts.items() if name in failed}
-        return {**former, **high_watermarks}, {**former_starts, **starts}
+        return {**self._former, **high_watermarks}, {**self._starts, **starts}
 
     async def _write(self, current: tuple[Offsets, Offsets]) -> None:
         def write() -> None:

@@ -1,23 +1,34 @@
-"""The partitions on this broker's disk: opened, created, set aside and removed.
+"""The owner of the directories of this broker's replicas.
 
-    start ──load──▶ logs on the disk ──create──▶ Partition ──drop──▶ deleted, or kept as a stray
-                          └── those that the metadata do not assign here ──▶ ┘
+    name, image ──▶ directory_state.decide ──▶ action ──▶ PartitionStorage ──▶ the next state
 
-`strays` decides between the two. A partition whose log cannot be used is offline. If only disk
-space was missing, its log is opened or created later.
+`directory_state` has the states, and decides. This module knows the state of each directory, and is
+the only one that has directories opened, created, renamed or removed.
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from uuid import UUID
 
+from broker.replica import directory_state
 from broker.replica.checkpoints import Checkpoints, offsets_of
 from broker.replica.context import ReplicaContext
+from broker.replica.directory_state import (
+    NOT_CREATED,
+    NOT_OPENED,
+    OFFLINE,
+    RELEASING,
+    Action,
+    Assignment,
+    Directory,
+    State,
+    Verdict,
+)
 from broker.replica.disk_reserve import PARTITION_BYTES, Priority
 from broker.replica.partition import Partition
-from broker.replica.pending_partitions import PendingPartitions
-from broker.replica.storage import PartitionStorage, Stored
+from broker.replica.storage import PartitionStorage, Stored, UnknownTopicIdError, Unopened
 from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import (
     RAISE_LIMIT,
@@ -26,46 +37,60 @@ from klamm.common.errors import (
     StorageError,
     lacks_descriptor,
 )
-from klamm.common.ids import NO_NODE, TopicId, TopicPartition
+from klamm.common.ids import NO_EPOCH, TopicId, TopicPartition
 from klamm.common.log.files import NO_ROOM
+from klamm.common.log.log import Log
 from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage
 from klamm.common.net import descriptors
-from klamm.common.telemetry.logs import log_for_each, logger
+from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 
-_UNPROVEN = "it is not assigned to this broker, but there is no record of its deletion"
+LogLine = Callable[..., None]
+"""Writes a line to the broker's log, at some level."""
+
+_UNKNOWN_TOPIC_ID = TopicId(UUID(int=0))
+
+
+@dataclass(slots=True)
+class _Unused:
+    """A name in any state but ABSENT and IN_USE."""
+
+    state: State
+    topic_id: TopicId | None = None
+    stored: Stored | None = None
+    """The log, in the state LOADED."""
 
 
 class LocalPartitions:
-    """The partitions that this broker has a replica of. Iterating yields those with an open log."""
+    """The directories of one broker. Iterating yields the partitions of those that are IN_USE."""
 
     def __init__(
         self,
         storage: PartitionStorage,
         checkpoints: Checkpoints,
-        pending: PendingPartitions,
         context: ReplicaContext,
+        unfollow: Callable[[Partition], None],
     ) -> None:
+        """`unfollow` stops fetching for a partition."""
         self._storage = storage
         self._checkpoints = checkpoints
-        self._pending = pending
         self._context = context
-        self._all: dict[TopicPartition, Partition] = {}
+        self._unfollow = unfollow
+        self._in_use: dict[TopicPartition, Partition] = {}
         self._by_topic: dict[str, dict[int, Partition]] = {}
-        self.loaded: dict[TopicPartition, Stored] = {}
-        """Logs found on the disk that no partition uses yet."""
-        self._offline: set[TopicPartition] = set()
-        """Partitions assigned to this broker whose log directory cannot be used. For membership
-        only: its order is not deterministic."""
-        self._set_aside: asyncio.Queue[Path] = asyncio.Queue()
-        """Directories to be removed."""
+        """An index of `_in_use`."""
+        self._unused: dict[TopicPartition, _Unused] = {}
+        """A name that is neither here nor in `_in_use` is ABSENT."""
+        self._to_remove: asyncio.Queue[Path] = asyncio.Queue()
+
+    # Lookups.
 
     def __iter__(self) -> Iterator[Partition]:
-        return iter(self._all.values())
+        return iter(self._in_use.values())
 
     def __len__(self) -> int:
-        return len(self._all)
+        return len(self._in_use)
 
     def get(self, topic: str, partition: int) -> Partition | None:
         of_topic = self._by_topic.get(topic)
@@ -83,33 +108,105 @@ class LocalPartitions:
         partition = self.get(topic.name, image.partition)
         return partition is not None and partition.topic_id == topic.topic_id
 
-    def is_offline(self, name: TopicPartition) -> bool:
-        return name in self._offline
+    def directory(self, name: TopicPartition) -> Directory:
+        """What is known of the directory with this name."""
+        if (partition := self._in_use.get(name)) is not None:
+            return _with_log(State.IN_USE, partition.topic_id, partition.log)
+        unused = self._unused.get(name)
+        if unused is None:
+            return Directory(State.ABSENT)
+        if unused.stored is None:
+            return Directory(unused.state, unused.topic_id)
+        return _with_log(unused.state, unused.stored.topic_id, unused.stored.log)
 
-    def count_unusable(self, image: MetadataImage) -> int:
-        """The replicas that `image` assigns to this broker, and whose logs cannot be used."""
-        count = sum(partition.offline is not None for partition in self)
-        for name in self._offline:  # It also has partitions that were deleted or moved since.
-            topic = image.topics.named(name.topic)
-            if topic is not None and name.partition < len(topic.partitions):
-                count += self._context.me in topic.partitions[name.partition].replicas
-        return count
+    def unused(self, states: Collection[State] = tuple(State)) -> list[TopicPartition]:
+        """The names that are in one of these states, other than ABSENT and IN_USE."""
+        return [name for name, unused in self._unused.items() if unused.state in states]
 
     def stored(self) -> Iterator[tuple[TopicPartition, TopicId]]:
         """All partitions on the disk, with their topic ids. An id that cannot be read is zero."""
         yield from ((partition.name, partition.topic_id) for partition in self)
-        yield from ((name, stored.topic_id) for name, stored in self.loaded.items())
-        for name in sorted(self._storage.failed):
-            yield name, self._storage.topic_ids.get(name, TopicId(UUID(int=0)))
+        for name, unused in self._unused.items():
+            if unused.state not in NOT_CREATED:
+                yield name, unused.topic_id or _UNKNOWN_TOPIC_ID
+
+    def assignment(self, name: TopicPartition, image: MetadataImage) -> Assignment | None:
+        """The partition with this name, if `image` assigns it to this broker."""
+        topic = image.topics.named(name.topic)
+        if topic is None or not 0 <= name.partition < len(topic.partitions):
+            return None
+        partition = topic.partitions[name.partition]
+        if self._context.me not in partition.replicas:
+            return None
+        return Assignment(topic.topic_id, partition)
+
+    def count_unusable(self, image: MetadataImage) -> int:
+        """The replicas that `image` assigns to this broker, and whose logs cannot be used."""
+        failed = sum(partition.offline is not None for partition in self)
+        return failed + len(self._offline(image))
+
+    def hand_over_offline(self, image: MetadataImage) -> None:
+        """Let other brokers lead the partitions whose directories cannot be used here. To be
+        repeated, because they may not be in sync yet."""
+        for topic_id, partition in self._offline(image):
+            if partition.leader == self._context.me:
+                self._context.losses.report(topic_id, partition.partition, perhaps=True)
+
+    def _offline(self, image: MetadataImage) -> list[Assignment]:
+        assignments = (self.assignment(name, image) for name in self.unused(OFFLINE))
+        return [assignment for assignment in assignments if assignment is not None]
+
+    def decide(self, name: TopicPartition, image: MetadataImage) -> Verdict:
+        """What `image` requires of the directory with this name. Changes nothing."""
+        return directory_state.decide(
+            self.directory(name),
+            self.assignment(name, image),
+            self._context.me,
+            is_history_followed=self._storage.history.is_followed,
+        )
+
+    def unassigned(self, topic: str, image: MetadataImage) -> list[TopicPartition]:
+        """The replicas that `image` does not assign to this broker, among those whose topic has
+        this name. They are the only ones IN_USE for which `release` has something to do."""
+        partitions = self._by_topic.get(topic, {})
+        current = image.topics.named(topic)
+        if current is None:
+            return [partition.name for partition in partitions.values()]
+        # Not by `decide`: a failover changes a few partitions of a topic that has thousands.
+        return [
+            partition.name
+            for index, partition in partitions.items()
+            if partition.topic_id != current.topic_id
+            or index >= len(current.partitions)
+            or self._context.me not in current.partitions[index].replicas
+        ]
+
+    def are_all_checked(self, image: MetadataImage) -> bool:
+        """Whether the history of `image` accounts for all directories, so that it may be
+        followed."""
+        return not any(
+            self._unused[name].state is State.NO_ROOM_TO_OPEN
+            or self.decide(name, image).action is Action.KEEP_AS_STRAY
+            for name in self.unused(NOT_OPENED)
+        )
 
     # Start and stop.
 
-    def load(self, config: TopicConfig, boot_id: str) -> None:
-        """Open all logs on the disk. To be called in a thread, before everything else. Raises:
-        StartError."""
+    def load(self, config: TopicConfig, boot_id: str) -> int:
+        """Open all logs on the disk, and return their number. To be called in a thread, before
+        everything else.
+
+        Raises:
+            StartError: The log directory cannot be read, or too many files are open.
+        """
+        unused: dict[TopicPartition, _Unused] = {}
+
+        def on_unopened(name: TopicPartition, unopened: Unopened) -> None:
+            unused[name] = _Unused(_state_after(unopened.error), unopened.topic_id)
+
         try:
-            self.loaded = self._storage.load(config, boot_id)
-            self._checkpoints.load(self.loaded)
+            logs = self._storage.load(config, boot_id, on_unopened)
+            self._checkpoints.load(logs)
         except (OSError, NoSpaceError) as error:
             if lacks_descriptor(error):
                 why = "The partitions on this broker need more open files than the limit allows."
@@ -118,6 +215,10 @@ class LocalPartitions:
                 f"The broker's directory cannot be loaded: {error}. Check the disk, and that the "
                 "user running the broker can read and write all files in it."
             ) from error
+        for name, stored in logs.items():
+            unused[name] = _Unused(State.LOADED, stored.topic_id, stored)
+        self._unused = unused
+        return len(logs)
 
     async def close(self, broker_epoch: int) -> None:
         """Answer all requests that wait, and close all logs."""
@@ -127,37 +228,83 @@ class LocalPartitions:
             (partition.name, _stored(partition)) for partition in self if partition.offline is None
         ]
         offsets = offsets_of(self)
-        self._all, self._by_topic = {}, {}
-        in_order = await asyncio.to_thread(self._checkpoints.close, *offsets)
+        self._in_use = {}
+        self._by_topic = {}
+        is_saved = await asyncio.to_thread(self._checkpoints.close, *offsets)
+        in_order = is_saved and not self.unused(NOT_OPENED)
         await asyncio.to_thread(self._storage.close, online, broker_epoch, in_order=in_order)
 
-    # Opening and creating.
+    # Changes of state.
 
-    def create(
-        self, topic: TopicImage, image: PartitionImage, config: TopicConfig
+    def identify(self, image: MetadataImage) -> None:
+        """Let each directory without a readable topic id belong to the first topic that is seen
+        with its name. So it does not block a later topic."""
+        for name in self.unused(NOT_OPENED):
+            unused = self._unused[name]
+            if unused.topic_id is None:
+                unused.topic_id = image.topics.by_name.get(name.topic)
+
+    def release(self, name: TopicPartition, image: MetadataImage, log: LogLine = _log.info) -> None:
+        """Free a name, if `image` requires that its directory is deleted or kept as a stray."""
+        verdict = self.decide(name, image)
+        if verdict.action is Action.FORGET:
+            self._unused.pop(name, None)
+        elif verdict.action in (Action.DELETE, Action.KEEP_AS_STRAY):
+            self._rename(name, verdict, log)
+
+    def obtain(
+        self, name: TopicPartition, image: MetadataImage, config_of: Callable[[str], TopicConfig]
     ) -> Partition | None:
-        """Add a partition, with its log on the disk or a new one. None if its log directory cannot
-        be used."""
-        name = TopicPartition(topic.name, image.partition)
-        if name in self.loaded and self.loaded[name].topic_id != topic.topic_id:
-            self._discard(name, self.loaded.pop(name))
-        if name in self.loaded and self._would_be_truncated(self.loaded[name], image):
-            reason = "the partition continued without these records after an unclean election"
-            self._keep_open_log_as_stray(name, self.loaded.pop(name), reason)
-        if name in self._storage.unidentified and self._can_copy(image):
-            self._keep_as_stray(
-                name, "its topic id cannot be read; it will be replaced by the leader's log"
-            )
-        if name in self._storage.failed:
-            self._offline.add(name)
+        """The replica with this name, which gets the log on the disk or a new one if necessary.
+        None if `image` does not assign it to this broker, or its directory cannot be used."""
+        action = self.decide(name, image).action
+        if action in RELEASING:
+            self.release(name, image)
+            action = self.decide(name, image).action
+        if action is Action.CREATE:
+            return self._create(name, image.topics.by_name[name.topic], config_of(name.topic))
+        if action is not Action.OPEN:
             return None
-        stored = self._open_or_create(name, topic, image, config)
-        if stored is None:
+        if name in self._in_use:
+            return self._in_use[name]
+        stored = self._unused[name].stored
+        assert stored is not None, "the directory is LOADED"
+        return self._use(name, stored, config_of(name.topic))
+
+    async def reopen(self, name: TopicPartition, config: TopicConfig) -> None:
+        """Try again to open a log in the state NO_ROOM_TO_OPEN."""
+        opened = await asyncio.to_thread(self._storage.open, name, config)
+        if isinstance(opened, Unopened):
+            topic_id = opened.topic_id or self.directory(name).topic_id
+            self._unused[name] = _Unused(_state_after(opened.error), topic_id)
+            self._report(name, opened.error)
+            return
+        _log.info("log opened now that disk space is available", partition=name)
+        if opened is None:
+            self._unused.pop(name, None)
+        else:
+            self._unused[name] = _Unused(State.LOADED, opened.topic_id, opened)
+            self._checkpoints.on_opened(name, opened)
+
+    def _create(
+        self, name: TopicPartition, topic_id: TopicId, config: TopicConfig
+    ) -> Partition | None:
+        try:
+            descriptors.check_not_few()
+            self._context.reserve.take(PARTITION_BYTES, Priority.UPKEEP)
+            self._checkpoints.forget(name)
+            stored = self._storage.create(name, topic_id, config)
+        except (OSError, StorageError) as error:
+            state = State.NO_ROOM_TO_CREATE if _is_short_of_room(error) else State.CREATION_FAILED
+            self._unused[name] = _Unused(state)
+            self._report(name, error)
             return None
-        self._offline.discard(name)
+        return self._use(name, stored, config)
+
+    def _use(self, name: TopicPartition, stored: Stored, config: TopicConfig) -> Partition:
         partition = Partition(
             name,
-            topic.topic_id,
+            stored.topic_id,
             stored.log,
             stored.producers,
             self._checkpoints.take(name, stored.log.log_start_offset),
@@ -165,163 +312,80 @@ class LocalPartitions:
             self._context,
             self._checkpoints.take_start(name),
         )
-        self._all[name] = partition
+        self._unused.pop(name, None)
+        self._in_use[name] = partition
         self._by_topic.setdefault(name.topic, {})[name.partition] = partition
         return partition
 
-    def _would_be_truncated(self, stored: Stored, image: PartitionImage) -> bool:
-        """Whether a log on a disk that has been away may have the only copy of records, which it
-        would delete as a follower."""
-        complete = (*image.isr, *image.elr)
-        return (
-            not self._storage.history.proves_deletion
-            and bool(complete)
-            and self._context.me not in complete
-            and stored.log.end_offset > stored.log.log_start_offset
-            and stored.log.epochs.last_epoch < image.unclean_epoch
-        )
-
-    def _can_copy(self, image: PartitionImage) -> bool:
-        """Whether an empty log may take this replica's place: another broker leads, and the
-        controllers know that this one lacks records until it has caught up."""
-        return self._context.me in image.lost and image.leader not in (NO_NODE, self._context.me)
-
-    def _open_or_create(
-        self, name: TopicPartition, topic: TopicImage, image: PartitionImage, config: TopicConfig
-    ) -> Stored | None:
-        """None if the log directory cannot be used."""
-        if name in self.loaded:
-            return self.loaded.pop(name)
+    def _rename(self, name: TopicPartition, verdict: Verdict, log: LogLine) -> None:
+        """Carry out DELETE or KEEP_AS_STRAY."""
+        unused = self._retire(name) if name in self._in_use else self._unused.pop(name)
+        stored = unused.stored
         try:
-            descriptors.check_not_few()
-            self._context.reserve.take(PARTITION_BYTES, Priority.UPKEEP)
+            if stored is not None:
+                log("replica dropped", partition=name, topic_id=stored.topic_id)
+                stored.log.abandon()
+            if verdict.action is Action.DELETE:
+                assert stored is not None, "only a log that could be opened is deleted"
+                self._to_remove.put_nowait(self._storage.set_aside(name, stored))
+            else:
+                self._storage.keep_as_stray(name, verdict.reason)
+        except (OSError, StorageError) as error:
+            _log.warning("failed to rename partition directory", partition=name, error=error)
+            state = unused.state if stored is None else _state_after(error)
+            self._unused[name] = _Unused(state, unused.topic_id)
+        else:
             self._checkpoints.forget(name)
-            return self._storage.create(name, topic.topic_id, config)
-        except (OSError, StorageError) as error:
-            self._on_unusable(name, error)
-            return None
 
-    async def reopen(self, name: TopicPartition, config: TopicConfig) -> bool:
-        """Open a log for which there was no disk space at the start. Returns False if there still
-        is none."""
-        try:
-            stored = await asyncio.to_thread(self._storage.reopen, name, config)
-        except (OSError, StorageError) as error:
-            self._storage.on_failed(name, error)
-            self._on_unusable(name, error)
-            return name not in self._storage.waiting
-        self._storage.on_reopened(name)
-        _log.info("log opened now that disk space is available", partition=name)
-        if stored is not None:
-            self.loaded[name] = stored
-        return True
+    def _retire(self, name: TopicPartition) -> _Unused:
+        """Take a directory from its replica, and return its log."""
+        partition = self._in_use.pop(name)
+        of_topic = self._by_topic[name.topic]
+        del of_topic[name.partition]
+        if not of_topic:
+            del self._by_topic[name.topic]
+        self._unfollow(partition)
+        partition.retire()
+        return _Unused(State.LOADED, partition.topic_id, _stored(partition))
 
-    def _on_unusable(self, name: TopicPartition, error: OSError | StorageError) -> None:
+    def _report(self, name: TopicPartition, error: OSError | StorageError) -> None:
+        """Log why a directory cannot be used."""
         if isinstance(error, OSError) and error.errno in NO_ROOM:
             error = NoSpaceError(str(name), 0, error)
-        self._offline.add(name)
         if isinstance(error, NoSpaceError):
-            self._pending.found_no_room(name)
             self._context.found_no_room(error)
         else:
             _log.error("partition offline", partition=name, error=error)
 
-    def hand_over_offline(self, image: MetadataImage) -> None:
-        """Let other brokers lead the partitions whose directories cannot be used here. To be
-        repeated, because they may not be in sync yet."""
-        for name in sorted(self._offline):
-            topic = image.topics.named(name.topic)
-            if topic is None or name.partition >= len(topic.partitions):
-                continue
-            if topic.partitions[name.partition].leader == self._context.me:
-                self._context.losses.report(topic.topic_id, name.partition, perhaps=True)
-
-    # Deletions.
-
-    def drop(self, partition: Partition) -> None:
-        """Remove a partition that the metadata no longer assign to this broker."""
-        partition.retire()
-        del self._all[partition.name]
-        of_topic = self._by_topic[partition.name.topic]
-        del of_topic[partition.name.partition]
-        if not of_topic:
-            del self._by_topic[partition.name.topic]
-        self._discard(partition.name, _stored(partition))
-
-    def drop_unused(self) -> None:
-        """Remove the logs that were found on the disk, but are not assigned to this broker."""
-        unused = self.loaded
-        self.loaded = {}
-        log = log_for_each(_log, len(unused), "replicas dropped")
-        for name, stored in unused.items():
-            log("replica dropped", partition=name, topic_id=stored.topic_id)
-            self._discard(name, stored)
-
-    def drop_unusable(self, image: MetadataImage) -> bool:
-        """Keep as strays the directories that cannot be opened, and that `image` does not assign to
-        this broker. Returns False if one of them could not be renamed."""
-        storage = self._storage
-        # One that only waits for disk space is deleted once it is open, if that is proven.
-        names = storage.damaged if storage.history.proves_deletion else storage.failed
-        unassigned = [name for name in sorted(names) if not self._is_assigned(name, image)]
-        for name in unassigned:
-            self._keep_as_stray(name, "it cannot be opened and is not assigned to this broker")
-        return storage.failed.isdisjoint(unassigned)
-
-    def _is_assigned(self, name: TopicPartition, image: MetadataImage) -> bool:
-        """Whether a directory that cannot be opened is assigned to this broker. Without a topic id,
-        it belongs to the first topic that is seen with its name."""
-        topic = image.topics.named(name.topic)
-        if topic is None:
-            return False
-        topic_id = self._storage.topic_ids.setdefault(name, topic.topic_id)
-        partition = image.topics.partition(topic_id, name.partition)
-        return partition is not None and self._context.me in partition.replicas
-
-    def _discard(self, name: TopicPartition, stored: Stored) -> None:
-        """Delete a log's files later if the metadata prove that it was deleted or moved; otherwise
-        keep it as a stray."""
-        if not self._storage.history.proves_deletion:
-            self._keep_open_log_as_stray(name, stored, _UNPROVEN)
-            return
-        try:
-            self._set_aside.put_nowait(self._storage.set_aside(name, stored))
-        except (OSError, StorageError) as error:
-            self._on_not_renamed(name, stored, error)
-
-    def _keep_open_log_as_stray(self, name: TopicPartition, stored: Stored, reason: str) -> None:
-        try:
-            stored.log.abandon()
-            self._storage.keep_as_stray(name, reason)
-        except (OSError, StorageError) as error:
-            self._on_not_renamed(name, stored, error)
-
-    def _on_not_renamed(
-        self, name: TopicPartition, stored: Stored, error: OSError | StorageError
-    ) -> None:
-        """Leave the directory to `drop_unusable`, which tries again."""
-        _log.warning("failed to rename partition directory", partition=name, error=error)
-        self._storage.topic_ids[name] = stored.topic_id
-        self._storage.on_failed(name, error)
-
-    def _keep_as_stray(self, name: TopicPartition, reason: str) -> None:
-        try:
-            self._storage.keep_as_stray(name, reason)
-        except OSError as error:
-            _log.warning("failed to rename partition directory", partition=name, error=error)
-            return
-        if name in self._offline:
-            self._offline.remove(name)
-            self._pending.add([name])  # A new partition may have been waiting for the name.
-
-    async def remove_dropped(self) -> None:
-        """Remove the directories that were set aside, until cancelled."""
+    async def remove_deleted(self) -> None:
+        """Remove the directories of deleted partitions, until cancelled."""
         while True:
-            path = await self._set_aside.get()
+            path = await self._to_remove.get()
             try:
                 await asyncio.to_thread(self._storage.remove, path)
             except OSError as error:
                 _log.warning("failed to delete", path=path, error=error)
+
+
+def _with_log(state: State, topic_id: TopicId, log: Log) -> Directory:
+    has_records = log.end_offset > log.log_start_offset
+    last_epoch = log.epochs.last_epoch if has_records else NO_EPOCH
+    return Directory(state, topic_id, log.end_offset, last_epoch)
+
+
+def _state_after(error: OSError | StorageError) -> State:
+    """The state of a directory that could not be opened or renamed."""
+    if isinstance(error, UnknownTopicIdError):
+        return State.UNIDENTIFIED
+    return State.NO_ROOM_TO_OPEN if _is_short_of_room(error) else State.UNREADABLE
+
+
+def _is_short_of_room(error: OSError | StorageError) -> bool:
+    """Whether the disk is full, or too many files are open, so that nothing is wrong with the
+    data."""
+    if isinstance(error, OSError):
+        return error.errno in NO_ROOM
+    return isinstance(error, NoSpaceError)
 
 
 def _stored(partition: Partition) -> Stored:

@@ -42,7 +42,7 @@ from broker.replica.strays import FollowedHistory, Strays
 from klamm.common.clock import Clock
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
-from klamm.common.errors import CorruptLogError, NoSpaceError, StorageError, lacks_descriptor
+from klamm.common.errors import CorruptLogError, StorageError, lacks_descriptor
 from klamm.common.ids import (
     LOG_START,
     Offset,
@@ -54,7 +54,7 @@ from klamm.common.ids import (
 )
 from klamm.common.log import checkpoint
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
-from klamm.common.log.files import NO_ROOM, Files
+from klamm.common.log.files import Files
 from klamm.common.log.log import Log, LogConfig
 from klamm.common.telemetry import metrics
 from klamm.common.telemetry.logs import logger
@@ -100,6 +100,14 @@ class Stored:
     producers: ProducerStateManager
 
 
+class Unopened(NamedTuple):
+    """A partition whose log could not be opened. Its directory is unchanged."""
+
+    topic_id: TopicId | None
+    """None if it could not be read."""
+    error: OSError | StorageError
+
+
 class UnknownTopicIdError(StorageError):
     """A directory has records, but its topic id cannot be read."""
 
@@ -142,14 +150,6 @@ class PartitionStorage:
         self._recovery_points: dict[TopicPartition, Offset] = {}
         """Those of the last process, for logs that are not open yet."""
         self._is_all_durable = False
-        self.failed: set[TopicPartition] = set()
-        """Partitions whose logs could not be opened. For membership only, as `damaged`."""
-        self.damaged: set[TopicPartition] = set()
-        """Those of `failed` that do not wait for disk space; see `waiting`."""
-        self.unidentified: set[TopicPartition] = set()
-        """Those of `damaged` that have records, but no readable topic id."""
-        self.topic_ids: dict[TopicPartition, TopicId] = {}
-        """The topic ids of the partitions in `failed`, as far as they are known."""
         self.history = FollowedHistory(files, directory)
         self.strays = Strays(files, directory)
 
@@ -157,20 +157,19 @@ class PartitionStorage:
         """Free bytes and total bytes of the disk. Raises: OSError."""
         return self._files.room(self._directory)
 
-    @property
-    def waiting(self) -> list[TopicPartition]:
-        """Partitions whose logs could not be opened because the disk was full. Nothing is lost, and
-        `reopen` opens them."""
-        return sorted(self.failed - self.damaged)
-
-    def load(self, config: TopicConfig, boot_id: str = "") -> dict[TopicPartition, Stored]:
+    def load(
+        self,
+        config: TopicConfig,
+        boot_id: str = "",
+        on_unopened: Callable[[TopicPartition, Unopened], None] = lambda name, unopened: None,
+    ) -> dict[TopicPartition, Stored]:
         """Open all partitions. After a crash, incomplete batches at the end of logs are cut off.
 
         `boot_id` identifies this boot of the machine. If it is that of the last process, nothing
         that this one has written can be missing.
 
-        Partitions that were being deleted are removed. A directory whose log cannot be opened stays
-        unchanged, and its partition is offline.
+        Partitions that were being deleted are removed. `on_unopened` is called for each directory
+        whose log cannot be opened.
 
         Raises:
             OSError, NoSpaceError: The directory cannot be read, or too many files are open.
@@ -181,6 +180,7 @@ class PartitionStorage:
             bool(boot_id) and boot_id == self.read_boot_id()
         )
         self._recovery_points = self._read_offsets(RECOVERY_POINTS)
+        unopened: set[TopicPartition] = set()
         found: dict[TopicPartition, Stored] = {}
         entries = self._files.list(self._directory)
         self.strays.load(entries)
@@ -202,37 +202,30 @@ class PartitionStorage:
                 if stored is not None:
                     found[name], self._flushed[entry] = stored, line
                     continue
-            try:
-                stored = self._load_checked(name, config)
-            except (OSError, StorageError) as error:
+            opened = self.open(name, config)
+            if isinstance(opened, Unopened):
+                error = opened.error
                 if lacks_descriptor(error):
-                    raise  # With some logs missing, the broker would report them as lost.
+                    raise error  # With some logs missing, the broker would report them as lost.
                 _log.error("failed to open log", partition=name, error=error, help=_UNREADABLE)
-                self.on_failed(name, error)
-            else:
-                if stored is not None:
-                    found[name] = stored
+                unopened.add(name)
+                on_unopened(name, opened)
+            elif opened is not None:
+                found[name] = opened
         self.progress = ""
         points = self._recovery_points
-        self._recovery_points = {name: points[name] for name in points if name in self.failed}
+        self._recovery_points = {name: points[name] for name in points if name in unopened}
         return found
 
-    def on_failed(self, name: TopicPartition, error: OSError | StorageError) -> None:
-        """The log of a partition cannot be used. It stays as it is, and no other is created."""
-        self.failed.add(name)
-        if not is_short_of_room(error):
-            self.damaged.add(name)
-        if isinstance(error, UnknownTopicIdError):
-            self.unidentified.add(name)
-
-    def reopen(self, name: TopicPartition, config: TopicConfig) -> Stored | None:
-        """Open the log of a partition in `waiting`, as `load` does; the caller then calls
-        `on_reopened` or `on_failed`. To be called in a thread. Raises: OSError, StorageError."""
-        return self._load_checked(name, config)
-
-    def on_reopened(self, name: TopicPartition) -> None:
-        self.failed.discard(name)
-        self._recovery_points.pop(name, None)
+    def open(self, name: TopicPartition, config: TopicConfig) -> Stored | Unopened | None:
+        """Open and check the log of one partition. Returns None if the directory has neither a
+        topic id nor records, as after a crash while it was created."""
+        topic_id = None
+        try:
+            topic_id = self._identify(name)
+            return None if topic_id is None else self._load_checked(name, topic_id, config)
+        except (OSError, StorageError) as error:
+            return Unopened(topic_id, error)
 
     def _remove_left(self, path: Path) -> None:
         """Delete what the last process has left of a deleted partition."""
@@ -241,26 +234,29 @@ class PartitionStorage:
         except OSError as error:  # The next start tries it again.
             _log.warning("failed to delete", path=path, error=error)
 
-    def _load_checked(self, name: TopicPartition, config: TopicConfig) -> Stored | None:
-        """Open a partition that is not in `flushed-logs`. Returns None if the directory has neither
-        a topic id nor records, as after a crash while it was created. Raises: OSError,
-        StorageError."""
+    def _identify(self, name: TopicPartition) -> TopicId | None:
+        """The topic id of a directory; None if it has neither that nor records.
+
+        Raises:
+            UnknownTopicIdError, OSError.
+        """
         path = self._path(name)
         topic_id = self._topic_id(name)
-        if topic_id is None:
-            if self._has_records(path):
-                raise UnknownTopicIdError(
-                    f"{path / PARTITION_METADATA} is missing, damaged or in an unknown format, so "
-                    "the topic of the records next to it is unknown. The records are kept"
-                )
-            return None
-        self.topic_ids[name] = topic_id
+        if topic_id is None and self._has_records(path):
+            raise UnknownTopicIdError(
+                f"{path / PARTITION_METADATA} is missing, damaged or in an unknown format, so the "
+                "topic of the records next to it is unknown. The records are kept"
+            )
+        return topic_id
+
+    def _load_checked(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Stored:
+        path = self._path(name)
         if self._files.exists(path / f"{topic_id.hex}{RECREATED_SUFFIX}"):
             self.recreated[name] = topic_id
             self._recovery_points.pop(name, None)
         self._unsynced.append(path)  # The last process may have ended before it synced it.
         stored = self._open(name, topic_id, config)
-        del self.topic_ids[name]
+        self._recovery_points.pop(name, None)
         return stored
 
     def _has_records(self, path: Path) -> bool:
@@ -380,9 +376,6 @@ class PartitionStorage:
             self.strays.add(self._path(name), _short_name(name), reason)
         self._deleted_since_checkpoint.add(name)
         self._recovery_points.pop(name, None)
-        self.topic_ids.pop(name, None)
-        for names in (self.failed, self.damaged, self.unidentified):
-            names.discard(name)
 
     def remove(self, path: Path) -> None:
         self._remove_tree(path)
@@ -540,7 +533,7 @@ class PartitionStorage:
                 if is_closed and not self.is_noted(name, partition.log):
                     self.note_flushed(name, partition)
             self.write_flushed_logs()
-            if in_order and all(closed) and not self.failed:
+            if in_order and all(closed):
                 self._write(self._directory, checkpoint.CLEAN_SHUTDOWN, _epoch_file(broker_epoch))
         except OSError as error:
             _log.error("unclean shutdown: logs will be checked at the next start", error=error)
@@ -650,14 +643,6 @@ class PartitionStorage:
 
     def _write(self, directory: Path, name: str, data: bytes) -> None:
         checkpoint.write_atomically(self._files, directory / name, data)
-
-
-def is_short_of_room(error: OSError | StorageError) -> bool:
-    """Whether the disk is full, or too many files are open, so that nothing is wrong with the
-    data."""
-    if isinstance(error, OSError):
-        return error.errno in NO_ROOM
-    return isinstance(error, NoSpaceError)
 
 
 def _report_damaged_checkpoint(**fields: object) -> None:

@@ -1,4 +1,4 @@
-"""Decides whether a partition that the metadata do not assign to this broker may be deleted.
+"""The history that proves a partition's deletion, and the strays that are kept without it.
 
 The broker's registration has a random *history id*. The controllers keep it for as long as they
 know this log directory without interruption; a restore or a recovery replaces it. The file
@@ -45,8 +45,9 @@ class FollowedHistory:
         self._has_write_failed = False
 
     @property
-    def proves_deletion(self) -> bool:
-        """Whether the last image continues the history that this directory has followed."""
+    def is_followed(self) -> bool:
+        """Whether the last image continues the history that this directory has followed, so that
+        it proves deletions."""
         return self._id is not None
 
     def load(self) -> None:

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 from uuid import UUID
 
-from broker.replica.local_partitions import LocalPartitions
+from broker.replica import directory_state
 from broker.replica.storage import PartitionStorage
 from broker.replica.strays import FollowedHistory
 from controller.plan import brokers
@@ -95,7 +95,7 @@ MUTANTS = (
     Mutant(
         "unreadable replica is never copied",
         "a replica without a topic id stays offline although another one leads",
-        _patch(LocalPartitions, "_can_copy", _returning(False)),
+        _patch(directory_state, "_can_copy", _returning(False)),
         NEW_DISKS,
     ),
     Mutant(

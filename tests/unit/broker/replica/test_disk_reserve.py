@@ -147,7 +147,7 @@ def test_new_partitions_wait_for_room(tmp_path: Path) -> None:
     replicas.publish(partition_image(replicas=(ME,)))
     assert replicas.manager.partition(TOPIC, 0) is None
     leave_free(replicas, files, 50_000)
-    replicas.manager._pending.look_for_room()
+    replicas.manager.retry_creations()
     replicas.manager.create_next()
     replicas.partition().append_as_leader(batch(b"first"), needs_in_sync=False)
 

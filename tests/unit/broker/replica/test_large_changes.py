@@ -98,7 +98,7 @@ def test_unchanged_partitions_of_a_changed_topic_take_no_steps(tmp_path: Path) -
     partitions = [partition_image(index) for index in range(MANY)]
     replicas.publish(*partitions)
     partitions[7] = partition_image(7, leader=TWO, leader_epoch=9)
-    assert len(list(steps_to(replicas, partitions))) == 2, "the topic, and its one partition"
+    assert len(list(steps_to(replicas, partitions))) == 3, "the topic twice, and one partition"
     assert leading(replicas) == MANY - 1
 
 

@@ -33,7 +33,7 @@ SHORT = pytest.mark.parametrize("code", REASONS)
 
 def create_waiting(replicas: Replicas) -> None:
     """Try again to create the partitions for which there was no room."""
-    replicas.manager._pending.look_for_room()
+    replicas.manager.retry_creations()
     while replicas.manager._pending:
         replicas.manager.create_next()
 
@@ -140,7 +140,7 @@ def test_a_new_partition_is_created_when_there_is_space(
     for index in range(2):
         found = replicas.partition(index)
         assert found.append_as_leader(batch(b"first"), needs_in_sync=False).base_offset == 0
-    assert not replicas.manager._pending._waiting
+    assert not replicas.manager._partitions.unused()
     directories = {path.parent for path in files.snapshot()} - {replicas.directory}
     assert {path.name for path in directories} == {"orders-0", "orders-1"}
 
@@ -257,7 +257,7 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     again.publish(*images)
     name = TopicPartition(TOPIC, 0)
     assert again.manager.absence(name).code is ErrorCode.KAFKA_STORAGE_ERROR
-    await again.manager._open_waiting(name)
+    await again.manager._reopen(name)
     assert again.manager.partition(TOPIC, 0) is None
     assert again.manager.no_room(DISK_FULL)
     await again.manager.checkpoints._write(offsets_of(again.manager))
@@ -269,7 +269,7 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     await asyncio.wait([running])
     append(again, b"3")
     assert (again.partition().log.end_offset, again.partition().high_watermark) == (3, 2)
-    assert not again.manager._storage.waiting
+    assert not again.manager._partitions.unused()
     assert {perhaps for _, _, perhaps in again.losses.reported} == {True}
 
 

@@ -7,6 +7,7 @@ from uuid import UUID
 
 import pytest
 
+from broker.replica.directory_state import State
 from broker.replica.storage import PARTITION_METADATA, PRODUCERS_SNAPSHOT, PartitionStorage
 from klamm.common.clock import SystemClock
 from klamm.common.config.topic import TopicConfig
@@ -14,7 +15,7 @@ from klamm.common.errors import StorageError
 from klamm.common.ids import Epoch, Offset, TopicId, TopicPartition
 from klamm.common.log.record_batch import assign_offsets
 from tests.sim.disk import SimFiles
-from tests.unit.broker.api.worlds import batch
+from tests.unit.broker.api.worlds import Replicas, batch
 
 DATA = Path("/data")
 NAMES = TopicPartition("orders", 0), TopicPartition("orders", 1)
@@ -43,17 +44,18 @@ def files() -> SimFiles:
 
 
 @pytest.mark.parametrize("file", [PARTITION_METADATA, PRODUCERS_SNAPSHOT])
-@pytest.mark.parametrize(("code", "is_damage"), [(errno.EIO, True), (errno.ENOSPC, False)])
-def test_a_partition_with_an_unreadable_file_is_offline(
-    files: SimFiles, file: str, code: int, is_damage: bool
+@pytest.mark.parametrize(
+    ("code", "state"), [(errno.EIO, State.UNREADABLE), (errno.ENOSPC, State.NO_ROOM_TO_OPEN)]
+)
+async def test_a_partition_with_an_unreadable_file_is_offline(
+    files: SimFiles, file: str, code: int, state: State
 ) -> None:
     """On a full disk, nothing is lost. Once, the replica was reported as lost then,
     and an unreadable topic id kept the broker from starting."""
     files.fail("open", code, path=f"{NAMES[0]}/{file}", once=False)
-    storage = storage_on(files)
-    assert set(storage.load(CONFIG)) == {NAMES[1]}
-    assert storage.failed == {NAMES[0]}
-    assert storage.damaged == ({NAMES[0]} if is_damage else set())
+    manager = Replicas(DATA, files=files).manager
+    await manager.load()
+    assert [manager._partitions.directory(name).state for name in NAMES] == [state, State.LOADED]
 
 
 def test_a_directory_with_the_name_of_another_partition_is_not_used(files: SimFiles) -> None:

@@ -1,0 +1,163 @@
+"""The states of a replica's directory, and what happens to it next. Pure.
+
+    found at the start
+      ├─ its log can be opened ──▶ LOADED ──OPEN──▶ IN_USE ◀──CREATE── ABSENT
+      │                              ▲                                  │ ▲
+      ├─ disk full ──▶ NO_ROOM_TO_OPEN (tried again)        that failed ▼ │ tried again
+      ├─ disk error ──▶ UNREADABLE                       NO_ROOM_TO_CREATE, CREATION_FAILED
+      └─ records without a topic id ──▶ UNIDENTIFIED
+
+DELETE and KEEP_AS_STRAY rename the directory, which leads to ABSENT; if that fails, they lead to
+NO_ROOM_TO_OPEN or UNREADABLE.
+
+    state             assigned to this broker              not assigned, or of another topic
+    ABSENT            CREATE                               FORGET
+    LOADED            OPEN (1)                             DELETE (2)
+    IN_USE            OPEN                                 DELETE (2)
+    NO_ROOM_TO_OPEN   WAIT                                 WAIT until it can be deleted (2)
+    UNREADABLE        WAIT                                 KEEP_AS_STRAY
+    UNIDENTIFIED      WAIT (3)                             KEEP_AS_STRAY
+
+    (1) KEEP_AS_STRAY if the history is not the followed one, and a follower would truncate the log.
+    (2) KEEP_AS_STRAY if the history is not the followed one, so that it proves no deletion.
+    (3) KEEP_AS_STRAY once the controllers know of the loss, and another broker leads.
+
+NO_ROOM_TO_CREATE and CREATION_FAILED are decided like ABSENT. `LocalPartitions` owns the states and
+carries out the actions. See docs/decisions/051-one-rule-for-deleting.md.
+"""
+
+from enum import Enum, auto
+from typing import NamedTuple
+
+from klamm.common.ids import LOG_START, NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
+from klamm.common.metadata.image import PartitionImage
+
+
+class State(Enum):
+    """What is on the disk under the name of a partition, and what this broker does with it."""
+
+    ABSENT = auto()
+    """There is no directory."""
+    NO_ROOM_TO_CREATE = auto()
+    """There is none, because the disk was full or too many files were open."""
+    CREATION_FAILED = auto()
+    """There is none, because of another error. The next change of the topic tries again."""
+    LOADED = auto()
+    """Its log is open, but no replica uses it yet."""
+    IN_USE = auto()
+    """It belongs to a `Partition`, even if that has gone offline after a disk error."""
+    NO_ROOM_TO_OPEN = auto()
+    """Its log could not be opened because the disk was full. Nothing is lost."""
+    UNREADABLE = auto()
+    """Its log could not be opened for another reason. It is left as it is."""
+    UNIDENTIFIED = auto()
+    """It has records, but no readable topic id. It is left as it is."""
+
+
+NOT_CREATED = frozenset({State.ABSENT, State.NO_ROOM_TO_CREATE, State.CREATION_FAILED})
+"""The states without a directory."""
+
+NOT_OPENED = frozenset({State.NO_ROOM_TO_OPEN, State.UNREADABLE, State.UNIDENTIFIED})
+"""The states of a directory whose log is not open."""
+
+OFFLINE = NOT_OPENED | (NOT_CREATED - {State.ABSENT})
+"""The states in which clients get KAFKA_STORAGE_ERROR, and another replica should lead."""
+
+
+class Action(Enum):
+    """What to do with a directory."""
+
+    OPEN = auto()
+    """Let the replica use its log."""
+    CREATE = auto()
+    """Create it, with an empty log."""
+    WAIT = auto()
+    """Leave it as it is. The broker has no replica of the partition meanwhile."""
+    KEEP_AS_STRAY = auto()
+    """Rename it for a person to look at. Then decide again."""
+    DELETE = auto()
+    """Rename it, and remove it later. Then decide again."""
+    FORGET = auto()
+    """There is no directory, and none is needed."""
+
+
+RELEASING = frozenset({Action.KEEP_AS_STRAY, Action.DELETE, Action.FORGET})
+"""The actions that free the directory's name."""
+
+
+class Directory(NamedTuple):
+    """What is known of a directory."""
+
+    state: State
+    topic_id: TopicId | None = None
+    """None if there is no directory, or its topic id could not be read."""
+    end_offset: Offset = LOG_START
+    """The end offset of its log, if that is open."""
+    last_epoch: Epoch = NO_EPOCH
+    """The leader epoch of its last record; NO_EPOCH if its log is empty or not open."""
+
+
+class Assignment(NamedTuple):
+    """A partition that the metadata assign to this broker."""
+
+    topic_id: TopicId
+    partition: PartitionImage
+
+
+class Verdict(NamedTuple):
+    action: Action
+    reason: str = ""
+    """Why the directory is kept as a stray, for the log."""
+
+
+def decide(
+    directory: Directory, assignment: Assignment | None, me: NodeId, *, is_history_followed: bool
+) -> Verdict:
+    """Decide what happens to a directory; see the table above.
+
+    Args:
+        assignment: The partition with the directory's name; None if it does not exist, or has no
+            replica on this broker.
+        is_history_followed: The metadata continue the history that the log directory has followed.
+    """
+    if directory.state in NOT_CREATED:
+        return Verdict(Action.FORGET if assignment is None else Action.CREATE)
+    if assignment is None or directory.topic_id not in (None, assignment.topic_id):
+        return _decide_unassigned(directory.state, is_history_followed)
+    partition = assignment.partition
+    if directory.state is State.UNIDENTIFIED and _can_copy(partition, me):
+        reason = "its topic id cannot be read; it will be replaced by the leader's log"
+        return Verdict(Action.KEEP_AS_STRAY, reason)
+    if directory.state in NOT_OPENED:
+        return Verdict(Action.WAIT)
+    is_unchecked = directory.state is State.LOADED and not is_history_followed
+    if is_unchecked and _would_be_truncated(directory, partition, me):
+        reason = "the partition continued without these records after an unclean election"
+        return Verdict(Action.KEEP_AS_STRAY, reason)
+    return Verdict(Action.OPEN)
+
+
+def _decide_unassigned(state: State, is_history_followed: bool) -> Verdict:
+    if state is State.NO_ROOM_TO_OPEN and is_history_followed:
+        return Verdict(Action.WAIT)
+    if state in NOT_OPENED:
+        reason = "it cannot be opened and is not assigned to this broker"
+        return Verdict(Action.KEEP_AS_STRAY, reason)
+    if is_history_followed:
+        return Verdict(Action.DELETE)
+    reason = "it is not assigned to this broker, but there is no record of its deletion"
+    return Verdict(Action.KEEP_AS_STRAY, reason)
+
+
+def _would_be_truncated(directory: Directory, partition: PartitionImage, me: NodeId) -> bool:
+    """Whether a log on a disk that has been away may have the only copy of records, which it would
+    delete as a follower."""
+    complete = (*partition.isr, *partition.elr)
+    is_from_before = NO_EPOCH < directory.last_epoch < partition.unclean_epoch
+    return is_from_before and bool(complete) and me not in complete
+
+
+def _can_copy(partition: PartitionImage, me: NodeId) -> bool:
+    """Whether an empty log may take this replica's place: another broker leads, and the controllers
+    know that this one lacks records until it has caught up."""
+    return me in partition.lost and partition.leader not in (NO_NODE, me)
