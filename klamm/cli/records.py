@@ -18,6 +18,8 @@ from klamm.common.clock import SystemClock
 if TYPE_CHECKING:
     from confluent_kafka import Message
 
+    from klamm.admin_client.producer_consumer import Produced
+    from klamm.cli.partition_files import PartitionFiles
     from klamm.common.log.records import Record
 
 LINE_BYTES_MAX = 1_000_000
@@ -40,7 +42,8 @@ FromLogOption = Annotated[
         metavar="DIR",
         help=(
             "Produce the records in this partition directory (for example, a stray partition) with "
-            "their keys, headers and timestamps, instead of reading standard input."
+            "their keys, headers and timestamps, instead of reading standard input. Aborted, "
+            "undecided and deleted records are left out, and so is what is damaged."
         ),
     ),
 ]
@@ -84,28 +87,55 @@ def produce(
 
     from klamm.admin_client import producer_consumer
     from klamm.admin_client.librdkafka import producer_settings_of
-    from klamm.cli.partition_files import read_committed
+    from klamm.cli.partition_files import PartitionFiles
 
     timeout_ms = str(connection.timeout_ms)
     properties = {"acks": acks, "compression.type": compression, "delivery.timeout.ms": timeout_ms}
     config = producer_consumer.client_config(servers, security, **producer_settings_of(properties))
     records: Iterable[tuple[bytes | None, bytes] | Record]
-    if from_log is None:
+    files = None if from_log is None else PartitionFiles(from_log)
+    if files is None:
         records = _records(sys.stdin.buffer, key_separator)
     else:
-        records = read_committed(from_log)
+        records = files.records()
         config["message.max.bytes"] = STORED_BYTES_MAX
     timeout_s = connection.timeout_s + 1
     produced = producer_consumer.produce(config, topic, records, partition, timeout_s)
-    if format_ is Output.JSON:
-        counts = {"acknowledged": produced.acknowledged, "failed": produced.failed}
-        output.write_json({"topic": topic, **counts})
-    else:
-        output.note(f"{produced.acknowledged} acknowledged, {produced.failed} failed.")
+    _report(topic, produced, files, format_)
     if produced.why is not None:
         raise produced.why
     if produced.failed:
         raise typer.Exit(1)
+
+
+def _report(
+    topic: str, produced: "Produced", files: "PartitionFiles | None", format_: Output
+) -> None:
+    if format_ is Output.JSON:
+        counts = {"acknowledged": produced.acknowledged, "failed": produced.failed}
+        output.write_json({"topic": topic, **counts, **(_left_out_json(files) if files else {})})
+    else:
+        if files is not None:
+            _note_left_out(files)
+        output.note(f"{produced.acknowledged} acknowledged, {produced.failed} failed.")
+
+
+def _left_out_json(files: "PartitionFiles") -> dict[str, Any]:
+    parts = [
+        {"start_offset": part.start, "end_offset": part.end, "reason": part.reason}
+        for part in files.left_out()
+    ]
+    return {"log_start_offset": files.log_start_offset, "left_out": parts}
+
+
+def _note_left_out(files: "PartitionFiles") -> None:
+    if files.log_start_offset:
+        output.note(f"Left out offsets before {files.log_start_offset}: they were deleted.")
+    parts = files.left_out()
+    for part in parts:
+        output.note(f"Left out {part}.")
+    if parts:
+        output.note("If the topic is compacted, keys may be back with old or deleted values.")
 
 
 @pass_connection

@@ -22,6 +22,10 @@ from klamm.common.log.files import Files
 CLEANER_CHECKPOINT = "cleaner-offset-checkpoint"
 REPLICATION_OFFSET_CHECKPOINT = "replication-offset-checkpoint"
 RECOVERY_POINT_CHECKPOINT = "recovery-point-offset-checkpoint"
+LOG_START_CHECKPOINT = "log-start-offset-checkpoint"
+RECREATED_SUFFIX = ".younger"
+"""A partition's directory has a file with this suffix while the offsets that the checkpoints have
+for its name belong to a deleted topic."""
 CLEAN_SHUTDOWN = ".kafka_cleanshutdown"
 TMP_SUFFIX = ".tmp"
 CHECKPOINT_BYTES_MAX = 64 * 1024 * 1024
@@ -106,7 +110,8 @@ def read_cleaned(files: Files, directory: Path) -> OffsetAndEpoch | None:
         CorruptCheckpointError: The file is damaged.
     """
     path = directory / CLEANER_CHECKPOINT
-    for epoch, offset in _rows(files, path, 2) or ():
+    data = read_whole(files, path)
+    for epoch, offset in () if data is None else _rows(path, data, 2):
         return OffsetAndEpoch(Epoch(_number(path, epoch)), Offset(_number(path, offset)))
     return None
 
@@ -123,9 +128,15 @@ def read_offsets(files: Files, path: Path) -> dict[TopicPartition, Offset]:
     Raises:
         CorruptCheckpointError: The file is damaged.
     """
+    data = read_whole(files, path)
+    return {} if data is None else decode_offsets(path, data)
+
+
+def decode_offsets(path: Path, data: bytes) -> dict[TopicPartition, Offset]:
+    """As `read_offsets`, for the content of the file at `path`."""
     return {
         TopicPartition(topic, _number(path, partition)): Offset(_number(path, offset))
-        for topic, partition, offset in _rows(files, path, 3) or ()
+        for topic, partition, offset in _rows(path, data, 3)
     }
 
 
@@ -133,10 +144,7 @@ def _encode(lines: list[str]) -> bytes:
     return encode_lines("".join(f"{line}\n" for line in (_VERSION, len(lines), *lines)).encode())
 
 
-def _rows(files: Files, path: Path, columns: int) -> list[list[str]] | None:
-    data = read_whole(files, path)
-    if data is None:
-        return None
+def _rows(path: Path, data: bytes, columns: int) -> list[list[str]]:
     try:
         lines = decode_lines(data).decode("ascii").split("\n")
     except ValueError as error:

@@ -17,7 +17,7 @@ from klamm.common.log.damaged_batch import (
     header_to_skip,
 )
 from klamm.common.log.record_batch import HEADER_BYTES, BatchHeader, peek_header, verify_checksum
-from klamm.common.log.segment import Segment
+from klamm.common.log.segment import Segment, SegmentBytes
 
 
 def base_offset_at(segment: Segment, position: int) -> Offset:
@@ -48,7 +48,7 @@ def _batch_in_order(segment: Segment, position: int) -> tuple[int, Offset]:
 
 
 def find_extent(
-    segment: Segment, position: int, base_offset: Offset, end_offset: Offset | None
+    segment: SegmentBytes, position: int, base_offset: Offset, end_offset: Offset | None
 ) -> Extent | None:
     """See `extent_of`. `end_offset` is that of the segment; None at the end of a log that is being
     recovered."""

@@ -53,7 +53,7 @@ from klamm.common.log.record_batch import (
     BatchHeader,
 )
 from klamm.common.log.scan import SCAN_BYTES, Damage, Scan
-from klamm.common.log.segment import CLEANED_SUFFIX, Segment, log_path
+from klamm.common.log.segment import CLEANED_SUFFIX, Segment, base_offset_of, log_path
 from klamm.common.log.tails import Tails
 
 DAMAGED_MAX = 100
@@ -63,7 +63,6 @@ OBSOLETE_LINES_MAX = 100
 """If leader-epoch-checkpoint has more lines than this that are no longer needed, it is written
 anew."""
 
-_SEGMENT_NAME_DIGITS = 20
 _NOT_SYNCED = "some of its sectors were never written, and it was not known to be durable"
 
 
@@ -203,11 +202,10 @@ class Recoverer:
         """The base offsets of all segments. Removes what a crash has left half written."""
         bases: list[Offset] = []
         for name in self._files.list(self._directory):
-            stem, _, suffix = name.rpartition(".")
-            if f".{suffix}" in (checkpoint.TMP_SUFFIX, CLEANED_SUFFIX):
+            if name.endswith((checkpoint.TMP_SUFFIX, CLEANED_SUFFIX)):
                 self._files.remove(self._directory / name)
-            elif suffix == "log" and _is_base(stem):
-                bases.append(Offset(int(stem)))
+            elif (base := base_offset_of(name)) is not None:
+                bases.append(base)
         return bases
 
     def _open_segments(self, bases: list[Offset]) -> list[Segment]:
@@ -428,10 +426,3 @@ def _unless_disk_is_full() -> Iterator[None]:
     except OSError as error:
         if error.errno not in NO_ROOM - NO_DESCRIPTOR:
             raise
-
-
-def _is_base(stem: str) -> bool:
-    """Whether the name of a file is a base offset. int() does not accept all characters that
-    isdigit() does."""
-    digits = len(stem) == _SEGMENT_NAME_DIGITS and stem.isascii() and stem.isdigit()
-    return digits and int(stem) < OFFSET_MAX

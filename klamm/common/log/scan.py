@@ -18,7 +18,7 @@ from klamm.common.log.record_batch import (
     verify_checksum,
 )
 from klamm.common.log.records import CorruptBatchError
-from klamm.common.log.segment import Segment
+from klamm.common.log.segment import SegmentBytes
 
 SCAN_BYTES = 1024 * 1024
 
@@ -37,7 +37,7 @@ class Scan:
 
     def __init__(
         self,
-        segment: Segment,
+        segment: SegmentBytes,
         position: int,
         offset: Offset,
         epoch: Epoch,

@@ -14,10 +14,12 @@ CorruptLogError if data is damaged.
 Long because finding a batch takes the file and both indexes.
 """
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
+from typing import Protocol
 
 from klamm.common.errors import NO_DESCRIPTOR, CorruptLogError, NoSpaceError, StorageError
 from klamm.common.ids import Epoch, Offset
@@ -38,6 +40,7 @@ from klamm.common.log.open_segments import OpenSegments
 from klamm.common.log.ranges import Ranges
 from klamm.common.log.record_batch import (
     HEADER_BYTES,
+    OFFSET_MAX,
     BatchHeader,
     peek_header,
     verify_checksum,
@@ -60,6 +63,24 @@ CLEANED_SUFFIX = ".cleaned"
 
 def log_path(directory: Path, base_offset: Offset) -> Path:
     return directory / f"{base_offset:020d}.log"
+
+
+def base_offset_of(name: str) -> Offset | None:
+    """The base offset in the name of a segment's file; None if it is the name of another file."""
+    match = re.fullmatch(r"([0-9]{20})\.log", name)
+    return Offset(int(match[1])) if match and int(match[1]) < OFFSET_MAX else None
+
+
+class SegmentBytes(Protocol):
+    """What is needed of a segment to check its batches, without indexes and without changing it."""
+
+    @property
+    def base_offset(self) -> Offset: ...
+
+    @property
+    def size_bytes(self) -> int: ...
+
+    def read_some(self, start: int, size: int) -> bytes: ...
 
 
 class Segment:
