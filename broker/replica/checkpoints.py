@@ -139,6 +139,15 @@ class Checkpoints:
         on the disk, and removes it from this object."""
         return self._starts.pop(name, LOG_START)
 
+    def put_back_start(self, partition: Partition) -> None:
+        """Keep the log start offset of a replica that has retired, until `forget`."""
+        if partition.retention.is_raised:
+            self._starts[partition.name] = partition.log_start_offset
+
+    def start_of(self, name: TopicPartition) -> Offset:
+        """As `take_start`, but keeps it."""
+        return self._starts.get(name, LOG_START)
+
     def forget(self, name: TopicPartition) -> None:
         """Drop the offsets of a partition, because its log is gone."""
         self._former.pop(name, None)

@@ -329,7 +329,7 @@ class LocalPartitions:
                 assert stored is not None, "only a log that could be opened is deleted"
                 self._to_remove.put_nowait(self._storage.set_aside(name, stored))
             else:
-                self._storage.keep_as_stray(name, verdict.reason)
+                self._storage.keep_as_stray(name, verdict.reason, self._checkpoints.start_of(name))
         except (OSError, StorageError) as error:
             _log.warning("failed to rename partition directory", partition=name, error=error)
             state = unused.state if stored is None else _state_after(error)
@@ -345,6 +345,7 @@ class LocalPartitions:
         if not of_topic:
             del self._by_topic[name.topic]
         self._unfollow(partition)
+        self._checkpoints.put_back_start(partition)
         partition.retire()
         return _Unused(State.LOADED, partition.topic_id, _stored(partition))
 

@@ -9,6 +9,7 @@
         cleaner-offset-checkpoint      the offset up to which the log was compacted
       orders-3.<topic id>-delete/      a deleted partition, removed soon or at the next start
       orders-3.<number>-stray/         kept until a person removes it; see `strays`
+        log-start-offset-checkpoint    its log start offset, if earlier records are in its segments
       replication-offset-checkpoint    high watermarks
       recovery-point-offset-checkpoint offsets before which a log needs no check after a crash
       log-start-offset-checkpoint      log start offsets, if earlier records are still on the disk
@@ -68,12 +69,12 @@ PARTITION_METADATA = "partition.metadata"
 PRODUCERS_SNAPSHOT = "producers.snapshot"
 BOOT_ID = "boot-id"
 BROKER_EPOCH = "broker-epoch"
-LOG_STARTS = "log-start-offset-checkpoint"
+LOG_STARTS = checkpoint.LOG_START_CHECKPOINT
 RECOVERY_POINTS = checkpoint.RECOVERY_POINT_CHECKPOINT
 HIGH_WATERMARKS = checkpoint.REPLICATION_OFFSET_CHECKPOINT
 FLUSHED_LOGS = "flushed-logs"
 DELETE_SUFFIX = "-delete"
-RECREATED_SUFFIX = ".younger"
+RECREATED_SUFFIX = checkpoint.RECREATED_SUFFIX
 
 TOPIC_CHARACTERS_KEPT = 200
 """How much of a topic's name is in directory names with a suffix: file systems allow 255 bytes."""
@@ -368,12 +369,14 @@ class PartitionStorage:
         self._files.rename(self._path(name), doomed)
         return doomed
 
-    def keep_as_stray(self, name: TopicPartition, reason: str) -> None:
+    def keep_as_stray(self, name: TopicPartition, reason: str, log_start_offset: Offset) -> None:
         """Rename a partition's directory so that it no longer counts, and is never removed. Its log
-        must not be open. Raises: OSError."""
+        must not be open. `log_start_offset` is LOG_START unless its segments have deleted records.
+        Raises: OSError."""
         self._flushed.pop(str(name), None)
         if self._files.exists(self._path(name)):
-            self.strays.add(self._path(name), _short_name(name), reason)
+            label = self.strays.keep_start(self._path(name), name, log_start_offset)
+            self.strays.add(self._path(name), _short_name(name), reason, label)
         self._deleted_since_checkpoint.add(name)
         self._recovery_points.pop(name, None)
 

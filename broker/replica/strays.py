@@ -17,7 +17,7 @@ from itertools import count
 from pathlib import Path
 from uuid import UUID
 
-from klamm.common.ids import format_uuid, parse_uuid
+from klamm.common.ids import LOG_START, Offset, TopicPartition, format_uuid, parse_uuid
 from klamm.common.log import checkpoint
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
 from klamm.common.log.files import Files
@@ -117,13 +117,30 @@ class Strays:
                 paths=self._directory / f"*{STRAY_SUFFIX}",
             )
 
-    def add(self, source: Path, name: str, reason: str) -> None:
-        """Rename a partition's directory to NAME.NUMBER-stray, and log a warning.
+    def keep_start(self, source: Path, partition: TopicPartition, log_start_offset: Offset) -> str:
+        """Write the log start offset into a directory that is to become a stray, durably, so that
+        nobody brings its deleted records back.
+
+        Returns:
+            The label for `add`. If the disk is full or the directory is unusable, that has the
+            offset instead: a rename needs no space, and the partition's name must become free.
+        """
+        if log_start_offset == LOG_START:
+            return ""
+        path = source / checkpoint.LOG_START_CHECKPOINT
+        try:
+            checkpoint.write_offsets(self._files, path, {partition: log_start_offset})
+        except OSError:
+            return f"{checkpoint.LOG_START_LABEL}{log_start_offset}"
+        return ""
+
+    def add(self, source: Path, name: str, reason: str, label: str = "") -> None:
+        """Rename a partition's directory to NAME.NUMBER[LABEL]-stray, and log a warning.
 
         Raises:
             OSError: The directory still has its former name.
         """
-        paths = (self._directory / f"{name}.{number}{STRAY_SUFFIX}" for number in count())
+        paths = (self._directory / f"{name}.{number}{label}{STRAY_SUFFIX}" for number in count())
         target = next(path for path in paths if not self._files.exists(path))
         self._files.rename(source, target)
         self._paths.append(target)

@@ -31,6 +31,7 @@ from klamm.common.log.scan import Scan
 from klamm.common.log.segment import base_offset_of
 
 _PARTITION_DIRECTORY = re.compile(r"(?P<topic>.+)-(?P<partition>[0-9]+)")
+_LABELLED_STRAY = re.compile(rf".+{re.escape(checkpoint.LOG_START_LABEL)}(?P<start>[0-9]+)-stray")
 
 
 class LeftOut(NamedTuple):
@@ -252,9 +253,11 @@ def _list(directory: Path) -> list[str]:
 
 def _log_start_offset(directory: Path) -> Offset:
     """The offset before which DeleteRecords has deleted all records. A stray has it in a file of
-    its own, and any other partition in the broker's file beside it."""
+    its own or in its name, and any other partition in the broker's file beside it."""
     starts = list(_read_log_starts(directory).values())
     absolute = Path(os.path.abspath(directory))  # Not resolved: the name of a link counts.
+    if labelled := _LABELLED_STRAY.fullmatch(absolute.name):
+        starts.append(Offset(int(labelled["start"])))
     match = _PARTITION_DIRECTORY.fullmatch(absolute.name)
     is_recreated = any(name.endswith(checkpoint.RECREATED_SUFFIX) for name in _list(directory))
     if match is not None and not is_recreated:

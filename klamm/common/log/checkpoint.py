@@ -23,6 +23,9 @@ CLEANER_CHECKPOINT = "cleaner-offset-checkpoint"
 REPLICATION_OFFSET_CHECKPOINT = "replication-offset-checkpoint"
 RECOVERY_POINT_CHECKPOINT = "recovery-point-offset-checkpoint"
 LOG_START_CHECKPOINT = "log-start-offset-checkpoint"
+LOG_START_LABEL = ".from-"
+"""Precedes the log start offset in the name of a stray into which that file could not be
+written."""
 RECREATED_SUFFIX = ".younger"
 """A partition's directory has a file with this suffix while the offsets that the checkpoints have
 for its name belong to a deleted topic."""

@@ -13,9 +13,10 @@ import pytest
 
 from broker.replica.storage import HIGH_WATERMARKS, PARTITION_METADATA
 from broker.replica.strays import HISTORY_ID
+from klamm.cli.partition_files import PartitionFiles
 from klamm.common import node
 from klamm.common.errors import StartError
-from klamm.common.ids import NO_NODE, Epoch
+from klamm.common.ids import NO_NODE, Epoch, Offset
 from klamm.common.metadata.records import FIRST_HISTORY
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
@@ -118,6 +119,41 @@ async def test_a_stray_survives_disk_errors_and_a_power_failure(failure: str, se
         files.crash(Random(seed))
     (segment,) = (path for path, data in files.snapshot().items() if b"precious" in data)
     assert segment.parent.name == STRAY
+
+
+@pytest.mark.parametrize("is_restarted", [True, False], ids=["at the start", "while running"])
+@pytest.mark.parametrize("failure", ["none", "append", "rename"])
+async def test_deleted_records_do_not_come_back_from_a_stray(
+    tmp_path: Path, is_restarted: bool, failure: str
+) -> None:
+    files = SimFiles()
+    directory = Path("/data")
+    files.make_directory(directory)
+    replicas = Replicas(directory, files=files)
+    replicas.publish(partition_image(replicas=(ME,), isr=(ME,)))
+    append(replicas, b"deleted")
+    append(replicas, b"precious")
+    replicas.partition().delete_before(Offset(1))
+    replicas.partition().log.flush()
+    for _ in range(2):  # If the directory cannot be renamed, the next start does it.
+        if is_restarted:
+            await replicas.manager.stop()
+            replicas = Replicas(directory, files=files)
+            await replicas.manager.load()
+        if failure != "none":
+            files.fail(failure, errno.ENOSPC, path="orders-0", once=False)
+        set_history(replicas, RESTORED)
+        replicas.publish(ELSEWHERE)
+        files.heal()
+        failure = "none"
+        is_restarted = True
+    files.crash(Random(0))
+    (stray,) = (directory / name for name in files.list(directory) if name.endswith("-stray"))
+    (tmp_path / stray.name).mkdir()
+    for name in files.list(stray):
+        (tmp_path / stray.name / name).write_bytes(files.content(stray / name))
+    records = PartitionFiles(tmp_path / stray.name).records()
+    assert [record.value for record in records] == [b"precious"]
 
 
 async def test_a_former_disk_keeps_the_records_that_it_would_truncate(replicas: Replicas) -> None:
