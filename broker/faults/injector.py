@@ -15,7 +15,6 @@ from functools import partial
 from typing import Any
 from uuid import UUID
 
-from broker.api import under_way
 from broker.api.authorization import authorized
 from broker.api.context import Answer, BrokerServices, Encoded, Handler, RequestContext
 from broker.api.declaration import Api, Role
@@ -233,8 +232,8 @@ class _FaultyApi:
         logs.append_markers(services, marked)
         key, version = context.api_key, context.api_version
         for affected, code in causes:
-            if key is ApiKey.PRODUCE and code in under_way.ERRORS:
-                _refuse_what_is_under_way(services, context, affected, code)
+            if key is ApiKey.PRODUCE:
+                _keep_from_being_overtaken(services, context, affected, code)
         if refused and isinstance(answer, Encoded):
             answer = decode_response(key, version, memoryview(b"".join(map(bytes, answer.body))))
         for response in refused:
@@ -319,14 +318,17 @@ class _FaultyApi:
         return ConnectionFault("fault", self._api.key.title, f"a test injected {fault}")
 
 
-def _refuse_what_is_under_way(
+def _keep_from_being_overtaken(
     services: BrokerServices, context: RequestContext, request: ProduceRequest, code: ErrorCode
 ) -> None:
-    """A fault has refused `request` with `code`; see `broker.api.under_way`."""
+    """A fault has refused `request` with `code`; see `broker.replica.refused_batches` and
+    `broker.api.under_way`."""
     for topic in request.topic_data:
         if name := topic_name(services, topic.name, topic.topic_id):
             for row in topic.partition_data:
-                context.connection.under_way.on_refused(name, row.index, row.records, code)
+                services.replicas.on_refused((name, row.index), row.records, code)
+                if code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
+                    context.connection.under_way.on_refused(name, row.index)
 
 
 def _selects(fault: Fault, place: Place) -> bool:

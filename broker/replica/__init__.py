@@ -16,6 +16,7 @@
     partition_log  what a replica stores: its log and the state of producers; retention, flushes
     admission      validates the batches of producers
     producer_state what each producer has appended; producer_state_manager rebuilds it from the log
+    refused_batches  keeps the later batches of a new producer from overtaking a refused one
     read_replica   from which replica a consumer should read
     markers        the control batches that commit or abort transactions
     fetch_sessions clients that fetch the same partitions repeatedly (KIP-227)

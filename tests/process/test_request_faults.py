@@ -46,6 +46,21 @@ def test_a_record_whose_response_is_lost(kafka: Cluster, idempotent: bool, count
     assert sorted(kafka.records("orders")) == [*count * ["three apples"], "two pears"]
 
 
+def test_the_refused_first_batch_of_a_producer_is_not_overtaken(kafka: Cluster) -> None:
+    """librdkafka would take the acknowledgement of a later batch for one of the first, too."""
+    kafka.create_topic("orders")
+    kafka.produce("orders", "of another producer")
+    kafka.fault("Produce", topic="orders", then="request late", delay_ms=200)
+    fault = kafka.fault("Produce", topic="orders", then="KAFKA_STORAGE_ERROR")
+    settings = {"enable.idempotence": True, "batch.num.messages": 1}
+    producer = Producer({**kafka.client_settings, **settings})
+    for value in "abc":
+        producer.produce("orders", value)
+    assert producer.flush(PROCESSES_S) == 0
+    assert fault.hits == 1
+    assert kafka.records("orders") == ["of another producer", *"abc"]
+
+
 def test_a_record_whose_broker_is_killed(kafka: Cluster) -> None:
     """Another one has the record, and recognizes it when the client sends it again."""
     kafka.create_topic("orders")

@@ -14,6 +14,7 @@ groups         a scenario: consumer groups of both protocols
 shares         a scenario: a share group
 outages        scenarios: lost and faltering machines, false alarms, cuts that last, and leases
 mismatches     scenarios: restored controllers, new and former disks, and unreadable files
+producers,
 applications,
 members,
 share_members  the clients of these scenarios

@@ -30,7 +30,7 @@ from klamm.common.protocol.messages.produce import (
     ProduceRequest,
     TopicProduceData,
 )
-from tests.sim.brokers.network import CLIENTS
+from tests.sim.brokers.network import CLIENTS, Connection
 
 if TYPE_CHECKING:
     from tests.sim.brokers.world import BrokersWorld
@@ -172,6 +172,13 @@ class Client:
                 raise RefusedError(key, code)
             await asyncio.sleep(world.rng.uniform(*AGAIN_S))
 
+    async def ask_on(
+        self, connection: Connection, key: ApiKey, version: int, message: object
+    ) -> Any:
+        """Send a request once. Raises: ConnectionError: There was no response."""
+        network = self.world.network
+        return await network.ask_on(CLIENTS, connection, key, version, message, REQUEST_S)
+
     def _leader(self, topic: str, index: int) -> tuple[int, NodeId]:
         """The leader epoch of the partition and its leader, or -1, according to the metadata of a
         random broker, unless a newer epoch was seen."""
@@ -199,6 +206,21 @@ class Client:
     ) -> int:
         """Produce a batch. Returns its offset; -1 if the broker no longer knows it. Raises:
         RefusedError."""
+        request = self.produce_request(index, topic, records, producer, sequence, transactional_id)
+        request.acks = acks
+        answer = await self.settle(topic, index, ApiKey.PRODUCE, version, request, _of_produce)
+        return int(answer.responses[0].partition_responses[0].base_offset)
+
+    def produce_request(
+        self,
+        index: int,
+        topic: str,
+        records: Sequence[NewRecord],
+        producer: ProducerEpoch,
+        sequence: int,
+        transactional_id: str | None = None,
+    ) -> ProduceRequest:
+        """A request with one batch, and acks=all."""
         batch = build_batch(
             records,
             base_offset=Offset(0),
@@ -210,14 +232,12 @@ class Client:
             base_sequence=sequence,
         )
         rows = [PartitionProduceData(index=index, records=memoryview(batch))]
-        request = ProduceRequest(
+        return ProduceRequest(
             transactional_id=transactional_id,
-            acks=acks,
+            acks=-1,
             timeout_ms=1_000,
             topic_data=[TopicProduceData(name=topic, partition_data=rows)],
         )
-        answer = await self.settle(topic, index, ApiKey.PRODUCE, version, request, _of_produce)
-        return int(answer.responses[0].partition_responses[0].base_offset)
 
     async def read(
         self, topic: str, index: int, offset: int, wait_ms: int = 50

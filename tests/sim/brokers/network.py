@@ -5,6 +5,7 @@ import asyncio
 import contextvars
 import random
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from hashlib import blake2b
 from math import ceil
 from typing import Any, Protocol
@@ -44,6 +45,26 @@ class Server(Protocol):
     def serve(self, frame: bytes, reply: Reply) -> Awaitable[None]: ...
 
 
+@dataclass(slots=True)
+class Connection:
+    """Its requests arrive in order and at one process. After one was lost, no later one arrives."""
+
+    receiver: NodeId
+    incarnation: str | None = None
+    """The process that has got the first request."""
+    is_open: bool = False
+    arrives_s: float = 0.0
+    """When the latest request arrives."""
+    is_broken: bool = False
+
+    def reaches(self, incarnation: str | None) -> bool:
+        """Whether a request that arrives now gets to this process."""
+        if not self.is_open:
+            self.is_open = True
+            self.incarnation = incarnation
+        return incarnation == self.incarnation
+
+
 class Network:
     def __init__(self, loop: SimulatedLoop, rng: random.Random) -> None:
         self.loop = loop
@@ -78,15 +99,33 @@ class Network:
         await asyncio.sleep(self.delay_s())
 
     def send(self, sender: NodeId, receiver: NodeId, deliver: Callable[[], None]) -> None:
-        if (sender, receiver) not in self.cuts and self._rng.random() >= self.loss:
+        self._send_on(sender, Connection(receiver), deliver)
+
+    def _send_on(self, sender: NodeId, connection: Connection, deliver: Callable[[], None]) -> None:
+        if (sender, connection.receiver) in self.cuts or self._rng.random() < self.loss:
+            connection.is_broken = True
+        if not connection.is_broken:
             at_s = self.loop.time() + self.delay_s()
             if self._rng.random() < BUNCHED:
                 at_s = ceil(at_s / BUNCH_S) * BUNCH_S
-            self.loop.call_at(at_s, deliver, context=self._context)
+            connection.arrives_s = max(connection.arrives_s, at_s)
+            self.loop.call_at(connection.arrives_s, deliver, context=self._context)
 
     # Any: the message's class depends on the key, see the codec.
     async def ask(
         self, sender: NodeId, receiver: NodeId, key: ApiKey, version: int, message: object, s: float
+    ) -> Any:
+        """As `ask_on`, with a new connection."""
+        return await self.ask_on(sender, Connection(receiver), key, version, message, s)
+
+    async def ask_on(
+        self,
+        sender: NodeId,
+        connection: Connection,
+        key: ApiKey,
+        version: int,
+        message: object,
+        s: float,
     ) -> Any:
         """Send a request and wait for the response for `s` seconds.
 
@@ -94,6 +133,7 @@ class Network:
             ConnectionError: There was none. The request may have been carried out.
         """
         self.on_request(sender)
+        receiver = connection.receiver
         body = codec.encode_request(key, version, message)
         frame = b"".join(header.request_frame(key, version, 0, "simulated", body))[SIZE_BYTES:]
         self.trace.update(f"{self.loop.time()!r} {sender} {receiver}".encode() + frame)
@@ -108,12 +148,12 @@ class Network:
             self.send(receiver, sender, lambda: take(data))
 
         def deliver() -> None:
-            if server.incarnation is None:
+            if not connection.reaches(server.incarnation) or server.incarnation is None:
                 reply(None)
             else:
                 self.loop.spawn(server.incarnation, _served(server, frame, reply))
 
-        self.send(sender, receiver, deliver)
+        self._send_on(sender, connection, deliver)
         try:
             async with asyncio.timeout(s):
                 data = await answer

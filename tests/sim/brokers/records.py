@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
-from klamm.common.errors import ApiError, ErrorCode, StorageError
+from klamm.common.errors import ApiError, StorageError
 from klamm.common.ids import NodeId, Offset
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import iter_batches, read_records
@@ -24,8 +24,9 @@ from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsTopic,
 )
 from tests.sim.brokers.broker import SimBroker
-from tests.sim.brokers.client import PASSING, Client, Read
+from tests.sim.brokers.client import Client, Read
 from tests.sim.brokers.controllers import rack
+from tests.sim.brokers.producers import PAUSE_S_MAX, Producer
 from tests.sim.brokers.world import BROKERS, END_S, PARTITIONS, Scenario
 
 if TYPE_CHECKING:
@@ -38,7 +39,6 @@ LOG, LATEST, AGAIN = "log", "latest", "again"
 NUMBERS = 60
 """Records of each producer."""
 KEYS = 5
-PAUSE_S_MAX = 1.0
 
 SMALL = {"min.insync.replicas": "2", "internal.segment.bytes": "500", "index.interval.bytes": "100"}
 COMPACTED = {
@@ -48,31 +48,6 @@ COMPACTED = {
     # Longer than any replica is away: else it brings back what was deleted meanwhile.
     "delete.retention.ms": "200000",
 }
-
-
-class Producer(Client):
-    """An idempotent producer with acks=all and several batches in flight."""
-
-    passing = PASSING | {ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER}
-    """OUT_OF_ORDER_SEQUENCE_NUMBER: an earlier batch has not arrived yet."""
-
-    def __init__(self, world: "BrokersWorld", index: int) -> None:
-        super().__init__(world)
-        self.index = index
-        self.acked: dict[int, int] = {}
-        """The acknowledged offset of each number."""
-
-    async def run(self) -> None:
-        producer, rng = ProducerEpoch(await self.world.next_id(0), 0), self.world.rng
-        while (first := len(self.acked)) < NUMBERS:
-            # The first alone: before it a producer is unknown, and may begin with any number.
-            last = min(NUMBERS, first + rng.randint(1, 4)) if first else 1
-            await asyncio.gather(*(self._send(producer, number) for number in range(first, last)))
-            await asyncio.sleep(rng.uniform(0, PAUSE_S_MAX))
-
-    async def _send(self, producer: ProducerEpoch, number: int) -> None:
-        records = [NewRecord(b"all %d" % number)]
-        self.acked[number] = await self.append(self.index, LOG, records, producer, number)
 
 
 class ProducerWithAcks1(Client):
@@ -182,7 +157,7 @@ class Records(Scenario):
         self.keeps_all = False
         """Records that were acknowledged with acks=1 must be kept, too."""
         of_each = range(PARTITIONS)
-        self.producers = [Producer(world, number) for number in of_each]
+        self.producers = [Producer(world, LOG, number, NUMBERS) for number in of_each]
         self.loose = [ProducerWithAcks1(world, number) for number in of_each]
         self.keepers = [KeyWriter(world, number) for number in of_each]
         self.renewing = Renewing(world)
@@ -295,9 +270,9 @@ class Records(Scenario):
 
     def _is_settled(self) -> bool:
         """Whether everything is written, all replicas have it, and none knows of damage."""
-        writing = [*(keeper.is_done for keeper in self.keepers), self.renewing.is_done]
-        producers: tuple[Producer | ProducerWithAcks1, ...] = (*self.producers, *self.loose)
-        numbers = [len(producer.acked) == NUMBERS for producer in producers]
+        writers: tuple[Producer | KeyWriter, ...] = (*self.producers, *self.keepers)
+        writing = [*(writer.is_done for writer in writers), self.renewing.is_done]
+        numbers = [len(producer.acked) == NUMBERS for producer in self.loose]
         return all(writing) and all(numbers) and self._is_in_sync()
 
     def _is_in_sync(self) -> bool:
@@ -335,11 +310,13 @@ class Records(Scenario):
         assert reader.seen == found[: len(reader.seen)], "a reader has seen what was lost"
         values = [record.value for record in found]
         numbers = [value for value in values if value.startswith(b"all ")]
-        assert numbers == [b"all %d" % number for number in range(NUMBERS)], (
-            f"not once each: {numbers}"
+        acked = self.producers[index].acked
+        assert numbers == [b"all %d" % number for number in sorted(acked)], (
+            f"{sorted(acked)} were acknowledged, and the log has {numbers}"
         )
-        for number, offset in self.producers[index].acked.items():
-            assert values[offset] == b"all %d" % number, f"{number} was acknowledged at {offset}"
+        for number, offset in acked.items():
+            is_there = offset is None or values[offset] == b"all %d" % number
+            assert is_there, f"{number} was acknowledged at {offset}"
         for number, offset in self.loose[index].acked.items() if self.keeps_all else ():
             is_there = offset < len(values) and values[offset] == b"one %d" % number
             assert is_there, f"{number} was acknowledged at {offset} with acks=1"

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any
 
 from broker.api import list_offsets, produce
-from broker.replica import follower, leader, producer_state
+from broker.replica import follower, leader, producer_state, refused_batches
 from broker.replica.context import FetchedRow, FetchRow
 from broker.replica.follower import FollowerState
 from broker.replica.leader import AdvanceHighWatermark, LeaderState, Step
@@ -250,6 +250,12 @@ MUTANTS = (
         "batches that an idempotent producer repeats are appended again",
         _patch(producer_state, "check", lambda producers, batch, **__: ErrorCode.NONE),
         RECORDS,
+    ),
+    Mutant(
+        "refused batch is overtaken",
+        "a new producer's second batch is appended after its first was refused",
+        _patch(refused_batches, "must_wait", lambda refusal, batch, now_ms: False),
+        "leaders",
     ),
     Mutant(
         "followers forget producers",

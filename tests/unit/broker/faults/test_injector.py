@@ -266,11 +266,10 @@ async def test_requests_under_way_are_refused_after_not_leader(
     [
         ([(0, 0), (0, 1), (0, 2), (0, 0), (0, 1), (0, 2)], 3),
         ([(0, 0), (0, 1), (1, 0), (1, 1)], 2),
-        ([(0, 0), *5 * [(0, 1)]], 5),
     ],
-    ids=["retry", "new epoch", "no retry"],
+    ids=["retry", "new epoch"],
 )
-@pytest.mark.parametrize("error", ["NOT_LEADER_OR_FOLLOWER", "NOT_ENOUGH_REPLICAS"])
+@pytest.mark.parametrize("error", ["NOT_LEADER_OR_FOLLOWER", "KAFKA_STORAGE_ERROR"])
 async def test_later_batches_of_an_idempotent_producer_wait_for_its_retry(
     world: FaultyBroker, sent: list[tuple[int, int]], refused: int, error: str
 ) -> None:
@@ -285,7 +284,8 @@ async def test_later_batches_of_an_idempotent_producer_wait_for_its_retry(
             b"a", producer_id=7, producer_epoch=epoch, base_sequence=sequence
         )
         found += rows(await client.ask(ApiKey.PRODUCE, 9, request)).values()
-    assert found == refused * [error] + (len(sent) - refused) * ["NONE"]
+    waiting = (refused - 1) * ["NOT_ENOUGH_REPLICAS"]
+    assert found == [error, *waiting] + (len(sent) - refused) * ["NONE"]
 
 
 async def test_requests_without_the_necessary_rights_do_not_count(tmp_path: Path) -> None:

@@ -1,0 +1,174 @@
+"""Keeps the later batches of an idempotent producer from overtaking one that was refused. Pure.
+
+A partition that knows a producer finds a gap in its sequence numbers (`producer_state`). One that
+does not must accept any number, since the producer's state may have expired. If it refused the
+first batch and appended the second, the first could never be appended, and librdkafka would report
+both as delivered. So the broker remembers the refused batch, and refuses later ones until
+
+- the partition knows the producer, because it has appended or replicated a batch of it,
+- the producer has a new epoch, or
+- the producer has given up: it has repeated a later batch for `GIVEN_UP_MS`, and neither the
+  refused one nor one between them. Clients repeat their batches in order.
+
+This is kept for the whole broker, because a batch is also refused where its partition has no
+replica yet. It is only in memory: the requests that follow a refused one end with their connection.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+
+from broker.replica.producer_state import SEQUENCE_MAX, Incoming
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import TopicId, TopicPartition
+from klamm.common.metadata.topic_names import NAME_CHARACTERS_MAX
+
+GIVEN_UP_MS = 5_000
+"""Several times the longest pause between retries, with the defaults of the common clients."""
+
+REFUSALS_MAX = 50_000
+"""Limit for a broker. Beyond it, those of the partition that has been idle for the longest time are
+forgotten. Each takes less than a kilobyte."""
+
+RETRIABLE = frozenset(
+    {
+        ErrorCode.BROKER_NOT_AVAILABLE,
+        ErrorCode.CONCURRENT_TRANSACTIONS,
+        ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+        ErrorCode.COORDINATOR_NOT_AVAILABLE,
+        ErrorCode.CORRUPT_MESSAGE,
+        ErrorCode.FENCED_LEADER_EPOCH,
+        ErrorCode.INCONSISTENT_TOPIC_ID,
+        ErrorCode.KAFKA_STORAGE_ERROR,
+        ErrorCode.LEADER_NOT_AVAILABLE,
+        ErrorCode.NETWORK_EXCEPTION,
+        ErrorCode.NOT_COORDINATOR,
+        ErrorCode.NOT_ENOUGH_REPLICAS,
+        ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
+        ErrorCode.NOT_LEADER_OR_FOLLOWER,
+        ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,  # If an earlier batch is in flight.
+        ErrorCode.REPLICA_NOT_AVAILABLE,
+        ErrorCode.REQUEST_TIMED_OUT,
+        ErrorCode.THROTTLING_QUOTA_EXCEEDED,
+        ErrorCode.UNKNOWN_LEADER_EPOCH,
+        ErrorCode.UNKNOWN_TOPIC_ID,
+        ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+    }
+)
+"""Errors after which some client sends the same batch again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Successor:
+    """The earliest batch that was refused after the one that is awaited."""
+
+    sequence: int
+    since_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class Refusal:
+    """The batch of a producer that is awaited."""
+
+    epoch: int
+    sequence: int
+    successor: Successor | None = None
+    """None if no later batch has arrived since this one did."""
+
+
+def must_wait(refusal: Refusal, batch: Incoming, now_ms: int) -> bool:
+    """Whether the batch would overtake the refused one, which its producer has not given up."""
+    if batch.epoch != refusal.epoch or not _follows(batch.first_sequence, refusal.sequence):
+        return False
+    successor = refusal.successor
+    if successor is None or successor.sequence != batch.first_sequence:
+        return True
+    return now_ms - successor.since_ms < GIVEN_UP_MS
+
+
+def refused(refusal: Refusal | None, batch: Incoming, now_ms: int) -> Refusal:
+    """What is awaited after the batch was refused, for whatever reason."""
+    if refusal is not None and batch.epoch < refusal.epoch:
+        return refusal
+    if refusal is None or not must_wait(refusal, batch, now_ms):
+        return Refusal(batch.epoch, batch.first_sequence)
+    successor = refusal.successor
+    if (
+        successor is None
+        or _follows(successor.sequence, batch.first_sequence)
+        or now_ms - successor.since_ms >= GIVEN_UP_MS  # It may have been given up, too.
+    ):
+        return replace(refusal, successor=Successor(batch.first_sequence, now_ms))
+    return refusal
+
+
+def _follows(sequence: int, earlier: int) -> bool:
+    """Sequence numbers wrap around."""
+    return 0 < (sequence - earlier) % (SEQUENCE_MAX + 1) <= SEQUENCE_MAX // 2
+
+
+Place = tuple[str | TopicId, int]
+"""A partition. Its topic is given by id if the broker did not know the name."""
+
+
+class RefusedBatches:
+    """The refusals of one broker, for producers that the partitions do not know."""
+
+    def __init__(self) -> None:
+        self._refusals: dict[Place, dict[int, Refusal]] = {}
+        """By producer id. The partition that was used last is the last."""
+        self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    def on_refused(self, place: Place, batch: Incoming, code: ErrorCode, now_ms: int) -> None:
+        """A batch was refused with `code`, and the partition does not know its producer."""
+        topic, _ = place
+        if code not in RETRIABLE or (isinstance(topic, str) and len(topic) > NAME_CHARACTERS_MAX):
+            return
+        refusals = self._take(place)
+        refusals[batch.producer_id] = refused(refusals.get(batch.producer_id), batch, now_ms)
+        self._put(place, refusals)
+        if self._count > REFUSALS_MAX:
+            self._forget_one()
+
+    def awaited(
+        self, name: TopicPartition, topic_id: TopicId, batch: Incoming, now_ms: int
+    ) -> int | None:
+        """The sequence number that has to be appended before this batch of a producer that the
+        partition does not know; None if there is none."""
+        refusal = self._of_partition(name, topic_id).get(batch.producer_id)
+        if refusal is None or not must_wait(refusal, batch, now_ms):
+            return None
+        return refusal.sequence
+
+    def on_appended(self, name: TopicPartition, topic_id: TopicId, ids: Iterable[int]) -> None:
+        """The partition has appended or replicated batches with these producer ids. They are read
+        only if it has refusals."""
+        if self._refusals and self._of_partition(name, topic_id):
+            refusals = self._take(name)
+            for producer_id in ids:
+                refusals.pop(producer_id, None)
+            self._put(name, refusals)
+
+    def _of_partition(self, name: TopicPartition, topic_id: TopicId) -> dict[int, Refusal]:
+        if before_it_was_known := self._take((topic_id, name.partition)):
+            self._put(name, self._take(name) | before_it_was_known)
+        return self._refusals.get(name, {})
+
+    def _forget_one(self) -> None:
+        place, refusals = next(iter(self._refusals.items()))
+        del refusals[next(iter(refusals))]
+        self._count -= 1
+        if not refusals:
+            del self._refusals[place]
+
+    def _take(self, place: Place) -> dict[int, Refusal]:
+        refusals = self._refusals.pop(place, {})
+        self._count -= len(refusals)
+        return refusals
+
+    def _put(self, place: Place, refusals: dict[int, Refusal]) -> None:
+        if refusals:
+            self._refusals[place] = refusals
+            self._count += len(refusals)

@@ -1,0 +1,123 @@
+"""An idempotent producer with acks=all and several batches in flight, also from its start.
+
+Now and then it is replaced by one with a new id, which the partition does not know. It sends its
+first batches in one of two ways:
+
+- On one connection, as librdkafka does. None may overtake another.
+- Each by itself, as Java's producer does while the leader changes. A leader cannot miss a batch
+  that it has never seen, so one may be overtaken. It must then be refused, and not be in the log.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from broker.replica.producer_state import REMEMBERED_BATCHES_MAX, ProducerEpoch
+from klamm.common.errors import ErrorCode
+from klamm.common.log.records import NewRecord
+from klamm.common.protocol.api import ApiKey
+from tests.sim.brokers.client import AGAIN_S, PASSING, Client, RefusedError
+from tests.sim.brokers.network import Connection
+
+if TYPE_CHECKING:
+    from tests.sim.brokers.world import BrokersWorld
+
+PAUSE_S_MAX = 1.0
+
+REPLACED = 0.5
+"""Probability that the next batches are the first ones of a new producer."""
+ON_ONE_CONNECTION = 0.7
+"""Share of the producers that send their first batches on one connection."""
+APART_S_MAX = 0.05
+"""Time between two requests on a connection."""
+KEY_BYTES = 0, 0, 300
+"""A disk that is nearly full refuses a large batch, and takes a small one."""
+
+OUT_OF_ORDER = ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
+class Producer(Client):
+    """Writes the numbers below `count`, each in a batch of its own."""
+
+    def __init__(self, world: "BrokersWorld", topic: str, index: int, count: int) -> None:
+        super().__init__(world)
+        self.index = index
+        self.acked: dict[int, int | None] = {}
+        """The acknowledged offset of each number. None if only a later number was acknowledged,
+        from which librdkafka concludes that this one is stored, too."""
+        self.is_done = False
+        self._topic = topic
+        self._count = count
+        self._producer = ProducerEpoch(-1, -1)
+        self._first = 0
+        """The number that has sequence number 0."""
+
+    async def run(self) -> None:
+        rng, start = self.world.rng, 0
+        while start < self._count:
+            end = min(self._count, start + rng.randint(1, REMEMBERED_BATCHES_MAX))
+            batches = {
+                number: [NewRecord(b"all %d" % number, bytes(rng.choice(KEY_BYTES)))]
+                for number in range(start, end)
+            }
+            is_new = start == 0 or rng.random() < REPLACED
+            if is_new:
+                self._producer, self._first = ProducerEpoch(await self.world.next_id(0), 0), start
+            if is_new and rng.random() < ON_ONE_CONNECTION:
+                await self._send_in_order(batches)
+            else:
+                await asyncio.gather(*(self._send(*batch, is_new) for batch in batches.items()))
+            start = end
+            await asyncio.sleep(rng.uniform(0, PAUSE_S_MAX))
+        self.is_done = True
+
+    async def _send(self, number: int, records: Sequence[NewRecord], is_new: bool) -> None:
+        """Send a batch until it is acknowledged. That of a new producer is given up if it is out of
+        order after a later one was acknowledged."""
+        sequence = number - self._first
+        while True:
+            is_overtaken = is_new and any(later > number for later in self.acked)
+            try:
+                offset = await self.append(
+                    self.index, self._topic, records, self._producer, sequence
+                )
+            except RefusedError as error:
+                if error.code is not OUT_OF_ORDER:
+                    raise
+                if is_overtaken:
+                    return
+                await asyncio.sleep(self.world.rng.uniform(*AGAIN_S))
+            else:
+                self.acked[number] = offset
+                return
+
+    async def _send_in_order(self, batches: dict[int, list[NewRecord]]) -> None:
+        """Send all batches on a connection, wait for the responses, and repeat what is left."""
+        rng = self.world.rng
+        while left := [number for number in batches if number not in self.acked]:
+            _, leader = self._leader(self._topic, self.index)
+            if leader in self.world.brokers:
+                connection, sending = Connection(leader), []
+                for number in left:
+                    once = self._send_once(connection, number, batches[number])
+                    sending.append(asyncio.create_task(once))
+                    await asyncio.sleep(rng.uniform(0, APART_S_MAX))
+                await asyncio.gather(*sending)
+            await asyncio.sleep(rng.uniform(*AGAIN_S))
+
+    async def _send_once(
+        self, connection: Connection, number: int, records: Sequence[NewRecord]
+    ) -> None:
+        sequence = number - self._first
+        request = self.produce_request(self.index, self._topic, records, self._producer, sequence)
+        try:
+            response = await self.ask_on(connection, ApiKey.PRODUCE, 11, request)
+        except ConnectionError:
+            return
+        row = response.responses[0].partition_responses[0]
+        if row.error_code == ErrorCode.NONE:
+            self.acked[number] = row.base_offset
+            for earlier in range(self._first, number):
+                self.acked.setdefault(earlier, None)
+        elif row.error_code not in PASSING | {OUT_OF_ORDER}:
+            raise RefusedError(ApiKey.PRODUCE, ErrorCode(row.error_code))
