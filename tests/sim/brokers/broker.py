@@ -5,6 +5,8 @@ import asyncio
 import copy
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from dataclasses import dataclass
+from enum import Enum, auto
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -13,6 +15,9 @@ from uuid import UUID
 from broker.advanced_clock import AdvancedClock
 from broker.api.context import BrokerServices
 from broker.api.served import APIS
+from broker.app import HEARTBEATS_A_SESSION, UNREACHABLE_MS_MAX
+from broker.control.directory_guard import DirectoryGuard
+from broker.control.session import NOT_REGISTERED, Registration, SessionTimes
 from broker.groups.coordinator import GroupCoordinator
 from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
 from broker.replica.fetch_sessions import FetchSessions
@@ -20,20 +25,24 @@ from broker.replica.isr import IsrAnswer, IsrChange
 from broker.replica.manager import ReplicaManager
 from broker.shares.partition_manager import SharePartitions
 from broker.shares.sessions import Member
+from broker.transactions.coordinator import TransactionCoordinator
 from broker.transactions.wiring import Transactions
 from controller.plan.losses import LostReplica
-from klamm.common.clock import RunningClock
+from klamm.common import node
+from klamm.common.clock import Clock, RunningClock
 from klamm.common.config.broker import BrokerConfig
-from klamm.common.directory import identify
-from klamm.common.errors import StartError
-from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.directory import DataDirectory, identify
+from klamm.common.errors import ApiError, StartError
+from klamm.common.ids import Epoch, NodeId, Offset, TopicId
 from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import EMPTY, MetadataImage
-from tests.sim.brokers.controllers import LeaseHeldError
+from klamm.common.metadata.image import EMPTY, BrokerImage, MetadataImage
+from klamm.common.metadata.records import Endpoint
+from tests.sim import threads
+from tests.sim.brokers.controllers import PORT, LeaseHeldError, LogReader, host, rack
 from tests.sim.brokers.network import SIZE_BYTES, Link, Reply
-from tests.sim.brokers.session import SimSession
+from tests.sim.brokers.session import SimClient, SimSession
 from tests.sim.disk import SimFiles
-from tests.sim.loop import SimulatedLoop
+from tests.sim.loop import NODE, SimulatedLoop
 
 if TYPE_CHECKING:
     from tests.sim.brokers.world import BrokersWorld
@@ -47,7 +56,31 @@ IN_TURNS = 0.3
 BETWEEN_STEPS_S_MAX = 0.005
 """The share of metadata changes that are applied in turns, and the time between two steps."""
 
-Publishers = tuple[Callable[[Any, MetadataImage], None], ...]
+CONTROLLED_SHUTDOWNS = 0.5
+SHUTDOWN_MS = 5_000
+"""The share of stops that begin with a controlled shutdown, and its timeout."""
+HASTY_MS = 300
+"""The timeout of a registration that is to fail."""
+
+Coordinators = tuple[GroupCoordinator, TransactionCoordinator]
+
+
+class Obstacle(Enum):
+    """Why a start fails, after the logs were loaded."""
+
+    NONE = auto()
+    PORT_IN_USE = auto()
+    NO_CONTROLLER = auto()
+    NO_RESPONSE = auto()
+    """The controllers register the broker, but it never learns that."""
+
+
+@dataclass(slots=True)
+class _Doom:
+    """See `SimBroker.end_after`."""
+
+    operations: int
+    loses_power: Callable[[], bool]
 
 
 class SimClock:
@@ -72,6 +105,8 @@ def new_disk(rng: Random, owner: NodeId, directory_id: UUID | None = None) -> Si
 
 
 class SimBroker:
+    """A machine, and the broker's process on it. It is put together as in `broker/app.py`."""
+
     def __init__(self, world: "BrokersWorld", node_id: NodeId) -> None:
         self.id = node_id
         self.image: MetadataImage = EMPTY
@@ -80,65 +115,75 @@ class SimBroker:
         self.clock = SimClock(world.loop)
         self.machine = 0
         """How often the machine has lost power."""
-        self.uptime = Offset(-1)
+        self.process = f"broker-{node_id}.0"
         self.is_up = False
         """Whether the broker's process is running."""
         self.has_power = True
         self.hears_metadata = True
-        self.is_stopping = False
+        self.obstacle = Obstacle.NONE
+        """That of the last start."""
+        self.exit_reason = ""
+        """The StartError with which the last process has ended, if any."""
+        self.is_supervised = False
+        """A process that exits with a StartError is started again."""
         self.has_lost = False
         """It may have lost records, and the controllers do not know that yet."""
         self.is_damaged = False
         """Bits on its disk have flipped."""
         self.replicas: ReplicaManager | None = None
         self.groups: GroupCoordinator | None = None
+        self.session: SimSession | None = None
+        self.registration: BrokerImage
+        """The last one of this machine, as it has seen it last."""
         self._world = world
-        self._life = 0
-        self._running: asyncio.Task[Any] | None = None
+        self._stop = asyncio.Event()
+        self._doom: _Doom | None = None
         self._dispatcher: Dispatcher | None = None
         self._shares: SharePartitions | None = None
         self._lost: list[LostReplica] = []
-
-    @property
-    def process(self) -> str:
-        return f"broker-{self.id}.{self._life}"
+        self._must_publish_again = False
 
     @property
     def incarnation(self) -> str | None:
         return self.process if self._dispatcher is not None else None
 
-    def start(self) -> None:
+    @property
+    def uptime(self) -> Offset:
+        """The broker epoch of the running process."""
+        return NOT_REGISTERED if self.session is None else self.session.broker_epoch
+
+    @property
+    def is_stopping(self) -> bool:
+        return self.is_up and self._stop.is_set()
+
+    def start(self, obstacle: Obstacle = Obstacle.NONE) -> None:
         """Start the process. It does not start if the disk belongs to another broker."""
         try:
             self.meta = identify(self.files, DATA, CLUSTER_ID, self.id, UUID(int=self.id))
-        except StartError:
-            assert self.files is not self.own_disk, "it does not know its own disk"
+        except StartError as error:
+            is_explained = self.files is not self.own_disk or isinstance(error.__cause__, OSError)
+            assert is_explained, "it does not know its own disk"
             return
-        self._life += 1
-        self.is_up = True
-        self.uptime, self.image = Offset(-1), EMPTY
-        self._lost, self.has_power = [], True
-        self.session = SimSession(self._world, self)
+        self.process = f"broker-{self.id}.{next(self._world.process_numbers)}"
+        self.is_up = self.has_power = True
+        self.obstacle = obstacle
+        self.exit_reason = ""
+        self.image = EMPTY
+        self._lost = []
+        self._has_losses = asyncio.Event()
+        self._stop = asyncio.Event()
+        # Not a bound method, which a copy of the disk would copy, with the whole world.
+        self.files.before_operation = lambda: self._before_operation()
         self.running_clock = RunningClock(self.clock)
         self._world.loop.spawn(self.process, self.running_clock.run())
-        self._running = self._spawn(self._live())
+        self._spawn(self._live())
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[Any]":
         return self._world.loop.spawn(self.process, self._world.watched(work))
 
     def stop(self) -> None:
-        """In order. It takes a while."""
-        if self.replicas is not None and not self.is_stopping:
-            self.is_stopping = True
-            self._spawn(self._stop(self.replicas))
-
-    async def _stop(self, replicas: ReplicaManager) -> None:
-        self._dispatcher = None
-        assert self._running is not None, "it was started"
-        self._running.cancel()
-        await asyncio.wait([self._running])
-        await replicas.stop()
-        self.end()
+        """In order, as by SIGTERM. It takes a while."""
+        self._stop.set()
 
     def start_in_any_case(self) -> None:
         """Start the process. If it refuses the disk, put its own back in first, as an operator
@@ -152,7 +197,8 @@ class SimBroker:
         """Kill the process at whatever it is doing, or cut the machine's power."""
         self._world.loop.kill(self.process)
         self._dispatcher = self.replicas = self.groups = self._shares = None
-        self.is_up = self.is_stopping = False
+        self.session = self._doom = None
+        self.is_up = False
         if power_lost:
             self.has_power = False
             self.machine += 1
@@ -163,6 +209,26 @@ class SimBroker:
             for pings in self._world.quorum.pings:
                 if pings.broker is self and self._world.network.links(self.id, pings.controller.id):
                     pings.close_at_controller()
+
+    def end_after(self, operations: int, loses_power: Callable[[], bool]) -> None:
+        """End the running process in a file operation, after so many others. `loses_power` is asked
+        then."""
+        self._doom = _Doom(operations, loses_power)
+
+    def spare(self) -> None:
+        """Undo `end_after`."""
+        self._doom = None
+
+    def _before_operation(self) -> None:
+        threads.may_pause()
+        if not NODE.get().startswith("broker-"):
+            return  # A check of the scenario.
+        if self._doom is not None:
+            self._doom.operations -= 1
+            if self._doom.operations < 0:
+                self.end(power_lost=self._doom.loses_power())
+        if not self.is_up or NODE.get() != self.process:
+            raise threads.Killed  # Also in each `finally` on the way out.
 
     def replace_disk(self, by: SimFiles | None = None) -> None:
         """Replace the disk by another one, or by an empty one. The broker must be down."""
@@ -178,8 +244,8 @@ class SimBroker:
         return copied
 
     async def _live(self) -> None:
-        world = self._world
-        config = world.config(self.id)
+        """As `broker.app.serve`."""
+        config = self._world.config(self.id)
         replicas = self.replicas = ReplicaManager(
             config=config,
             files=self.files,
@@ -190,24 +256,105 @@ class SimBroker:
             broker_epoch=lambda: self.uptime,
             connect=self._connect,
             boot_id=str(self.machine),
-            on_losses_reported=self.session.on_ready,
-            in_session=self.session.in_session,
-            use_lease=self.session.use_lease,
+            on_losses_reported=lambda: self._session().ready(),
+            in_session=lambda: self.session is not None and self.session.in_session,
+            use_lease=lambda: self.session is not None and self.session.use_lease(),
         )
-        replicas.fetch_sessions = FetchSessions(1_000, world.rng.randrange)
-        await replicas.load()
-        clock = AdvancedClock(self.running_clock)
+        replicas.fetch_sessions = FetchSessions(1_000, self._world.rng.randrange)
+        tasks: list[asyncio.Task[None]] = []
+        try:
+            await replicas.load()
+            if self.obstacle is Obstacle.PORT_IN_USE:
+                raise StartError("the port is in use")
+            tasks += map(asyncio.create_task, self._wire(config, replicas))
+            await node.while_running(tasks, self._stop.wait())
+            if self._world.rng.random() < CONTROLLED_SHUTDOWNS:
+                await self._session().shut_down(SHUTDOWN_MS, UNREACHABLE_MS_MAX)
+        except StartError as error:
+            self.exit_reason = str(error)
+            self._stop.set()
+        self._dispatcher = None
+        await node.end(tasks)
+        await replicas.stop()
+        self.end()
+        if self.exit_reason and self.is_supervised:
+            self._world.loop.spawn("world", self._world.watched(self._start_again()))
+
+    async def _start_again(self) -> None:
+        if not self.is_up:
+            self.start()
+
+    def _session(self) -> SimSession:
+        assert self.session is not None, "the logs are loaded"
+        return self.session
+
+    def _wire(
+        self, config: BrokerConfig, replicas: ReplicaManager
+    ) -> list[Coroutine[Any, Any, None]]:
+        """Create the other parts of the broker. Returns the work of all."""
+        world, clock = self._world, AdvancedClock(self.running_clock)
         groups = self.groups = GroupCoordinator(config, replicas, clock)
         transactions = Transactions(config, replicas, groups, world, clock, connect=self._connect)
         shares = self._shares = SharePartitions(config, replicas, groups, clock, self._connect)
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(replicas.run())
-            tasks.create_task(groups.run())
-            tasks.create_task(transactions.coordinator.run())
-            self._serve(config, replicas, groups, shares, transactions)
-            coordinators = groups.publish, transactions.coordinator.publish
-            tasks.create_task(self._follow(replicas, coordinators))
-            tasks.create_task(self._register_and_beat(replicas))
+        self._serve(config, replicas, groups, shares, transactions)
+        client: Any = SimClient(world, self)
+        client.loses_requests = self.obstacle is Obstacle.NO_CONTROLLER
+        client.loses_responses = self.obstacle is Obstacle.NO_RESPONSE
+        guard = DirectoryGuard(client, DataDirectory(DATA, -1, self.meta, self.files), replicas)
+        session = self.session = self._new_session(config, client, guard, replicas)
+        return [
+            replicas.run(),
+            groups.run(),
+            transactions.coordinator.run(),
+            self._follow(guard, replicas, (groups, transactions.coordinator)),
+            self._report_losses(replicas),
+            session.run(),
+            guard.run(lambda: session.connected),
+        ]
+
+    def _new_session(
+        self, config: BrokerConfig, client: Any, guard: DirectoryGuard, replicas: ReplicaManager
+    ) -> SimSession:
+        def on_registered() -> None:
+            self._must_publish_again = True
+
+        def on_lease() -> None:
+            self._session().check()
+            replicas.on_lease()
+
+        endpoint = Endpoint(
+            name="PLAINTEXT", host=host(self.id), port=PORT, security_protocol="PLAINTEXT"
+        )
+        registration = Registration(
+            cluster_id=CLUSTER_ID,
+            broker_id=self.id,
+            incarnation_id=UUID(int=self._world.rng.getrandbits(128)),
+            endpoints=(endpoint,),
+            rack=rack(self.id),
+            directory_id=self.meta.directory_id,
+            previous_broker_epoch=replicas.previous_broker_epoch,
+        )
+        patient_ms = config.initial_broker_registration_timeout_ms
+        times = SessionTimes(
+            heartbeat_interval_ms=config.broker_heartbeat_interval_ms,
+            session_timeout_ms=HEARTBEATS_A_SESSION * config.broker_heartbeat_interval_ms,
+            registration_timeout_ms=patient_ms if self.obstacle is Obstacle.NONE else HASTY_MS,
+        )
+        return SimSession(
+            self._world,
+            self,
+            client,
+            registration,
+            times,
+            self.lease_clock(),
+            register=guard.register,
+            on_registered=on_registered,
+            on_lease=on_lease,
+        )
+
+    def lease_clock(self) -> Clock:
+        """The machine's clock, which goes on while the process is paused."""
+        return self.clock
 
     def _serve(
         self,
@@ -264,54 +411,56 @@ class SimBroker:
 
     # The metadata.
 
-    async def _register_and_beat(self, replicas: ReplicaManager) -> None:
-        world = self._world
-        while self.uptime < 0:
-            await asyncio.sleep(world.rng.uniform(*HEARS_S))
-            with suppress(LeaseHeldError):
-                if world.reaches_active(self):
-                    previous = replicas.previous_broker_epoch
-                    self.uptime = world.controllers.register(
-                        self.id, previous, self.meta.directory_id
-                    )
-        await self.session.run()
-
-    async def _follow(self, replicas: ReplicaManager, coordinators: Publishers) -> None:
-        """Read the active controller's log and report lost records, from the registration on."""
-        world, seen = self._world, 0
-        controllers = world.controllers
+    async def _follow(
+        self, guard: DirectoryGuard, replicas: ReplicaManager, coordinators: Coordinators
+    ) -> None:
+        """Read the active controller's log, and apply it."""
+        world, session = self._world, self._session()
+        reader = LogReader(world.controllers, world.rng)
         while True:
             await asyncio.sleep(world.rng.uniform(*HEARS_S))
-            if self.uptime < 0 or self.replicas is None:
+            if self._must_publish_again:
+                self._must_publish_again = False
+                await self._publish(replicas, MetadataDelta(self.image))
+                for coordinator in coordinators:
+                    coordinator.partitions.follow(self.image)
+            hears = self.hears_metadata and world.connects(self, world.quorum.active)
+            if not (hears and reader.is_behind):
                 continue
-            with suppress(LeaseHeldError):
-                if self._lost and world.reaches_active(self):
-                    controllers.report(self.id, self.uptime, tuple(self._lost))
-                    self._lost = []
-                    self.replicas.checkpoints.on_losses_received()
-            is_behind = seen < len(controllers.history)
-            if is_behind and self.hears_metadata and world.connects(self, world.quorum.active):
-                upto = world.rng.randint(seen + 1, len(controllers.history))
-                await self._apply(seen, upto, replicas, coordinators)
-                seen = upto
+            delta, self.image = reader.read(self.image)
+            own = self.image.brokers.get(self.id)
+            if own is not None and own.broker_epoch == self.uptime:
+                self.registration = own
+            guard.publish(delta, self.image)
+            await self._publish(replicas, delta)
+            for coordinator in coordinators:
+                coordinator.publish(delta, self.image)
+            for record in delta.unregistered:
+                session.on_unregistered(record.broker_id, record.broker_epoch)
+            if own is None:
+                session.on_missing_from_image()
+            session.on_applied(self.image.provenance.offset)
+            session.check()
 
-    async def _apply(
-        self, start: int, end: int, replicas: ReplicaManager, coordinators: Publishers
-    ) -> None:
-        """Apply a part of the log. Now and then it is in turns, as a large change would be."""
-        delta, last = MetadataDelta(self.image), self.image.provenance.offset
-        for first, records in self._world.controllers.history[start:end]:
-            for offset, record in enumerate(records, first):
-                last = Offset(offset)
-                delta.replay(record, last)
-        self.image = delta.apply(OffsetAndEpoch(Epoch(1), Offset(last + 1)))
+    async def _publish(self, replicas: ReplicaManager, delta: MetadataDelta) -> None:
+        """Now and then it is in turns, as a large change would be."""
         is_in_turns = self._world.rng.random() < IN_TURNS
         for _ in replicas.publish_in_steps(delta, self.image):
             if is_in_turns:
                 await asyncio.sleep(self._world.rng.uniform(0, BETWEEN_STEPS_S_MAX))
-        for publish in coordinators:
-            publish(delta, self.image)
-        self.session.on_applied(self.image.provenance.offset)
+
+    async def _report_losses(self, replicas: ReplicaManager) -> None:
+        """Repeat each report until the controllers accept it."""
+        world = self._world
+        while True:
+            await self._has_losses.wait()
+            await asyncio.sleep(world.rng.uniform(*HEARS_S))
+            with suppress(LeaseHeldError, ApiError):
+                if world.reaches_active(self):
+                    world.controllers.report(self.id, self.uptime, tuple(self._lost))
+                    self._lost = []
+                    self._has_losses.clear()
+                    replicas.checkpoints.on_losses_received()
 
     # What replicas ask of the controllers.
 
@@ -357,6 +506,7 @@ class SimBroker:
         perhaps: bool = False,
     ) -> None:
         self._lost.append(LostReplica(topic_id, partition, leader_epoch, perhaps))
+        self._has_losses.set()
 
     async def _connect(self, host: str, _port: int) -> Link:
         await asyncio.sleep(self._world.network.delay_s())

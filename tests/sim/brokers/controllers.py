@@ -2,6 +2,7 @@
 Brokers read the log with delay, sometimes several changes at once."""
 
 from collections.abc import Callable, Mapping
+from random import Random
 from uuid import UUID
 
 from broker.replica.isr import IsrAnswer, IsrChange
@@ -11,13 +12,13 @@ from controller.plan.losses import LostReplica
 from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.common.metadata import snapshot
-from klamm.common.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL, supported
+from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL
 from klamm.common.metadata.image import BrokerImage, MetadataImage
 from klamm.common.metadata.records import (
     ConfigRecord,
-    Endpoint,
     FeatureLevelRecord,
     MetadataRecord,
     PartitionImage,
@@ -28,6 +29,9 @@ from klamm.common.metadata.records import (
 )
 
 PORT = 9092
+
+SNAPSHOTS = 0.05
+"""The share of reads that get a snapshot, as if the log had been shortened."""
 
 
 def host(broker_id: NodeId) -> str:
@@ -53,7 +57,6 @@ class Controllers:
         self._ids = ids
         self._view = View()
         self._failover = failover.Progress()
-        self._incarnations = 0
         self._topics = 0
         self._write(FeatureLevelRecord(name=METADATA_VERSION, level=METADATA_VERSION_LEVEL))
 
@@ -92,33 +95,29 @@ class Controllers:
         assert found is not None, name
         self._write(RemoveTopicRecord(topic_id=found.topic_id))
 
-    def register(self, broker: NodeId, previous: Offset, directory_id: DirectoryId) -> Offset:
-        """Register a broker that has started. It is fenced at first."""
-        self._incarnations += 1
-        asked = Registration(
-            broker_id=broker,
-            incarnation_id=UUID(int=self._incarnations),
-            endpoints=(
-                Endpoint(
-                    name="PLAINTEXT", host=host(broker), port=PORT, security_protocol="PLAINTEXT"
-                ),
-            ),
-            rack=rack(broker),
-            log_dirs=(directory_id,),
-            features=supported(),
-            previous_broker_epoch=previous,
-        )
-        decision = brokers.register(self._view, asked, self.end, session_alive=False)
+    def register(self, asked: Registration, *, session_alive: bool) -> Offset:
+        """Register a broker. It is fenced at first. Raises: ApiError, LeaseHeldError."""
+        decision = brokers.register(self._view, asked, self.end, session_alive=session_alive)
         self._write(*decision.records)
         if decision.results is None:
             raise LeaseHeldError  # Only a part was decided; the broker retries in the same way.
         return decision.results
 
+    def check_epoch(self, broker: NodeId, broker_epoch: Offset) -> BrokerImage:
+        """Raises: ApiError: That is not the broker's registration."""
+        return brokers.check_epoch(self._view, broker, broker_epoch)
+
+    def begin_shutdown(self, broker: NodeId) -> None:
+        self._write(*brokers.begin_shutdown(self._view, self.image.brokers[broker]).records)
+
+    def is_in_an_isr(self, broker: NodeId) -> bool:
+        return failover.is_in_an_isr(self._view, broker)
+
     def unregister(self, broker: NodeId) -> None:
         self._write(*brokers.unregister(self._view, broker).records)
 
     def restore(self, image: MetadataImage) -> None:
-        """Replace the log by a snapshot of `image`. All brokers must be down."""
+        """Replace the log by a snapshot of `image`."""
         records = tuple(snapshot.records(image))
         self.history = [(Offset(image.provenance.offset - len(records)), records)]
         self._view = View().replay(records, image.provenance)
@@ -136,10 +135,8 @@ class Controllers:
         self._write(*brokers.unfence(self._view, self.image.brokers[broker]).records)
 
     def report(self, broker: NodeId, uptime: Offset, lost: tuple[LostReplica, ...]) -> None:
-        try:
-            self._write(*losses.report(self._view, broker, uptime, lost).records)
-        except ApiError:
-            return
+        """Raises: ApiError, LeaseHeldError."""
+        self._write(*losses.report(self._view, broker, uptime, lost).records)
 
     def move_leader(self, topic: str, partition: int, to: NodeId) -> None:
         """Elect a certain replica, if it is in the ISR."""
@@ -191,3 +188,34 @@ class Controllers:
             end = OffsetAndEpoch(Epoch(1), Offset(self.end + len(records)))
             self._view = self._view.replay(records, end)
             self.on_written()
+
+
+class LogReader:
+    """Reads the metadata for one process of a broker."""
+
+    def __init__(self, controllers: Controllers, rng: Random) -> None:
+        self._controllers = controllers
+        self._rng = rng
+        self._history = controllers.history
+        self._seen = 0
+
+    @property
+    def is_behind(self) -> bool:
+        return self._history is not self._controllers.history or self._seen < len(self._history)
+
+    def read(self, image: MetadataImage) -> tuple[MetadataDelta, MetadataImage]:
+        """The change from `image` by some more decisions, or by a snapshot, and the next image."""
+        controllers = self._controllers
+        if self._history is not controllers.history or self._rng.random() < SNAPSHOTS:
+            self._history = controllers.history
+            self._seen = len(self._history)
+            delta = snapshot.difference(image, controllers.image)
+            return delta, delta.apply(controllers.image.provenance)
+        delta, last = MetadataDelta(image), image.provenance.offset
+        end = self._rng.randint(self._seen + 1, len(self._history))
+        for first, records in self._history[self._seen : end]:
+            for offset, record in enumerate(records, first):
+                last = Offset(offset)
+                delta.replay(record, last)
+        self._seen = end
+        return delta, delta.apply(OffsetAndEpoch(Epoch(1), Offset(last + 1)))

@@ -11,8 +11,8 @@ from controller.active.failure_detector import FailureDetector, Pings
 from klamm.common.clock import RunningClock
 from klamm.common.ids import Offset
 from klamm.common.metadata.image import BrokerImage
+from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.quorum import SimController
-from tests.sim.brokers.session import SimSession
 from tests.sim.planting import Mutant, Patch
 
 ALARMS, MACHINES, LEASES = "false alarms", "lost machines", "leases"
@@ -172,7 +172,7 @@ MUTANTS = (
     Mutant(
         "lease outlasts a pause",
         "a broker does not count its own pause against its lease",
-        _patch(SimSession, "now_ms", lambda self: self._broker.running_clock.monotonic_ms()),
+        _patch(SimBroker, "lease_clock", lambda self: self.running_clock),
         LEASES,
     ),
     Mutant(

@@ -12,10 +12,13 @@ from typing import TYPE_CHECKING
 
 from controller.active.failure_detector import FailureDetector
 from controller.active.heartbeats import Transition, transition
+from controller.plan.brokers import Registration
 from klamm.common.clock import RunningClock
+from klamm.common.errors import ApiError, KlammError, NotControllerError
 from klamm.common.ids import NodeId, Offset
 from klamm.common.metadata.image import BrokerImage
 from klamm.common.rpc import liveness
+from klamm.v1 import controller_pb2 as pb
 from tests.sim.brokers.controllers import LeaseHeldError
 from tests.sim.brokers.network import CONTROLLERS
 
@@ -70,29 +73,66 @@ class SimController:
                     controllers.fence(*self.detector.lost(controllers.image.brokers, now_ms))
                     controllers.continue_failover()
 
+    def register(self, asked: Registration) -> Offset:
+        """As `ActiveController.register_broker`. Raises: ApiError, LeaseHeldError."""
+        controllers = self._world.controllers
+        before = controllers.image.brokers.get(asked.broker_id)
+        now_ms = self.clock.monotonic_ms()
+        is_alive = before is not None and now_ms < self.detector.lost_at_ms(before)
+        return controllers.register(asked, session_alive=is_alive)
+
     async def heartbeat(
-        self, asking: BrokerImage, applied: Offset, *, ready: bool, lease: bool
-    ) -> tuple[bool, Offset | None] | None:
-        """As `ActiveController.heartbeat`. Returns whether the broker is fenced, and the offset of
-        its lease; None if this controller refuses."""
-        controllers, quorum = self._world.controllers, self._world.quorum
-        broker = controllers.image.brokers[asking.broker_id]
-        if not self.leads or broker.broker_epoch != asking.broker_epoch:
-            return None
-        self.detector.on_heartbeat(broker, self.clock.monotonic_ms())
-        may_unfence = applied > broker.broker_epoch and self.detector.may_unfence(broker)
-        wanted = transition(broker, want_fence=False, want_shut_down=False, may_unfence=may_unfence)
-        if quorum.commits(self) and ready and wanted is Transition.UNFENCE:
-            self._world.brokers[broker.broker_id].has_lost = False
-            controllers.unfence(broker.broker_id)
-        is_confirmed = lease and self.confirms_leadership()
-        if is_confirmed:
-            await asyncio.sleep(self._world.network.delay_s())
-        # A deposed leader knows of nothing that its successor has decided.
-        is_informed = quorum.active is self
-        broker = controllers.image.brokers[asking.broker_id] if is_informed else asking
+        self, asking: BrokerImage, request: pb.SessionRequest
+    ) -> pb.SessionResponse | KlammError:
+        """As `ActiveController.heartbeat`. `asking` is the registration as the broker knows it."""
+        if not self.leads:
+            return NotControllerError()
+        try:
+            broker = self._known(asking)
+            self.detector.on_heartbeat(broker, self.clock.monotonic_ms())
+            may_stop = self._world.quorum.commits(self) and self._change_state(broker, request)
+            is_confirmed = request.wants_lease and self.confirms_leadership()
+            if is_confirmed:
+                await asyncio.sleep(self._world.network.delay_s())
+            broker = self._known(asking)
+        except ApiError as error:
+            return error
         is_granted = is_confirmed and self.detector.grant_lease(broker, self.clock.monotonic_ms())
-        return broker.fenced, (controllers.end if is_informed else applied) if is_granted else None
+        is_informed = self._world.quorum.active is self
+        end = self._world.controllers.end if is_informed else request.applied_offset
+        return pb.SessionResponse(
+            is_fenced=broker.fenced,
+            should_shut_down=may_stop,
+            lease_offset=end if is_granted else None,
+        )
+
+    def _known(self, asking: BrokerImage) -> BrokerImage:
+        """A deposed leader knows of nothing that its successor has decided. Raises: ApiError."""
+        if self._world.quorum.active is not self:
+            return asking
+        return self._world.controllers.check_epoch(asking.broker_id, asking.broker_epoch)
+
+    def _change_state(self, broker: BrokerImage, request: pb.SessionRequest) -> bool:
+        """Make the transition that a heartbeat asks for. Returns whether the broker may stop."""
+        controllers = self._world.controllers
+        is_caught_up = request.applied_offset > broker.broker_epoch
+        wanted = transition(
+            broker,
+            want_fence=request.want_fence,
+            want_shut_down=request.want_shut_down,
+            may_unfence=is_caught_up and self.detector.may_unfence(broker),
+        )
+        with suppress(LeaseHeldError):
+            match wanted:
+                case Transition.UNFENCE:
+                    self._world.brokers[broker.broker_id].has_lost = False
+                    controllers.unfence(broker.broker_id)
+                case Transition.FENCE | Transition.SHUT_DOWN_FENCED:
+                    controllers.fence(broker.broker_id)
+                case Transition.BEGIN_SHUTDOWN:
+                    controllers.begin_shutdown(broker.broker_id)
+            return request.want_shut_down and not controllers.is_in_an_isr(broker.broker_id)
+        return False
 
     def confirms_leadership(self) -> bool:
         """As a read index."""
@@ -108,7 +148,7 @@ class Pings:
         self._is_open_at_controller = True
         self._world = world
         self._processes = broker.process, to.process
-        self._registration = world.controllers.image.brokers[broker.id]
+        self._registration = broker.registration
         world.quorum.pings.append(self)
         world.loop.spawn("world", self._ping())
         self._at_controller(self._on_began)

@@ -1,138 +1,175 @@
-"""The heartbeats and pings of a broker's process, with the real `LeaderLease`."""
+"""The real `BrokerSession` of a broker's process, with a client that reaches the simulated
+controllers."""
 
 import asyncio
-from contextlib import suppress
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
 
-from broker.control.lease import LeaderLease
-from klamm.common.ids import Offset
-from klamm.common.rpc import liveness
+from broker.control.session import BrokerSession
+from controller.server import requests
+from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.ids import NodeId
+from klamm.common.metadata.strays import is_foreign
+from klamm.common.rpc.status import ConnectionLostError
+from klamm.v1 import controller_pb2 as pb
+from tests.sim.brokers.controllers import LeaseHeldError
+from tests.sim.brokers.network import CONTROLLERS
 from tests.sim.brokers.quorum import Pings, SimController
 
 if TYPE_CHECKING:
     from tests.sim.brokers.broker import SimBroker
     from tests.sim.brokers.world import BrokersWorld
 
-SILENCE_S = 4.0
-"""A broker gives up its stream of heartbeats after this time without a response."""
 RECONNECT_S = 0.03, 0.08
 RETRY_S = 0.1, 2.4
 """After a failed attempt to connect. It varies, since TCP backs off for each connection."""
+SEARCH_S = 0.05
+"""A search for the active controller takes this long."""
 
 
-class SimSession:
-    """Does what `BrokerSession` does, over the simulated network."""
+@dataclass(frozen=True, slots=True)
+class _Node:
+    """A connection to a controller. Its hash is the same in each run."""
+
+    id: NodeId
+
+    @property
+    def address(self) -> str:
+        return str(self.id)
+
+
+class _Stream:
+    """A stream of heartbeats."""
+
+    def __init__(self, world: "BrokersWorld", broker: "SimBroker", to: SimController) -> None:
+        self.address = str(to.id)
+        self._world = world
+        self._broker = broker
+        self._controller = to
+
+    async def send(self, request: pb.SessionRequest) -> None:
+        self._request = request
+
+    async def receive(self) -> pb.SessionResponse:
+        world, controller = self._world, self._controller
+        registration = self._broker.registration
+        await world.network.carry(self._broker.id, controller.id)
+        if not controller.is_up:
+            raise ConnectionLostError(f"{self.address} is down")
+        handle = controller.heartbeat(registration, self._request)
+        response = await asyncio.shield(world.loop.spawn(controller.process, handle))
+        await world.network.carry(controller.id, self._broker.id)
+        if isinstance(response, KlammError):
+            raise response
+        assert isinstance(response, pb.SessionResponse)
+        return response
+
+    def close(self) -> None:
+        """Nothing is left to close."""
+
+
+class SimClient:
+    """The part of `ControllerClient`, and of its `controllers`, that a session and a
+    `DirectoryGuard` use."""
+
+    addresses = tuple(map(str, CONTROLLERS))
 
     def __init__(self, world: "BrokersWorld", broker: "SimBroker") -> None:
-        self.lease = LeaderLease()
-        self.is_ready = False
-        self._world, self._broker = world, broker
-        self._controller = world.quorum.active
-        self._changed = asyncio.Event()
+        self.controllers = self
+        self.loses_requests = False
+        self.loses_responses = False
+        """Those of registrations."""
+        self._world = world
+        self._broker = broker
+        self._leader = world.quorum.active
+        self._has_failed = False
 
-    def now_ms(self) -> int:
-        return self._world.clock.monotonic_ms()
+    def node(self, address: str) -> _Node:
+        return _Node(NodeId(int(address)))
 
-    def in_session(self) -> bool:
-        return self.lease.is_in_session(self.now_ms())
+    async def register_broker(
+        self, request: pb.RegisterBrokerRequest, timeout_ms: int
+    ) -> pb.RegisterBrokerResponse:
+        """As `ControllerService.RegisterBroker`."""
+        response = await self.validate_registration(request, timeout_ms)
+        if response.strays:
+            return response
+        try:
+            broker_epoch = self._world.quorum.active.register(requests.registration(request))
+        except LeaseHeldError:
+            raise UnreachableError("the decision has to wait") from None
+        self._broker.registration = self._world.controllers.image.brokers[self._broker.id]
+        await asyncio.sleep(self._world.network.delay_s())
+        if self.loses_responses or not self._world.reaches_active(self._broker):
+            raise ConnectionLostError("the response was lost")
+        return pb.RegisterBrokerResponse(broker_epoch=broker_epoch)
 
-    def use_lease(self) -> bool:
-        if not self.lease.is_wanted(self.now_ms()):
-            self._changed.set()
-        self.lease.on_needed(self.now_ms())
-        return self.lease.is_held(self.now_ms())
+    async def validate_registration(
+        self, request: pb.RegisterBrokerRequest, _timeout_ms: int
+    ) -> pb.RegisterBrokerResponse:
+        await asyncio.sleep(self._world.network.delay_s())
+        if self.loses_requests or not self._world.reaches_active(self._broker):
+            raise UnreachableError("no controller is active")
+        asked, image = requests.registration(request), self._world.controllers.image
+        stored = requests.stored_topics(request)
+        is_refused = is_foreign(image, asked.broker_id, asked.log_dirs, stored)
+        return pb.RegisterBrokerResponse(strays=request.stored if is_refused else ())
 
-    def on_ready(self) -> None:
-        self.is_ready = True
-        self._changed.set()
+    async def open_session(self, _timeout_ms: int) -> _Stream:
+        if self._has_failed:
+            await asyncio.sleep(SEARCH_S)
+        self._has_failed = False
+        if self._is_replaced():
+            self._leader = self._world.quorum.active
+        return _Stream(self._world, self._broker, self._leader)
 
-    def on_applied(self, offset: Offset) -> None:
-        self.lease.on_applied(offset)
-        self._on_lease_changed()
-        if self.lease.is_fenced:
-            self._changed.set()
+    def on_session_ended(self, _stream: _Stream, _error: KlammError) -> None:
+        self._has_failed = True
+
+    async def wait_other_leader(self, _address: str) -> None:
+        while not self._is_replaced():
+            await asyncio.sleep(2 * SEARCH_S)
+
+    def _is_replaced(self) -> bool:
+        quorum = self._world.quorum
+        return self._leader is not quorum.active and quorum.is_heard_by(self._broker)
+
+
+class SimSession(BrokerSession):
+    """Only its connections with pings are imitated."""
+
+    def __init__(self, world: "BrokersWorld", broker: "SimBroker", *args: Any, **more: Any) -> None:
+        super().__init__(*args, **more)
+        self._world = world
+        self._broker = broker
 
     def check(self) -> None:
         """No other broker leads a partition for which this one may acknowledge alone."""
-        if not self.lease.is_held(self.now_ms()):
+        if not self._lease.is_held(self._clock.monotonic_ms()):
             return
         me, topics = self._broker.id, self._world.controllers.image.topics.by_id
         for topic_id, known in self._broker.image.topics.by_id.items():
             now = topics.get(topic_id, known)
-            for before, row in zip(known.partitions, now.partitions, strict=True):
+            for before, row in zip(known.partitions, now.partitions, strict=False):
                 if before.leader == me != row.leader:
                     why = f"{row.leader} leads {now.name}-{row.partition}, while {me} has a lease"
                     self._world.found(AssertionError(why))
 
-    async def run(self) -> None:
-        """Send heartbeats and hold pings, after the registration."""
-        async with asyncio.TaskGroup() as tasks:
-            for controller in self._world.quorum.all:
-                tasks.create_task(self._keep_pinged(controller))
-            while True:
-                self._changed.clear()
-                sent_s = self._world.loop.time()
-                pause_s = await self._heartbeat()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout_at(sent_s + pause_s):
-                        await self._changed.wait()
-
-    async def _heartbeat(self) -> float:
-        """Send one heartbeat. Returns the seconds between it and the next one."""
-        world, sent_ms = self._world, self.now_ms()
-        if self._is_replaced():
-            self._controller = world.quorum.active
-        wants_lease = self.lease.is_wanted(sent_ms)
-        exchange = asyncio.ensure_future(self._exchange(self._controller, wants_lease))
-        for _ in range(round(SILENCE_S / 0.1)):
-            await asyncio.wait([exchange], timeout=0.1)
-            if exchange.done() or self._is_replaced():
-                break
-        response = exchange.result() if exchange.done() else None
-        exchange.cancel()
-        if response is None:
-            self.lease.on_controller_lost(self.now_ms())
-            return 0.05
-        self.lease.on_response(sent_ms, is_fenced=response[0], lease_offset=response[1])
-        self._on_lease_changed()
-        return liveness.HEARTBEAT_INTERVAL_MS / 1_000
-
-    def _is_replaced(self) -> bool:
-        quorum = self._world.quorum
-        return self._controller is not quorum.active and quorum.is_heard_by(self._broker)
-
-    async def _exchange(
-        self, controller: SimController, wants_lease: bool
-    ) -> tuple[bool, Offset | None] | None:
-        world, me, applied = self._world, self._broker.id, self.lease.applied
-        known = self._broker.image.brokers.get(me)
-        if known is None or known.broker_epoch != self._broker.uptime:
-            known = world.controllers.image.brokers[me]
-        await world.network.carry(me, controller.id)
-        if not controller.is_up:
-            return None
-        handle = controller.heartbeat(known, applied, ready=self.is_ready, lease=wants_lease)
-        task: asyncio.Task[tuple[bool, Offset | None] | None]
-        task = world.loop.spawn(controller.process, handle)
-        response = await asyncio.shield(task)
-        await world.network.carry(controller.id, me)
-        return response
-
-    def _on_lease_changed(self) -> None:
-        self.check()
-        if self.lease.is_held(self.now_ms()) and self._broker.replicas is not None:
-            self._broker.replicas.on_lease()
-
-    async def _keep_pinged(self, controller: SimController) -> None:
+    async def _keep_pinged(self, controller: Any) -> None:
         world = self._world
+        other = world.quorum.all[CONTROLLERS.index(controller.id)]
         while True:
             await asyncio.sleep(world.rng.uniform(*RECONNECT_S))
-            if not world.connects(self._broker, controller):
+            if world.connects(self._broker, other):
+                await self._hold(self._pings_of(other), controller.address)
+            else:
                 await asyncio.sleep(world.rng.uniform(*RETRY_S))
-                continue
-            pings = Pings(world, self._broker, controller)
-            self._changed.set()
+
+    async def _pings_of(self, controller: SimController) -> AsyncIterator[pb.HoldResponse]:
+        pings = Pings(self._world, self._broker, controller)
+        try:
+            yield pb.HoldResponse()
             await asyncio.shield(pings.closed_at_broker)
-            self._changed.set()
-            if controller is self._controller:
-                self.lease.on_controller_lost(self.now_ms())
+        finally:
+            pings.close_at_broker()

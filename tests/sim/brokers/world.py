@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import Callable, Coroutine, Mapping
+from itertools import count
 from typing import Any, ClassVar
 from unittest import mock
 
@@ -12,11 +13,12 @@ from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.broker_keys import RACK_AWARE
 from klamm.common.ids import NodeId
 from klamm.common.log import segment
-from tests.sim.brokers.broker import SimBroker, SimClock
+from tests.sim.brokers.broker import Obstacle, SimBroker, SimClock
 from tests.sim.brokers.controllers import Controllers, LeaseHeldError
 from tests.sim.brokers.network import Network
 from tests.sim.brokers.quorum import Quorum, SimController
 from tests.sim.loop import SimulatedLoop
+from tests.sim.threads import Threads
 
 PARTITIONS = 2
 """Partitions of each topic."""
@@ -41,6 +43,8 @@ class BrokersWorld:
         """The paused processes whose event loops are only blocked. For membership only."""
         self.firewall = ""
         """What happens to connections from controllers to Kafka ports: "drops" or "rejects"."""
+        self.threads = Threads(loop)
+        self.process_numbers = count(1)
         self.controllers = Controllers(BROKERS)
         self.controllers.on_written = self._check_leases
         self.quorum = Quorum(self)
@@ -114,6 +118,7 @@ class BrokersWorld:
         # With portions of one row, the few partitions here are a backlog for a follower.
         portion_rows = self.rng.choice((1, fetch_sessions.PORTION_ROWS))
         with (
+            self.threads.installed(),
             mock.patch.object(fetch_sessions, "PORTION_ROWS", portion_rows),
             mock.patch.object(fetcher, "PORTION_ROWS", portion_rows),
             # The indexes of these small segments are searched in their files, as large ones are.
@@ -155,7 +160,7 @@ class BrokersWorld:
 
     def _check_leases(self) -> None:
         for broker in self.brokers.values():
-            if broker.is_up:
+            if broker.session is not None:
                 broker.session.check()
 
     def check(self) -> None:
@@ -207,10 +212,13 @@ class FaultProfile:
         world.network.loss = 0.0
         world.network.cuts.clear()
         world.quorum.is_away = False
+        world.threads.stalls.clear()
         for broker in world.brokers.values():
+            broker.spare()
+            broker.is_supervised = True
             broker.own_disk.heal()
             broker.clock.ahead_ms = 0
-            if broker.is_stopping:
+            if broker.is_stopping or broker.obstacle is not Obstacle.NONE:
                 broker.end()
             if not broker.is_up:
                 broker.start_in_any_case()

@@ -1,0 +1,168 @@
+"""Work for threads that is interrupted between its file operations, without real threads.
+
+    event loop ──run_in_executor──▶ begins, perhaps late ──▶ file operation ──▶ … ──▶ the result
+                                         `may_pause`: the event loop goes on ──┘
+
+Each piece of work is a greenlet, so only one of them or the event loop runs at a time, and the seed
+decides which. Whoever needs a lock that paused work holds lets that work go on until it is free.
+"""
+
+import asyncio
+import contextvars
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor
+from contextlib import ExitStack, contextmanager, suppress
+from types import SimpleNamespace
+from typing import Any
+from unittest import mock
+
+from greenlet import getcurrent, greenlet
+
+from tests.sim.loop import NODE, SimulatedLoop
+
+UNINTERRUPTED = 0.5
+"""The share of work that takes effect at once. Only its result is late."""
+PAUSES = 0.25
+PAUSE_S_MAX = 0.002
+"""The share of file operations before which other work pauses, and for how long."""
+STALLS_OF_PAUSES = 0.3
+STALL_S = 0.05, 3.0
+"""Work that stalls does so once: in this share of its pauses, and for so long."""
+
+WITH_LOCKS = "broker.", "klamm.common.log."
+"""The packages whose locks are simulated."""
+
+
+class Killed(BaseException):
+    """Ends the code of a process that was killed in a file operation."""
+
+
+class _Work(greenlet):
+    """One call of a function in a thread."""
+
+    def __init__(self, loop: SimulatedLoop, call: Callable[[], Any], *, stalls: bool) -> None:
+        super().__init__()
+        self.gr_context = contextvars.copy_context()
+        self.future: asyncio.Future[Any] = loop.create_future()
+        self._loop = loop
+        self._call = call
+        self._stalls = stalls
+        self._pauses = stalls or loop.rng.random() >= UNINTERRUPTED
+        self._pause_s = 0.0
+        self._result: Any = None
+        self._error: Exception | None = None
+
+    def submit(self) -> None:
+        if self._pauses:
+            self._loop.call_later(self._draw_pause_s(), self._begin)
+        else:
+            self.resume()
+            self._loop.call_later(self._pause_s, self._go_on)
+
+    def run(self) -> None:
+        try:
+            self._result = self._call()
+        except Exception as error:
+            self._error = error
+        self._pause_s = self._loop.rng.random() * self._loop.executor_delay_max_s
+
+    def may_pause(self) -> None:
+        if self._pauses and self._loop.rng.random() < PAUSES:
+            self._pause_s = self._draw_pause_s()
+            assert self.parent is not None, "somebody has resumed it"
+            self.parent.switch()
+
+    def resume(self) -> None:
+        """Run until the next pause, or the end. Raises: Killed."""
+        self.parent = getcurrent()
+        self.switch()
+
+    def _draw_pause_s(self) -> float:
+        rng = self._loop.rng
+        if self._stalls and rng.random() < STALLS_OF_PAUSES:
+            self._stalls = False
+            return rng.uniform(*STALL_S)
+        return rng.random() * PAUSE_S_MAX
+
+    def _begin(self) -> None:
+        """Work that is cancelled in the queue never begins. Later, nothing stops it."""
+        if not self.future.cancelled():
+            self._go_on()
+
+    def _go_on(self) -> None:
+        if not self.dead:
+            with suppress(Killed):
+                self.resume()
+                self._loop.call_later(self._pause_s, self._go_on)
+        elif self.future.cancelled():
+            return
+        elif self._error is not None:
+            self.future.set_exception(self._error)
+        else:
+            self.future.set_result(self._result)
+
+
+class _Lock:
+    """Replaces `threading.Lock`."""
+
+    def __init__(self) -> None:
+        self._holder: greenlet | None = None
+
+    def __enter__(self) -> None:
+        while self._holder is not None:
+            is_paused = isinstance(self._holder, _Work) and self._holder is not getcurrent()
+            assert is_paused, "deadlock"
+            assert isinstance(self._holder, _Work)
+            self._holder.resume()
+        self._holder = getcurrent()
+
+    def __exit__(self, *_: object) -> None:
+        self._holder = None
+
+
+def may_pause() -> None:
+    """To be called before each file operation. On the event loop, it does nothing."""
+    work = getcurrent()
+    if isinstance(work, _Work):
+        work.may_pause()
+
+
+class Threads:
+    """The threads of all nodes of one loop."""
+
+    def __init__(self, loop: SimulatedLoop) -> None:
+        self.stalls: dict[str, float] = {}
+        """The share of work that stalls, by the name of a node: that of its processes, up to the
+        dot."""
+        self._loop = loop
+        self._begun: list[_Work] = []
+
+    @contextmanager
+    def installed(self) -> Iterator[None]:
+        """Take over the loop's work for threads. Locks that are created meanwhile are simulated."""
+        with ExitStack() as stack:
+            stack.callback(self._end_all)
+            stack.enter_context(mock.patch.object(self._loop, "run_in_executor", self._submit))
+            for name, module in list(sys.modules.items()):
+                if name.startswith(WITH_LOCKS) and hasattr(module, "threading"):
+                    locks = SimpleNamespace(Lock=_Lock)
+                    stack.enter_context(mock.patch.object(module, "threading", locks))
+            yield
+
+    def _submit(
+        self, _executor: Executor | None, function: Callable[..., Any], *args: Any
+    ) -> "asyncio.Future[Any]":
+        stalls = self._loop.rng.random() < self.stalls.get(NODE.get().partition(".")[0], 0.0)
+        work = _Work(self._loop, lambda: function(*args), stalls=stalls)
+        self._begun = [*(other for other in self._begun if not other.dead), work]
+        work.submit()
+        return work.future
+
+    def _end_all(self) -> None:
+        """Unwind paused work now. The garbage collector would do it within a later world."""
+        for work in self._begun:
+            while not work.dead:
+                work.parent = getcurrent()
+                with suppress(Killed):
+                    work.throw(Killed)
