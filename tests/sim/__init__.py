@@ -2,6 +2,7 @@
 
 loop.py      an asyncio event loop with simulated time; nodes on it can be paused and killed
 isolation.py keeps real threads, clocks and chance out of that loop
+threads.py   work for threads that pauses between its file operations
 disk.py      files in memory that lose unsynced data in a power cut
 quorum       the pure Raft core (controller/raft) under faults
 driver       the quorum's real I/O code (controller/quorum) around that core

@@ -3,7 +3,7 @@ groups, transactions and APIs are the real code.
 
 controllers    the metadata log, and the active controller's decisions
 quorum         three controllers with their failure detectors, a model of elections, and pings
-session        a broker's heartbeats and its lease
+session        a broker's real session, with a client that reaches these controllers
 broker         a broker that can be killed and restarted, and its disk
 network        requests and responses between nodes: delayed, lost, or cut off
 client         what all simulated clients have in common
@@ -13,7 +13,10 @@ copies         a scenario: applications that consume, transform and produce in t
 groups         a scenario: consumer groups of both protocols
 shares         a scenario: a share group
 outages        scenarios: lost and faltering machines, false alarms, cuts that last, and leases
-mismatches     scenarios: restored controllers, new and former disks, and unreadable files
+mismatches     the base of scenarios in which disks and metadata do not match:
+restores       controllers that go back in time
+new_disks      new and former disks, unreadable files, and a replaced broker that wakes up
+recreations    topics that are created again while slow threads work on their files
 producers,
 applications,
 members,

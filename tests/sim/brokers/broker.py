@@ -1,5 +1,5 @@
 """A broker that can be killed and restarted. Its disk, and what the controllers know of it,
-stay."""
+stay. Long because it puts together all parts of a broker, as `broker/app.py` does."""
 
 import asyncio
 import copy
@@ -61,6 +61,8 @@ SHUTDOWN_MS = 5_000
 """The share of stops that begin with a controlled shutdown, and its timeout."""
 HASTY_MS = 300
 """The timeout of a registration that is to fail."""
+OPERATIONS_OF_START = 15, 60, 200
+"""A start that is to be killed gets at most one of these numbers of file operations."""
 
 Coordinators = tuple[GroupCoordinator, TransactionCoordinator]
 
@@ -177,6 +179,17 @@ class SimBroker:
         self.running_clock = RunningClock(self.clock)
         self._world.loop.spawn(self.process, self.running_clock.run())
         self._spawn(self._live())
+
+    def start_in_vain(self, loses_power: Callable[[], bool]) -> None:
+        """Start a process that meets an obstacle, is stopped at once, or ends in one of its first
+        file operations; see `end_after`."""
+        rng = self._world.rng
+        obstacle = rng.choice([*Obstacle, Obstacle.NONE, Obstacle.NONE])
+        self.start(obstacle)
+        if self.is_up and obstacle is Obstacle.NONE:
+            if rng.random() < 0.2:
+                self.stop()
+            self.end_after(rng.randrange(rng.choice(OPERATIONS_OF_START)), loses_power)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[Any]":
         return self._world.loop.spawn(self.process, self._world.watched(work))

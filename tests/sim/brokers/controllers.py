@@ -6,9 +6,19 @@ from random import Random
 from uuid import UUID
 
 from broker.replica.isr import IsrAnswer, IsrChange
-from controller.plan import brokers, failover, isr, losses, partition_leaders, reassignment
+from controller.plan import (
+    brokers,
+    failover,
+    isr,
+    losses,
+    more_partitions,
+    partition_leaders,
+    reassignment,
+    topics,
+)
 from controller.plan.brokers import Registration
 from controller.plan.losses import LostReplica
+from controller.plan.more_partitions import MorePartitions
 from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
@@ -21,7 +31,6 @@ from klamm.common.metadata.records import (
     ConfigRecord,
     FeatureLevelRecord,
     MetadataRecord,
-    PartitionImage,
     PartitionRecord,
     RemoveTopicRecord,
     ResourceType,
@@ -32,6 +41,8 @@ PORT = 9092
 
 SNAPSHOTS = 0.05
 """The share of reads that get a snapshot, as if the log had been shortened."""
+IN_PARTS = 0.7
+"""The share of the others that may end before the log does."""
 
 
 def host(broker_id: NodeId) -> str:
@@ -75,17 +86,25 @@ class Controllers:
         self._topics += 1
         topic_id = TopicId(UUID(int=self._topics))
         ids = on or self._ids
+        active = partition_leaders.active_brokers(self._view)
         rows = []
         for index in range(partitions):
             replicas = tuple(ids[(index + number) % len(ids)] for number in range(len(ids)))
-            rows.append(
-                PartitionImage(partition=index, replicas=replicas, isr=replicas, leader=replicas[0])
-            )
+            rows.append(topics.new_partition(active, index, replicas))
         self._write(
             TopicRecord(topic_id=topic_id, name=name),
             *(ConfigRecord(ResourceType.TOPIC, name, key, value) for key, value in configs.items()),
             PartitionRecord(topic_id=topic_id, partitions=tuple(rows)),
         )
+
+    def add_partition(self, topic: str, replicas: tuple[NodeId, ...]) -> None:
+        """Give a topic one more partition. The decision may refuse it."""
+        found = self.image.topics.named(topic)
+        assert found is not None, topic
+        asked = MorePartitions(
+            name=topic, num_partitions=len(found.partitions) + 1, assignments=(replicas,)
+        )
+        self._write(*more_partitions.grow(self._view, (asked,), lambda _: 0).records)
 
     def configure(self, resource: ResourceType, name: str, configs: Mapping[str, str]) -> None:
         self._write(*(ConfigRecord(resource, name, key, value) for key, value in configs.items()))
@@ -212,7 +231,9 @@ class LogReader:
             delta = snapshot.difference(image, controllers.image)
             return delta, delta.apply(controllers.image.provenance)
         delta, last = MetadataDelta(image), image.provenance.offset
-        end = self._rng.randint(self._seen + 1, len(self._history))
+        end = len(self._history)
+        if self._rng.random() < IN_PARTS:
+            end = self._rng.randint(self._seen + 1, end)
         for first, records in self._history[self._seen : end]:
             for offset, record in enumerate(records, first):
                 last = Offset(offset)

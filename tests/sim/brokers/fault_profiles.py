@@ -1,10 +1,11 @@
-"""The faults that happen in a simulated world: processes are killed, machines lose power, disks are
-replaced, full or damaged, processes stand still, clocks are wrong, links are cut or lose messages,
-leaders move, controllers fail over, topics are created again, and applications are started a second
-time.
+"""The faults that happen in a simulated world: processes are killed, also within a file operation,
+starts fail, machines lose power, disks are replaced, slow, full or damaged, processes stand still,
+clocks are wrong, links are cut or lose messages, leaders move, controllers fail over, topics are
+created again, and applications are started a second time.
 
 Long because the profiles build on each other."""
 
+import asyncio
 import errno
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -26,6 +27,11 @@ HOUR_MS = 3_600_000
 
 MIN_INSYNC = 2
 """`min.insync.replicas` of all topics."""
+
+OPERATIONS_MAX = 100
+"""The most file operations after which `_end_soon` takes effect."""
+STALLS = 0.0, 0.05, 0.3
+"""Possible shares of the work in threads that stalls on a slow disk."""
 
 
 def _batches(data: bytes) -> list[range]:
@@ -49,9 +55,9 @@ class Faults(FaultProfile):
     """Every kind of fault that any cluster must survive, in random order."""
 
     KINDS: tuple[str, ...] = (
-        *("end", "end", "end", "stop", "restart", "restart"),
+        *("end", "end", "end_soon", "stop", "restart", "restart", "fail_start"),
         *("cut", "mend", "mend", "lose", "move", "move", "pause", "resume"),
-        *("wipe", "put_back", "exchange", "fill", "damage"),
+        *("wipe", "put_back", "exchange", "fill", "damage", "slow_down"),
         *("fail_over", "step_clock"),
     )
     """Names of methods. The probability of each is in proportion to how often it occurs here."""
@@ -97,7 +103,27 @@ class Faults(FaultProfile):
         """A process is killed, or its machine loses power."""
         victim = self.world.brokers[self._victim()]
         if victim.is_up:
-            victim.end(power_lost=self.world.rng.random() < 0.5 and self._may_lose(victim))
+            victim.end(power_lost=self._loses_power(victim))
+
+    def _loses_power(self, victim: SimBroker) -> bool:
+        return self.world.rng.random() < 0.5 and self._may_lose(victim)
+
+    def _end_soon(self) -> None:
+        """The same between two file operations, perhaps those of a shutdown."""
+        rng, victim = self.world.rng, self.world.brokers[self._victim()]
+        if victim.is_up:
+            victim.end_after(rng.randrange(OPERATIONS_MAX), partial(self._loses_power, victim))
+            if rng.random() < 0.3:
+                victim.stop()
+
+    def _fail_start(self) -> None:
+        for broker in self.world.brokers.values():
+            if not broker.is_up:
+                broker.start_in_vain(partial(self._loses_power, broker))
+
+    def _slow_down(self) -> None:
+        """Some operations of one disk take seconds."""
+        self.world.threads.stalls = {f"broker-{self._victim()}": self.world.rng.choice(STALLS)}
 
     def _stop(self) -> None:
         """As somebody who updates the machine."""
@@ -192,9 +218,9 @@ class Faults(FaultProfile):
         self.world.brokers[self._victim()].clock.ahead_ms = ahead_ms
 
     def _pause(self) -> None:
-        incarnation = self.world.brokers[self._victim()].incarnation
-        if incarnation is not None:
-            self._pause_this(incarnation)
+        victim = self.world.brokers[self._victim()]
+        if victim.is_up:
+            self._pause_this(victim.process)
 
     def _pause_this(self, incarnation: str) -> None:
         self.world.loop.pause(incarnation)
@@ -214,19 +240,22 @@ class RecordFaults(Faults):
     WRONG_MS = 0, 0, -HOUR_MS, -500, 500, HOUR_MS
 
     def _create_again(self) -> None:
-        """Delete a topic and create it again. Only while all brokers are active: others would not
-        learn that it was deleted."""
+        """Delete a topic and create it again. Its ISR begins with the active brokers, so one of
+        them must be whole; see `_may_lose`."""
         assert isinstance(self.scenario, Records)
-        world = self.world
-        active = all(broker.active for broker in world.controllers.image.brokers.values())
-        if active and not any(broker.has_lost for broker in world.brokers.values()):
+        registered = self.world.controllers.image.brokers
+        active = [it for it in self.world.brokers.values() if registered[it.id].active]
+        if any(not broker.has_lost and not broker.is_damaged for broker in active):
             self.scenario.create_again()
 
 
 class Successors(RecordFaults):
     """Topics are created again, and brokers killed soon after that."""
 
-    KINDS = ("create_again", "create_unseen", "end", "restart", "restart", "move", "move")
+    KINDS = (
+        *("create_again", "create_unseen", "create_unseen", "end", "end_soon", "slow_down"),
+        *("restart", "restart", "restart", "fail_start", "move", "move"),
+    )
 
     def _create_unseen(self) -> None:
         """A broker is killed before it learns that the topic was created again."""
@@ -239,6 +268,7 @@ class Disks(Faults):
 
     KINDS: tuple[str, ...] = (
         *("wipe", "lose_power", "kill", "kill", "kill", "start", "start", "start", "move"),
+        *("start", "fail_start"),
     )
 
     def _lose_power(self) -> None:
@@ -281,6 +311,17 @@ class PowerCuts(Disks):
                 self._restart()
                 self.world.rng.shuffle(self._order)
         self._step = (self._step + 1) % 6
+
+    async def _bring_back(self, broker: SimBroker) -> None:
+        """Its first start may fail."""
+        if not broker.is_up and self.world.rng.random() < 0.5:
+            broker.start_in_vain(lambda: False)
+            process = broker.process
+            await asyncio.sleep(self.world.rng.uniform(0, 0.2))
+            if broker.is_up and broker.process == process:
+                broker.end()
+        if not broker.is_up:
+            broker.start()
 
     def _lose_some(self, _first: SimBroker, second: SimBroker) -> None:
         second.end(power_lost=self._may_lose(second))
@@ -335,7 +376,7 @@ class DiskErrors(Disks):
     files."""
 
     KINDS = (
-        *("fail", "fail", "fail", "fail", "kill", "stop", "lose_power"),
+        *("fail", "fail", "fail", "fail", "fail_in_start", "kill", "stop", "lose_power"),
         *("start", "start", "start", "move"),
     )
     CODES: Mapping[str, tuple[int, ...]] = {
@@ -352,11 +393,18 @@ class DiskErrors(Disks):
         disk.fail(operation, code, after=rng.choice((0, 0, 1, 3, 10, 50)), once=rng.random() < 0.8)
 
     def _start(self) -> None:
-        """Start only one broker. Its disk works again, or it might not start."""
+        """Start only one broker, mostly with a disk that works again."""
         victim = self.world.brokers[self._victim()]
         if not victim.is_up:
-            victim.own_disk.heal()
+            if self.world.rng.random() < 0.6:
+                victim.own_disk.heal()
             victim.start()
+
+    def _fail_in_start(self) -> None:
+        broker = self.world.brokers[self._damaged]
+        broker.end()
+        self._fail()
+        broker.start()
 
     def heal(self) -> None:
         """Replicas stay offline after a disk error, until the broker is started again."""
@@ -392,8 +440,11 @@ class Blackouts(RecordFaults):
 
     KINDS = (
         *("all_end", "all_end", "end", "stop", "stop", "restart", "restart", "restart"),
-        *("create_again", "create_again"),
+        *("create_again", "create_again", "end_soon", "fail_start", "slow_down"),
     )
+
+    def _loses_power(self, victim: SimBroker) -> bool:
+        return self.world.rng.random() < 0.5
 
     def _all_end(self) -> None:
         for broker in self.world.brokers.values():

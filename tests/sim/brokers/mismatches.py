@@ -1,58 +1,80 @@
-"""Scenarios in which the brokers' disks and the metadata do not match. Each takes random steps, one
-after the other, and writes records in between.
+"""The base of scenarios in which the brokers' disks and the metadata do not match: `restores`,
+`new_disks` and `recreations`. Each takes random steps, one after the other, and writes records in
+between. Any start may fail a few times first.
 
-Restores   controllers are restored from backups, also twice; brokers are unregistered
-NewDisks   brokers get new disks, or their former ones, or files that they cannot read
-
-In both, every record of a topic that nobody has deleted stays on some disk. All records are
-flushed, so a power failure loses none.
+In all of them, every record of a topic that nobody has deleted stays on some disk, leaders have the
+records that are owed to consumers, and replicas agree. These records are flushed, so a power
+failure loses none.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import count
-from uuid import UUID
+from typing import Any, NamedTuple
 
 from broker.replica.partition import Partition
-from broker.replica.storage import DELETE_SUFFIX, FLUSHED_LOGS, HIGH_WATERMARKS, PARTITION_METADATA
+from broker.replica.storage import DELETE_SUFFIX, PARTITION_METADATA
 from broker.replica.strays import STRAY_SUFFIX
-from controller.recovery import epoch_bump
-from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, TopicId
+from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, TopicId, TopicPartition
 from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import MetadataImage, TopicImage
-from tests.sim.brokers.broker import DATA, SimBroker, new_disk
+from klamm.common.metadata.image import PartitionImage, TopicImage
+from tests.sim.brokers.broker import DATA, SimBroker
 from tests.sim.brokers.records import entries
 from tests.sim.brokers.world import BROKERS, BrokersWorld, Scenario
 from tests.sim.disk import SimFiles
 
-STEPS = 14
-WAIT_S = 15.0
+WAIT_S = 30.0
 """Simulated seconds within which the cluster must reach each expected state."""
 CHECKPOINT_S = 0.8
 """Within this time, followers learn a high watermark and save it."""
+FAILED_STARTS = 0.35
+FAILED_START_S = 0.6
+"""The share of starts that fail, and when one is killed that has not failed by itself."""
 
 CONFIGS = {"flush.messages": "1"}
 ANOTHER_FORMAT = b"version: 7\n"
 
-FIRST_RESTORE_MS = 1_800_000_000_000
-RESTORE_INTERVAL_MS = 3_600_000
+
+class Place(NamedTuple):
+    """A partition, as the controllers have it now."""
+
+    topic: TopicImage
+    row: PartitionImage
+
+    @property
+    def name(self) -> TopicPartition:
+        return TopicPartition(self.topic.name, self.row.partition)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Written:
     """An acknowledged record."""
 
     topic_id: TopicId
+    partition: int
     value: bytes
     disk: SimFiles
     """That of the leader at the time."""
+    is_owed: bool = True
+    """Each leader must have it. Otherwise it is enough that a person can bring it back."""
+
+    def is_in(self, place: Place) -> bool:
+        return (self.topic_id, self.partition) == (place.topic.topic_id, place.row.partition)
+
+
+def stored_bytes(disk: SimFiles, name: TopicPartition) -> bytes:
+    """The segments in a partition's directory."""
+    directory = DATA / str(name)
+    files = disk.snapshot().items()
+    return b"".join(data for path, data in files if path.match(f"{directory}/*.log"))
 
 
 class Mismatches(Scenario):
-    """The base of both scenarios. Each topic has one partition."""
-
+    STEPS = 14
+    STALLS = 0.01
+    """The share of the work in threads that stalls."""
     KINDS: tuple[str, ...] = ()
     """Names of the methods that each take one step."""
 
@@ -67,11 +89,14 @@ class Mismatches(Scenario):
         self._numbers = count()
 
     def describe(self) -> str:
-        rows = {topic.name: topic.partitions[0] for topic in self._topics()}
+        rows = {str(place.name): place.row for place in self._places()}
         return f"{len(self.written)} records after {' '.join(self.steps)}; {rows}"
 
     async def judge(self) -> None:
-        for _ in range(STEPS):
+        for broker in self.world.brokers.values():
+            broker.is_supervised = False
+            self.world.threads.stalls[f"broker-{broker.id}"] = self.STALLS
+        for _ in range(self.STEPS):
             await self._write()
             self.steps.append(self.world.rng.choice(self.KINDS))
             await getattr(self, f"_{self.steps[-1]}")()
@@ -92,12 +117,30 @@ class Mismatches(Scenario):
         )
         gone = [record.value for record in self.written if record.value not in kept]
         assert not gone, f"no disk has {gone} any more: {self.describe()}"
-        for topic in self._topics():
-            if leader := self._leader(topic):
-                last_epoch = leader.log.epochs.last_epoch
-                assert last_epoch <= leader.leader_epoch, (
-                    f"{topic.name} has records of epoch {last_epoch}: {self.describe()}"
+        for place in self._places():
+            if leader := self._leader(place):
+                self._check_leader(place, leader)
+
+    def _check_leader(self, place: Place, leader: Partition) -> None:
+        last_epoch = leader.log.epochs.last_epoch
+        assert last_epoch <= leader.leader_epoch, (
+            f"{place.name} has records of epoch {last_epoch}: {self.describe()}"
+        )
+        led = entries(leader, Offset(0), leader.log.end_offset)
+        values = {value for _, value in led}
+        owed = (record for record in self.written if self._is_owed(record, place))
+        missing = [record.value for record in owed if record.value not in values]
+        assert not missing, f"{place.name} is led without {missing}: {self.describe()}"
+        for node_id in place.row.isr:
+            if replica := self._replica(place, node_id):
+                copied = entries(replica, Offset(0), replica.high_watermark)
+                is_checked = replica.high_watermark == replica.log.end_offset == len(led)
+                assert copied == led or not is_checked, (
+                    f"broker {node_id} has {copied} in {place.name}, not {led}: {self.describe()}"
                 )
+
+    def _is_owed(self, record: Written, place: Place) -> bool:
+        return record.is_owed and record.is_in(place)
 
     async def _check_deletion(self) -> None:
         """Whatever has happened, a broker deletes the topics that are deleted while it is down."""
@@ -107,7 +150,7 @@ class Mismatches(Scenario):
         await self._end(broker)
         for topic in self._topics():
             self._delete_topic(topic)
-        await self._start(broker)
+        await self._start(broker, may_fail=False)
         after = self._directories(broker)
         strays = [name for name in before if name.endswith(STRAY_SUFFIX)]
         assert set(strays) <= set(after), f"a stray was deleted: {before} became {after}"
@@ -117,27 +160,36 @@ class Mismatches(Scenario):
 
     async def _write(self) -> None:
         """Append a record to each partition that has a leader."""
-        for topic in self._topics():
-            leader = self._leader(topic)
-            if leader is None:
-                continue
-            value = b"<record %d>" % next(self._numbers)
-            batch = build_batch(
-                [NewRecord(value)],
-                base_offset=Offset(0),
-                leader_epoch=Epoch(0),
-                timestamp_ms=self.world.clock.wall_ms(),
-            )
-            disk = self.world.brokers[topic.partitions[0].leader].files
-            end = leader.append_as_leader(memoryview(bytearray(batch)), True).end_offset
-            for _ in range(100):
-                if leader.leader is None:
-                    break
-                if leader.high_watermark >= end:
-                    self.written.append(Written(topic.topic_id, value, disk))
-                    break
-                await asyncio.sleep(0.02)
+        await asyncio.gather(*map(self._write_to, self._places()))
         await asyncio.sleep(CHECKPOINT_S)
+
+    async def _write_to(self, place: Place) -> None:
+        leader = self._leader(place)
+        if leader is None:
+            return
+        value = b"<record %d>" % next(self._numbers)
+        disk = self.world.brokers[place.row.leader].files
+        if await self._append(leader, NewRecord(value)):
+            self.written.append(Written(place.topic.topic_id, place.row.partition, value, disk))
+
+    async def _append(self, leader: Partition, record: NewRecord, **producer: Any) -> bool:
+        """Returns whether the record is committed within two seconds."""
+        batch = build_batch(
+            [record],
+            base_offset=Offset(0),
+            leader_epoch=Epoch(0),
+            timestamp_ms=self.world.clock.wall_ms(),
+            **producer,
+        )
+        leader_epoch = leader.leader_epoch
+        end = leader.append_as_leader(memoryview(bytearray(batch)), True).end_offset
+        for _ in range(100):
+            if leader.leader is None or leader.leader_epoch != leader_epoch:
+                break
+            if leader.high_watermark >= end:
+                return True
+            await asyncio.sleep(0.02)
+        return False
 
     async def _kill(self) -> None:
         await self._end(self._victim())
@@ -151,30 +203,70 @@ class Mismatches(Scenario):
     async def _end(self, broker: SimBroker) -> None:
         """Kill a broker, or cut its power, and wait until the controllers have noticed."""
         if broker.is_up:
-            broker.end(power_lost=self.world.rng.random() < 0.5)
-            await self._until(f"broker {broker.id} is fenced", lambda: not self._is_active(broker))
+            broker.end(power_lost=self._loses_power())
+            await self._until(f"broker {broker.id} is fenced", lambda: self._is_fenced(broker))
 
-    async def _start(self, broker: SimBroker) -> None:
-        """Start a broker. Sometimes it loses power early in its first attempt."""
-        if broker.is_up:
+    def _loses_power(self) -> bool:
+        return self.world.rng.random() < 0.5
+
+    async def _start(self, broker: SimBroker, *, may_fail: bool = True) -> None:
+        """Start a broker unless it runs, and wait until it is active."""
+        if self._is_active(broker):
             return
-        if self.world.rng.random() < 0.3:
-            broker.start()
-            await asyncio.sleep(self.world.rng.uniform(0, 0.1))
-            broker.end(power_lost=True)
-        broker.start()
-        await self._until(f"broker {broker.id} is active", lambda: self._is_active(broker))
-        await asyncio.sleep(0.3)  # All brokers learn of it, and followers fetch.
+        while may_fail and not broker.is_up and self.world.rng.random() < FAILED_STARTS:
+            await self._start_in_vain(broker)
+        for _ in range(3):  # It may be running and exit, and its next start may be refused.
+            if not broker.is_up:
+                broker.start()
+            await self._until(
+                f"broker {broker.id} is active", lambda: self._is_active(broker) or not broker.is_up
+            )
+            if broker.is_up:
+                await asyncio.sleep(0.3)  # All brokers learn of it, and followers fetch.
+                return
+            self._help(broker)
+        raise AssertionError(f"{broker.exit_reason}: {self.describe()}")
 
-    def _create_topic(self, name: str, replicas: tuple[NodeId, ...]) -> None:
+    async def _start_in_vain(self, broker: SimBroker) -> None:
+        broker.start_in_vain(self._loses_power)
+        end_s = self.world.loop.time() + self.world.rng.uniform(0, 2 * FAILED_START_S)
+        await self._until("it fails", lambda: not broker.is_up or self.world.loop.time() > end_s)
+        if broker.is_up:
+            broker.end(power_lost=self._loses_power())
+
+    def _help(self, broker: SimBroker) -> None:
+        """Do what the message of a broker that has exited asks for."""
+        if "move the partitions out of this directory" not in broker.exit_reason:
+            return
+        for name in self._directories(broker):
+            if not name.endswith(STRAY_SUFFIX):
+                target = DATA / f"{name}.moved{next(self._numbers)}{STRAY_SUFFIX}"
+                broker.files.rename(DATA / name, target)
+        broker.files.sync_directory(DATA)
+
+    def _create_topic(
+        self,
+        name: str,
+        replicas: tuple[NodeId, ...],
+        partitions: int = 1,
+        configs: Mapping[str, str] = CONFIGS,
+    ) -> None:
         """Create a topic, after deleting the one that has its name."""
         if (former := self.world.controllers.image.topics.named(name)) is not None:
             self._delete_topic(former)
-        self.world.controllers.create_topic(name, 1, CONFIGS, replicas)
+        self.world.controllers.create_topic(name, partitions, configs, replicas)
 
     def _delete_topic(self, topic: TopicImage) -> None:
         self.world.controllers.delete_topic(topic.name)
         self.written = [record for record in self.written if record.topic_id != topic.topic_id]
+
+    async def _move_to(self, name: TopicPartition, replicas: tuple[NodeId, ...]) -> None:
+        self.world.controllers.move(*name, replicas)
+        await self._until(
+            f"{name} has moved",
+            lambda: not any(place.row.moves for place in self._places() if place.name == name),
+        )
+        await asyncio.sleep(0.2)
 
     async def _until(self, what: str, condition: Callable[[], bool]) -> None:
         end_s = self.world.loop.time() + WAIT_S
@@ -183,31 +275,46 @@ class Mismatches(Scenario):
             assert self.world.loop.time() < end_s, f"waited until {what}: {self.describe()}"
             await asyncio.sleep(0.05)
 
+    async def _until_in_sync(self) -> None:
+        await self._until("all are in sync", lambda: all(map(self._is_in_sync, self._places())))
+
     # The state.
 
     def _victim(self) -> SimBroker:
         return self.world.brokers[self.world.rng.choice(BROKERS)]
 
+    def _some_brokers(self) -> tuple[NodeId, ...]:
+        return tuple(self.world.rng.sample(BROKERS, self.world.rng.randint(1, 2)))
+
     def _topics(self) -> Iterator[TopicImage]:
         return iter(self.world.controllers.image.topics)
+
+    def _places(self) -> list[Place]:
+        return [Place(topic, row) for topic in self._topics() for row in topic.partitions]
 
     def _is_active(self, broker: SimBroker) -> bool:
         known = self.world.controllers.image.brokers.get(broker.id)
         return known is not None and known.active and known.broker_epoch == broker.uptime
 
-    def _leader(self, topic: TopicImage) -> Partition | None:
-        """The replica that leads the topic in its present leader epoch, if one does."""
-        row = topic.partitions[0]
-        replicas = None if row.leader == NO_NODE else self.world.brokers[row.leader].replicas
-        found = None if replicas is None else replicas.partition(topic.name, 0)
-        if found is None or found.leader is None or found.topic_id != topic.topic_id:
-            return None
-        return found if found.leader_epoch == row.leader_epoch else None
+    def _is_fenced(self, broker: SimBroker) -> bool:
+        known = self.world.controllers.image.brokers.get(broker.id)
+        return known is None or known.fenced
 
-    def _is_in_sync(self, topic: TopicImage) -> bool:
-        row = topic.partitions[0]
-        is_full = len(row.isr) == len(row.replicas) and not row.moves
-        return is_full and self._leader(topic) is not None
+    def _replica(self, place: Place, node_id: NodeId) -> Partition | None:
+        """A broker's replica, if it has its role in the present leader epoch."""
+        replicas = self.world.brokers[node_id].replicas
+        found = None if replicas is None else replicas.partition(*place.name)
+        if found is None or found.topic_id != place.topic.topic_id or not found.usable:
+            return None
+        return found if found.leader_epoch == place.row.leader_epoch else None
+
+    def _leader(self, place: Place) -> Partition | None:
+        found = None if place.row.leader == NO_NODE else self._replica(place, place.row.leader)
+        return None if found is None or found.leader is None else found
+
+    def _is_in_sync(self, place: Place) -> bool:
+        is_full = len(place.row.isr) == len(place.row.replicas) and not place.row.moves
+        return is_full and self._leader(place) is not None
 
     def _directories(self, broker: SimBroker) -> list[str]:
         """The names of the partitions' directories and the strays on a broker's disk."""
@@ -217,202 +324,3 @@ class Mismatches(Scenario):
     def _is_unreadable(self, broker: SimBroker, directory: str) -> bool:
         content = broker.files.snapshot().get(DATA / directory / PARTITION_METADATA)
         return content == ANOTHER_FORMAT and not directory.endswith(STRAY_SUFFIX)
-
-
-class Restores(Mismatches):
-    """Topics are created, moved and deleted between a backup and its restores."""
-
-    KINDS = (
-        *("create", "create", "delete", "move", "move", "back_up", "restore", "restore"),
-        *("restore_twice", "kill", "start_all", "unregister"),
-    )
-    NAMES = "first", "second", "third", "fourth"
-
-    def __init__(self, world: BrokersWorld) -> None:
-        super().__init__(world)
-        self._backups: list[MetadataImage] = []
-        self._restore_times_ms = count(FIRST_RESTORE_MS, RESTORE_INTERVAL_MS)
-
-    def create_topics(self) -> None:
-        for name in self.NAMES[:2]:
-            self._create_topic(name, self._some_brokers())
-        self._backups.append(self.world.controllers.image)
-
-    def _some_brokers(self) -> tuple[NodeId, ...]:
-        return tuple(self.world.rng.sample(BROKERS, self.world.rng.randint(1, 2)))
-
-    async def _create(self) -> None:
-        await self._start_all()
-        self._create_topic(self.world.rng.choice(self.NAMES), self._some_brokers())
-        await asyncio.sleep(0.2)
-
-    async def _delete(self) -> None:
-        if topics := list(self._topics()):
-            self._delete_topic(self.world.rng.choice(topics))
-
-    async def _move(self) -> None:
-        await self._start_all()
-        if topics := list(filter(self._is_in_sync, self._topics())):
-            name = self.world.rng.choice(topics).name
-            self.world.controllers.move(name, 0, self._some_brokers())
-            await self._until(
-                f"{name} has moved",
-                lambda: not any(topic.partitions[0].moves for topic in self._topics()),
-            )
-            await asyncio.sleep(0.2)
-
-    async def _unregister(self) -> None:
-        broker = self._victim()
-        await self._end(broker)
-        await asyncio.sleep(1.0)  # Its last heartbeat has arrived.
-        if broker.id in self.world.controllers.image.brokers:
-            self.world.controllers.unregister(broker.id)
-
-    async def _back_up(self) -> None:
-        self._backups.append(self.world.controllers.image)
-
-    async def _restore(self) -> None:
-        await self._restore_from(self.world.rng.choice(self._backups))
-
-    async def _restore_twice(self) -> None:
-        """In between, records are written in later leader epochs, and to a new topic."""
-        await self._restore_from(self._backups[-1])
-        await self._kill()
-        await self._create()
-        await self._write()
-        await self._restore_from(self._backups[-1])
-
-    async def _restore_from(self, backup: MetadataImage) -> None:
-        """Restore a backup while the brokers are down, and start them."""
-        world = self.world
-        for broker in world.brokers.values():
-            if broker.is_up:
-                broker.end()
-        for controller in world.quorum.all:
-            controller.end()
-        await asyncio.sleep(1.0)
-        jump = epoch_bump.epoch_jump(next(self._restore_times_ms))
-        history_id = UUID(int=world.rng.getrandbits(128))
-        world.controllers.restore(epoch_bump.bump_epochs(backup, jump, history_id))
-        for controller in world.quorum.all:
-            controller.start()
-        world.quorum.elect()
-        await self._start_all()
-
-
-class NewDisks(Mismatches):
-    """A leader never lacks a record, except that the only replica has those of its present disk.
-    And a partition is only offline if no replica can be trusted."""
-
-    KINDS = (
-        *("new_disk", "new_disk", "former_disk", "former_disk", "spoil", "spoil_all"),
-        *("last_disk", "kill", "settle", "settle"),
-    )
-    REPLICAS = (BROKERS[:1], BROKERS[1:2], BROKERS[:2], BROKERS[1:])
-    """Those of each topic."""
-
-    def __init__(self, world: BrokersWorld) -> None:
-        super().__init__(world)
-        self._former_disks: dict[NodeId, SimFiles] = {}
-        self._is_harmed = False
-        """Whether a disk was replaced or spoiled since all replicas were in sync."""
-
-    def create_topics(self) -> None:
-        for number, replicas in enumerate(self.REPLICAS):
-            self._create_topic(f"topic{number}", replicas)
-
-    def check(self) -> None:
-        super().check()
-        for topic in self._topics():
-            row, leader = topic.partitions[0], self._leader(topic)
-            if leader is None:
-                continue
-            disk = self.world.brokers[row.leader].files
-            values = {value for _, value in entries(leader, Offset(0), leader.log.end_offset)}
-            missing = [
-                record.value
-                for record in self.written
-                if record.topic_id == topic.topic_id
-                and (len(row.replicas) > 1 or record.disk is disk)
-                and record.value not in values
-            ]
-            assert not missing, f"{topic.name} is led without {missing}: {self.describe()}"
-
-    async def _new_disk(self) -> None:
-        await self._give_new_disk(self._victim())
-
-    async def _last_disk(self) -> None:
-        """A broker gets a new disk while another replica is down and behind."""
-        behind, last = self.world.rng.sample(self.REPLICAS[2], 2)
-        await self._end(self.world.brokers[behind])
-        await self._write()
-        await self._give_new_disk(self.world.brokers[last])
-
-    async def _give_new_disk(self, broker: SimBroker) -> None:
-        directory_id = UUID(int=self.world.rng.getrandbits(128))
-        self.disks.append(new_disk(self.world.rng, broker.id, directory_id))
-        await self._swap(broker, self.disks[-1])
-
-    async def _former_disk(self) -> None:
-        """Only while all replicas are in sync: the last known leader may lead with an old disk."""
-        await self._settle()
-        if self._former_disks:
-            node_id = self.world.rng.choice(list(self._former_disks))
-            await self._swap(self.world.brokers[node_id], self._former_disks[node_id])
-            await self._settle()
-
-    async def _swap(self, broker: SimBroker, disk: SimFiles) -> None:
-        await self._end(broker)
-        self._former_disks[broker.id] = broker.files
-        broker.replace_disk(disk)
-        self._is_harmed = True
-        await self._start(broker)
-        for topic in self._topics():
-            row = topic.partitions[0]
-            if row.replicas == (broker.id,) and row.leader != NO_NODE:
-                assert row.unclean_epoch >= row.leader_epoch - 2, f"not unclean: {self.describe()}"
-
-    async def _spoil(self) -> None:
-        broker = self._victim()
-        await self._end(broker)
-        self._spoil_files(broker)
-        await self._start(broker)
-
-    async def _spoil_all(self) -> None:
-        """As a new version of all brokers, whose small files have another format."""
-        for broker in self.world.brokers.values():
-            await self._end(broker)
-            self._spoil_files(broker)
-        await self._start_all()
-        self.check()
-        await self._settle()
-
-    def _spoil_files(self, broker: SimBroker) -> None:
-        self._is_harmed = True
-        paths = [DATA / FLUSHED_LOGS, DATA / HIGH_WATERMARKS]
-        for path, data in broker.files.snapshot().items():
-            if path.suffix == ".log" and data:
-                paths.append(path.with_name(PARTITION_METADATA))
-        for path in paths:
-            broker.files.replace_content(path, ANOTHER_FORMAT)
-
-    async def _settle(self) -> None:
-        """Start all brokers, and wait until each partition is in sync or has a reason to be
-        offline. Then create those again that are offline, as their owner might."""
-        await self._start_all()
-        await self._until("all have settled", lambda: all(map(self._is_settled, self._topics())))
-        self.check()
-        for topic in self._topics():
-            if not self._is_in_sync(topic):
-                self._create_topic(topic.name, topic.partitions[0].replicas)
-        await self._until("all are in sync", lambda: all(map(self._is_in_sync, self._topics())))
-        await asyncio.sleep(0.2)  # Followers learn of the new topics.
-        self._is_harmed = False
-
-    def _is_settled(self, topic: TopicImage) -> bool:
-        row = topic.partitions[0]
-        if row.leader != NO_NODE:
-            return self._is_in_sync(topic)
-        if len(row.replicas) == 1:
-            return self._is_unreadable(self.world.brokers[row.replicas[0]], f"{topic.name}-0")
-        return self._is_harmed and not row.isr and not row.elr

@@ -14,7 +14,17 @@ import sys
 from functools import partial
 
 from klamm.common.errors import KlammError
-from tests.sim.brokers import copies, fault_profiles, groups, mismatches, outages, records, shares
+from tests.sim.brokers import (
+    copies,
+    fault_profiles,
+    groups,
+    mismatches,
+    new_disks,
+    outages,
+    records,
+    restores,
+    shares,
+)
 from tests.sim.brokers.world import BrokersWorld, FaultProfile, Scenario
 from tests.sim.loop import SimulatedLoop
 from tests.sim.searching import search
@@ -47,8 +57,8 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "successors": (records.Records, fault_profiles.Successors),
     "blackouts": (records.Durable, fault_profiles.Blackouts),
     "lonely": (records.Records, fault_profiles.Lonely),
-    "restores": (mismatches.Restores, FaultProfile),
-    "new disks": (mismatches.NewDisks, FaultProfile),
+    "restores": (restores.Restores, FaultProfile),
+    "new disks": (new_disks.NewDisks, FaultProfile),
     "false alarms": (outages.FalseAlarms, FaultProfile),
     "lost machines": (outages.LostMachines, FaultProfile),
     "lasting cuts": (outages.LastingCuts, FaultProfile),

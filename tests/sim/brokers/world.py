@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import ExitStack
 from itertools import count
 from typing import Any, ClassVar
 from unittest import mock
@@ -43,6 +44,7 @@ class BrokersWorld:
         """The paused processes whose event loops are only blocked. For membership only."""
         self.firewall = ""
         """What happens to connections from controllers to Kafka ports: "drops" or "rejects"."""
+        self._not_begun: dict[Coroutine[Any, Any, None], None] = {}
         self.threads = Threads(loop)
         self.process_numbers = count(1)
         self.controllers = Controllers(BROKERS)
@@ -68,6 +70,7 @@ class BrokersWorld:
             replica_high_watermark_checkpoint_interval_ms="500",
             log_flush_offset_checkpoint_interval_ms="1500",
             log_cleaner_backoff_ms="300",
+            log_retention_check_interval_ms="400",
             transaction_abort_timed_out_transaction_cleanup_interval_ms="200",
             group_initial_rebalance_delay_ms="0",
             group_min_session_timeout_ms="100",
@@ -118,6 +121,7 @@ class BrokersWorld:
         # With portions of one row, the few partitions here are a backlog for a follower.
         portion_rows = self.rng.choice((1, fetch_sessions.PORTION_ROWS))
         with (
+            ExitStack() as at_end,
             self.threads.installed(),
             mock.patch.object(fetch_sessions, "PORTION_ROWS", portion_rows),
             mock.patch.object(fetcher, "PORTION_ROWS", portion_rows),
@@ -125,6 +129,7 @@ class BrokersWorld:
             mock.patch.object(segment, "INDEX_ENTRIES_KEPT", 1),
             mock.patch.object(dispatch, "_log_bug", lambda _, error: self.found(error)),
         ):
+            at_end.callback(self._close_not_begun)
             for broker in self.brokers.values():
                 broker.start()
             self.go_on(self.quorum.run())
@@ -149,12 +154,22 @@ class BrokersWorld:
         """Run a coroutine as a task. An exception in it fails the run."""
         self.loop.create_task(self.watched(work))
 
-    async def watched(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run a coroutine. An exception in it fails the run."""
+    def watched(self, work: Coroutine[Any, Any, None]) -> Coroutine[Any, Any, None]:
+        """Wrap a coroutine, so that an exception in it fails the run."""
+        self._not_begun[work] = None
+        return self._watch(work)
+
+    async def _watch(self, work: Coroutine[Any, Any, None]) -> None:
+        del self._not_begun[work]
         try:
             await work
         except Exception as error:
             self.found(error)
+
+    def _close_not_begun(self) -> None:
+        """Python would warn of the work of processes that were killed before its first step."""
+        for work in self._not_begun:
+            work.close()
 
     # What must hold.
 
