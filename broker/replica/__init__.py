@@ -11,6 +11,7 @@
     manager        gives each replica its role, leader or follower, by the metadata
     directory_state  the states of a replica's directory, and what happens to it next
     local_partitions  owns the directories: opens, creates, renames and removes them
+    directory_files  keeps threads away from the files of a later topic with the same name
     pending_partitions  new partitions whose creation is deferred
     partition      one replica: its role, its ISR, and the requests that wait for it
     partition_log  what a replica stores: its log and the state of producers; retention, flushes

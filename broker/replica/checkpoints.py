@@ -212,7 +212,8 @@ class Checkpoints:
         # A log that is there may have lost its checkpoint only.
         is_emptied = self._is_new and end == 0 and not image.awaits_unclean_election
         former = self._former.get(name, LOST if is_emptied else 0)
-        is_short = (former & ~PERHAPS_LOST) > end and state is not State.NO_ROOM_TO_OPEN
+        is_waiting = state in (State.NO_ROOM_TO_OPEN, State.OPENING)
+        is_short = (former & ~PERHAPS_LOST) > end and not is_waiting
         is_unreadable = state in (State.UNREADABLE, State.UNIDENTIFIED)
         is_there = state is State.LOADED and not is_of_another
         may_lack = former & PERHAPS_LOST or self._boot_id_written != self._boot_id

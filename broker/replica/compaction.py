@@ -21,7 +21,7 @@ from typing import NamedTuple, ParamSpec, TypeVar
 from broker import records_thread
 from broker.replica.disk_reserve import Priority
 from broker.replica.partition import Partition
-from broker.replica.storage import PartitionStorage
+from broker.replica.storage import read_cleaned, write_cleaned
 from klamm.common.clock import Clock
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.keys import LONG_MAX
@@ -90,17 +90,10 @@ def dirty_part(
 class Compaction:
     """Compacts the partitions of one broker."""
 
-    def __init__(
-        self,
-        partitions: Iterable[Partition],
-        config: BrokerConfig,
-        clock: Clock,
-        storage: PartitionStorage,
-    ) -> None:
+    def __init__(self, partitions: Iterable[Partition], config: BrokerConfig, clock: Clock) -> None:
         self._partitions = partitions
         self._config = config
         self._clock = clock
-        self._storage = storage
         self._compacting = asyncio.Lock()
         self._without_room = RepeatedFailures(_log, "failed to compact log")
 
@@ -142,7 +135,7 @@ class Compaction:
             closed = log.closed_segments(partition.last_stable_offset)
             if not closed:
                 return
-            last = await asyncio.to_thread(self._storage.read_cleaned, partition.name)
+            last = await asyncio.to_thread(read_cleaned, log)
             is_known = last is not None and log.epochs.holds(last) and not again
             start = last.offset if last is not None and is_known else closed[0].base_offset
             dirty = dirty_part(closed, start, self._clock.wall_ms(), partition.config)
@@ -156,7 +149,8 @@ class Compaction:
             partition.on_damage(error)
         except (OSError, StorageError, ApiError, CorruptBatchError) as error:
             # The last two: the log was truncated, and perhaps filled again.
-            _log.warning("failed to compact log", partition=partition.name, error=error)
+            if not log.is_closed:  # Otherwise its topic was deleted.
+                _log.warning("failed to compact log", partition=partition.name, error=error)
 
     async def _compact(
         self, partition: Partition, closed: Sequence[Segment], dirty: DirtyPart
@@ -196,7 +190,7 @@ class Compaction:
         partition.producers.forget_aborted(latest.end)
         epoch = log.epochs.epoch_at(Offset(latest.end - 1))
         point = OffsetAndEpoch(epoch=epoch, offset=latest.end)
-        await asyncio.to_thread(self._storage.write_cleaned, partition.name, point)
+        await asyncio.to_thread(write_cleaned, log, point)
         _log.info(
             "log compacted",
             partition=partition.name,

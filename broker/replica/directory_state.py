@@ -2,19 +2,20 @@
 
     found at the start
       ├─ its log can be opened ──▶ LOADED ──OPEN──▶ IN_USE ◀──CREATE── ABSENT
-      │                              ▲                                  │ ▲
-      ├─ disk full ──▶ NO_ROOM_TO_OPEN (tried again)        that failed ▼ │ tried again
-      ├─ disk error ──▶ UNREADABLE                       NO_ROOM_TO_CREATE, CREATION_FAILED
-      └─ records without a topic id ──▶ UNIDENTIFIED
+      │                               ▲                                 │ ▲
+      ├─ disk full ─▶ NO_ROOM_TO_OPEN ⇄ OPENING             that failed ▼ │ tried again
+      ├─ disk error ─▶ UNREADABLE                        NO_ROOM_TO_CREATE, CREATION_FAILED
+      └─ records without a topic id ─▶ UNIDENTIFIED
 
-DELETE and KEEP_AS_STRAY rename the directory, which leads to ABSENT; if that fails, they lead to
-NO_ROOM_TO_OPEN or UNREADABLE.
+DELETE and KEEP_AS_STRAY rename the directory, which leads to ABSENT; by way of RENAMED, if a thread
+still uses its path. If the renaming fails, they lead to NO_ROOM_TO_OPEN or UNREADABLE.
 
     state             assigned to this broker              not assigned, or of another topic
     ABSENT            CREATE                               FORGET
     LOADED            OPEN (1)                             DELETE (2)
     IN_USE            OPEN                                 DELETE (2)
     NO_ROOM_TO_OPEN   WAIT                                 WAIT until it can be deleted (2)
+    OPENING, RENAMED  WAIT                                 WAIT
     UNREADABLE        WAIT                                 KEEP_AS_STRAY
     UNIDENTIFIED      WAIT (3)                             KEEP_AS_STRAY
 
@@ -42,25 +43,31 @@ class State(Enum):
     """There is none, because the disk was full or too many files were open."""
     CREATION_FAILED = auto()
     """There is none, because of another error. The next change of the topic tries again."""
+    RENAMED = auto()
+    """There is none any more, but a thread is in a call with its path (`directory_files`)."""
     LOADED = auto()
     """Its log is open, but no replica uses it yet."""
     IN_USE = auto()
     """It belongs to a `Partition`, even if that has gone offline after a disk error."""
     NO_ROOM_TO_OPEN = auto()
     """Its log could not be opened because the disk was full. Nothing is lost."""
+    OPENING = auto()
+    """A thread is trying again to open its log."""
     UNREADABLE = auto()
     """Its log could not be opened for another reason. It is left as it is."""
     UNIDENTIFIED = auto()
     """It has records, but no readable topic id. It is left as it is."""
 
 
-NOT_CREATED = frozenset({State.ABSENT, State.NO_ROOM_TO_CREATE, State.CREATION_FAILED})
+NOT_CREATED = frozenset(
+    {State.ABSENT, State.NO_ROOM_TO_CREATE, State.CREATION_FAILED, State.RENAMED}
+)
 """The states without a directory."""
 
-NOT_OPENED = frozenset({State.NO_ROOM_TO_OPEN, State.UNREADABLE, State.UNIDENTIFIED})
+NOT_OPENED = frozenset({State.NO_ROOM_TO_OPEN, State.OPENING, State.UNREADABLE, State.UNIDENTIFIED})
 """The states of a directory whose log is not open."""
 
-OFFLINE = NOT_OPENED | (NOT_CREATED - {State.ABSENT})
+OFFLINE = NOT_OPENED | {State.NO_ROOM_TO_CREATE, State.CREATION_FAILED}
 """The states in which clients get KAFKA_STORAGE_ERROR, and another replica should lead."""
 
 
@@ -120,6 +127,8 @@ def decide(
             replica on this broker.
         is_history_followed: The metadata continue the history that the log directory has followed.
     """
+    if directory.state in (State.OPENING, State.RENAMED):
+        return Verdict(Action.WAIT)
     if directory.state in NOT_CREATED:
         return Verdict(Action.FORGET if assignment is None else Action.CREATE)
     if assignment is None or directory.topic_id not in (None, assignment.topic_id):

@@ -185,7 +185,7 @@ class LocalPartitions:
         """Whether the history of `image` accounts for all directories, so that it may be
         followed."""
         return not any(
-            self._unused[name].state is State.NO_ROOM_TO_OPEN
+            self._unused[name].state in (State.NO_ROOM_TO_OPEN, State.OPENING)
             or self.decide(name, image).action is Action.KEEP_AS_STRAY
             for name in self.unused(NOT_OPENED)
         )
@@ -273,6 +273,7 @@ class LocalPartitions:
 
     async def reopen(self, name: TopicPartition, config: TopicConfig) -> None:
         """Try again to open a log in the state NO_ROOM_TO_OPEN."""
+        self._unused[name].state = State.OPENING
         opened = await asyncio.to_thread(self._storage.open, name, config)
         if isinstance(opened, Unopened):
             topic_id = opened.topic_id or self.directory(name).topic_id
@@ -281,7 +282,7 @@ class LocalPartitions:
             return
         _log.info("log opened now that disk space is available", partition=name)
         if opened is None:
-            self._unused.pop(name, None)
+            del self._unused[name]
         else:
             self._unused[name] = _Unused(State.LOADED, opened.topic_id, opened)
             self._checkpoints.on_opened(name, opened)
@@ -336,6 +337,16 @@ class LocalPartitions:
             self._unused[name] = _Unused(state, unused.topic_id)
         else:
             self._checkpoints.forget(name)
+            if not self._storage.is_name_free(name):
+                self._unused[name] = _Unused(State.RENAMED)
+
+    def free_names(self) -> list[TopicPartition]:
+        """Let the names become ABSENT that are RENAMED, and that no thread uses any more. Returns
+        them."""
+        names = [name for name in self.unused([State.RENAMED]) if self._storage.is_name_free(name)]
+        for name in names:
+            del self._unused[name]
+        return names
 
     def _retire(self, name: TopicPartition) -> _Unused:
         """Take a directory from its replica, and return its log."""

@@ -30,12 +30,13 @@ import re
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from broker.replica import flushed_logs
+from broker.replica.directory_files import DirectoryFiles
 from broker.replica.flushed_logs import FlushedPartition
 from broker.replica.partition_log import log_config
 from broker.replica.producer_state_manager import ProducerStateManager
@@ -129,6 +130,10 @@ class PartitionStorage:
         self._files = files
         self._directory = directory
         self._clock = clock
+        self._files_of: dict[TopicPartition, DirectoryFiles] = {}
+        """Through these, logs and threads reach the directories of partitions."""
+        self._revoked: list[tuple[TopicPartition, DirectoryFiles]] = []
+        """Those of renamed directories, while a call may be under way."""
         self._unsynced: list[Path] = []
         self.recreated: dict[TopicPartition, TopicId] = {}
         """See `ChangedPartitions`."""
@@ -199,7 +204,7 @@ class PartitionStorage:
             name = TopicPartition(match["topic"], int(match["partition"]))
             if entry in flushed:
                 known, line = flushed[entry]
-                stored = self._reopen(path, known, data_config)
+                stored = self._reopen(name, known, data_config)
                 if stored is not None:
                     found[name], self._flushed[entry] = stored, line
                     continue
@@ -273,11 +278,14 @@ class PartitionStorage:
             _report_damaged_checkpoint(file=FLUSHED_LOGS, error=error)
             return {}
 
-    def _reopen(self, path: Path, flushed: FlushedPartition, config: LogConfig) -> Stored | None:
+    def _reopen(
+        self, name: TopicPartition, flushed: FlushedPartition, config: LogConfig
+    ) -> Stored | None:
         """Open a log by its entry in `flushed-logs`. Returns None if it has to be checked
         instead."""
+        path = self._path(name)
         try:
-            data = Log.reopen(self._files, path, config, flushed.log)
+            data = Log.reopen(self._files_in(name), path, config, flushed.log)
             if data is None:
                 return None
             producers = ProducerStateManager()
@@ -323,6 +331,7 @@ class PartitionStorage:
             if config.flush_messages < LONG_MAX:
                 self._sync_new(path)
         except (OSError, StorageError):
+            self._revoke(name)
             with suppress(OSError):
                 self._remove_tree(path)
             raise
@@ -344,15 +353,12 @@ class PartitionStorage:
 
     def _sync_new(self, path: Path) -> None:
         try:
-            if self._files.exists(path / PARTITION_METADATA):
-                file = self._files.open(path / PARTITION_METADATA)
-                file.sync()
-                file.close()
+            if (file := self._files.open_existing(path / PARTITION_METADATA)) is not None:
+                with closing(file):
+                    file.sync()
                 self._files.sync_directory(path)
         except FileNotFoundError:
-            # The partition was deleted meanwhile, on the event loop.
-            if self._files.exists(path / PARTITION_METADATA):
-                raise
+            pass  # The partition was deleted meanwhile, on the event loop.
 
     def set_aside(self, name: TopicPartition, stored: Stored) -> Path:
         """Rename a partition's directory so that it no longer counts. Returns the new path, to be
@@ -361,6 +367,7 @@ class PartitionStorage:
         Nothing is flushed, for the reason given in `create`.
         """
         stored.log.abandon()
+        self._revoke(name)
         self._flushed.pop(str(name), None)
         self._deleted_since_checkpoint.add(name)
         doomed = self._directory / f"{_short_name(name)}.{stored.topic_id.hex}{DELETE_SUFFIX}"
@@ -373,12 +380,30 @@ class PartitionStorage:
         """Rename a partition's directory so that it no longer counts, and is never removed. Its log
         must not be open. `log_start_offset` is LOG_START unless its segments have deleted records.
         Raises: OSError."""
+        self._revoke(name)
         self._flushed.pop(str(name), None)
         if self._files.exists(self._path(name)):
             label = self.strays.keep_start(self._path(name), name, log_start_offset)
             self.strays.add(self._path(name), _short_name(name), reason, label)
         self._deleted_since_checkpoint.add(name)
         self._recovery_points.pop(name, None)
+
+    def is_name_free(self, name: TopicPartition) -> bool:
+        """Whether no thread can reach a new directory with the name of one that was renamed."""
+        self._revoked = [(former, files) for former, files in self._revoked if not files.is_idle]
+        return all(former != name for former, _ in self._revoked)
+
+    def _files_in(self, name: TopicPartition) -> DirectoryFiles:
+        if name not in self._files_of:
+            self._files_of[name] = DirectoryFiles(self._files, self._path(name))
+        return self._files_of[name]
+
+    def _revoke(self, name: TopicPartition) -> None:
+        files = self._files_of.pop(name, None)
+        if files is not None:
+            files.revoke()
+            if not files.is_idle:
+                self._revoked.append((name, files))
 
     def remove(self, path: Path) -> None:
         self._remove_tree(path)
@@ -422,30 +447,6 @@ class PartitionStorage:
     def read_log_starts(self) -> dict[TopicPartition, Offset]:
         """Log start offsets that are larger than the first offset on the disk."""
         return self._read_offsets(LOG_STARTS)
-
-    def write_producers(
-        self, name: TopicPartition, snapshot: bytes, *, durably: bool = True
-    ) -> None:
-        """Write a snapshot of the producer state; see `ProducerStateManager.snapshot`.
-
-        Not for a damaged log: its state may lack a transaction marker, and the snapshot would fit
-        the log again after its repair.
-        """
-        path = self._path(name) / PRODUCERS_SNAPSHOT
-        checkpoint.write_atomically(self._files, path, snapshot, durably=durably)
-
-    def read_cleaned(self, name: TopicPartition) -> OffsetAndEpoch | None:
-        """The offset up to which a partition was compacted, and the epoch of the record before it;
-        None if it never was. Raises: OSError."""
-        try:
-            return checkpoint.read_cleaned(self._files, self._path(name))
-        except checkpoint.CorruptCheckpointError as error:
-            _report_damaged_checkpoint(error=error)
-            return None
-
-    def write_cleaned(self, name: TopicPartition, end: OffsetAndEpoch) -> None:
-        """Write what `read_cleaned` reads."""
-        checkpoint.write_cleaned(self._files, self._path(name), end)
 
     def write_recovery_points(self, offsets: Mapping[TopicPartition, Offset]) -> None:
         """Write the offsets up to which logs are flushed. After a crash, only what follows is
@@ -551,8 +552,8 @@ class PartitionStorage:
                 return True
             has_any = data.end_offset > data.log_start_offset or stored.producers.table
             if has_any and data.damaged_from is None:  # See `write_producers`.
-                self.write_producers(
-                    name,
+                write_producers(
+                    data,
                     stored.producers.snapshot(data.epochs),
                     durably=stored.producers.has_state,
                 )
@@ -583,7 +584,7 @@ class PartitionStorage:
     ) -> Stored:
         path, recovery_point = self._path(name), self._recovery_points.get(name, LOG_START)
         data = Log.open(
-            self._files,
+            self._files_in(name),
             path,
             log_config(config),
             clean_shutdown=clean_shutdown,
@@ -646,6 +647,31 @@ class PartitionStorage:
 
     def _write(self, directory: Path, name: str, data: bytes) -> None:
         checkpoint.write_atomically(self._files, directory / name, data)
+
+
+def write_producers(log: Log, snapshot: bytes, *, durably: bool = True) -> None:
+    """Write a snapshot of the producer state beside a log; see `ProducerStateManager.snapshot`.
+
+    Not for a damaged log: its state may lack a transaction marker, and the snapshot would fit the
+    log again after its repair.
+    """
+    path = log.directory / PRODUCERS_SNAPSHOT
+    checkpoint.write_atomically(log.files, path, snapshot, durably=durably)
+
+
+def read_cleaned(log: Log) -> OffsetAndEpoch | None:
+    """The offset up to which a log was compacted, and the epoch of the record before it; None if it
+    never was. Raises: OSError."""
+    try:
+        return checkpoint.read_cleaned(log.files, log.directory)
+    except checkpoint.CorruptCheckpointError as error:
+        _report_damaged_checkpoint(error=error)
+        return None
+
+
+def write_cleaned(log: Log, end: OffsetAndEpoch) -> None:
+    """Write what `read_cleaned` reads."""
+    checkpoint.write_cleaned(log.files, log.directory, end)
 
 
 def _report_damaged_checkpoint(**fields: object) -> None:

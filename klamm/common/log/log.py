@@ -60,7 +60,7 @@ class Log:
         self.config = config
         self.recovery = recovered.report
         """What recovery has done."""
-        self._files = files
+        self.files = files
         self._segments = Segments(files, directory, recovered.segments)
         self.epochs = recovered.epochs
         """The start offsets of leader epochs, and the end offset."""
@@ -150,7 +150,7 @@ class Log:
     def flushed(self) -> FlushedLog | None:
         """The argument for `reopen`, if everything is flushed now. None: a file is missing, or
         another process has changed it. Raises: OSError."""
-        return describe(self._files, self.directory, self._segments, self.epochs)
+        return describe(self.files, self.directory, self._segments, self.epochs)
 
     @property
     def end_offset(self) -> Offset:
@@ -160,6 +160,10 @@ class Log:
     @property
     def log_start_offset(self) -> Offset:
         return self._segments.start_offset
+
+    @property
+    def is_closed(self) -> bool:
+        return self._closed
 
     @property
     def has_failed(self) -> bool:
@@ -276,7 +280,7 @@ class Log:
         self._changes += 1
         if durably:
             with self._failure.writing("sync", unless=NO_DESCRIPTOR):
-                self._files.sync_directory(self.directory)
+                self.files.sync_directory(self.directory)
 
     def _take_back(self, active: Segment, size_bytes: int) -> None:
         """Undo an append for which there was not enough disk space, including new segments."""
@@ -479,7 +483,7 @@ class Log:
             self._segments.remove_replaced()
             self._segments.remove_after(None)
             self._segments.begin(offset, self.config.index_interval_bytes)
-            self._files.sync_directory(self.directory)
+            self.files.sync_directory(self.directory)
             self._missing_from = None
             self._on_truncated(EpochChain().begin_at(OffsetAndEpoch(epoch=epoch, offset=offset)))
 
@@ -540,7 +544,8 @@ class Log:
     def remove_replaced(self) -> None:
         """Delete the files of segments that were replaced. Raises: As `flush`."""
         with self._disk, self._failure.writing("replace segments of", unless=NO_DESCRIPTOR):
-            self._segments.remove_replaced()
+            if not self._closed:  # A topic may be deleted meanwhile.
+                self._segments.remove_replaced()
 
     # The end.
 

@@ -39,7 +39,7 @@ def _only_certain_losses(log: Log) -> int:
 
 
 def _with_a_snapshot(self: storage.PartitionStorage, name: Any, stored: storage.Stored) -> bool:
-    self.write_producers(name, stored.producers.snapshot(stored.log.epochs))
+    storage.write_producers(stored.log, stored.producers.snapshot(stored.log.epochs))
     return _close(self, name, stored)
 
 

@@ -11,6 +11,7 @@ import pytest
 from broker.replica.compaction import Compaction, DirtyPart, dirty_part
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
+from broker.replica.storage import read_cleaned, write_cleaned
 from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import CorruptLogError, ErrorCode
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
@@ -97,9 +98,8 @@ class CompactedPartition:
         self.files = SimFiles()
         self.files.make_directory(directory)
         self.replicas = Replicas(directory, files=self.files)
-        self.storage = self.replicas.manager._storage
         self.replicas.publish(partition_image(isr=(ME,)), configs=COMPACT)
-        self.compaction = Compaction((), self.replicas.config, self.replicas.clock, self.storage)
+        self.compaction = Compaction((), self.replicas.config, self.replicas.clock)
 
     @property
     def partition(self) -> Partition:
@@ -147,7 +147,7 @@ async def test_a_compacted_partition_is_smaller_and_has_the_same_values(tmp_path
         assert world.partition.log.size_bytes < size_bytes
     assert len(world.partition.log.readers()) < 5
     await world.compact()  # There are no new records.
-    cleaned = world.storage.read_cleaned(NAME)
+    cleaned = read_cleaned(world.partition.log)
     assert cleaned is not None
     assert cleaned.offset == world.partition.log.closed_segments(cleaned.offset)[-1].end_offset
 
@@ -160,7 +160,7 @@ async def test_with_little_memory_for_keys_there_are_several_passes(tmp_path: Pa
     for _ in range(60):
         await world.compact()
         assert contents(world.partition.log) == before
-        ends.add(world.storage.read_cleaned(NAME))
+        ends.add(read_cleaned(world.partition.log))
     assert len(ends) > 5
 
 
@@ -171,10 +171,10 @@ async def test_the_time_between_compactions_can_change_meanwhile(
     world = CompactedPartition(tmp_path)
     world.produce(Random(1), 40)
     config, clock = world.replicas.config, world.replicas.clock
-    periodic = Compaction([world.partition], config, clock, world.storage)
+    periodic = Compaction([world.partition], config, clock)
     task = asyncio.create_task(periodic.run())
     config.dynamic.update({"log.cleaner.backoff.ms": "1"})
-    await wait_until(lambda: world.storage.read_cleaned(NAME) is not None)
+    await wait_until(lambda: read_cleaned(world.partition.log) is not None)
     task.cancel()
 
 
@@ -302,7 +302,7 @@ def fetched(follower: Partition, leader: Partition, records: bytes | memoryview)
 async def test_the_checkpoint_of_a_former_log_is_ignored(tmp_path: Path) -> None:
     world = CompactedPartition(tmp_path)
     world.produce(Random(1), 40)
-    world.storage.write_cleaned(NAME, OffsetAndEpoch(epoch=Epoch(7), offset=Offset(50)))
+    write_cleaned(world.partition.log, OffsetAndEpoch(epoch=Epoch(7), offset=Offset(50)))
     size_bytes = world.partition.log.size_bytes
     await world.compact()
     assert world.partition.log.size_bytes < size_bytes

@@ -8,7 +8,12 @@ from uuid import UUID
 import pytest
 
 from broker.replica.directory_state import State
-from broker.replica.storage import PARTITION_METADATA, PRODUCERS_SNAPSHOT, PartitionStorage
+from broker.replica.storage import (
+    PARTITION_METADATA,
+    PRODUCERS_SNAPSHOT,
+    PartitionStorage,
+    write_producers,
+)
 from klamm.common.clock import SystemClock
 from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import StorageError
@@ -35,7 +40,7 @@ def files() -> SimFiles:
     storage = storage_on(files)
     for name in NAMES:
         stored = storage.create(name, TOPIC_ID, CONFIG)
-        storage.write_producers(name, stored.producers.snapshot(stored.log.epochs))
+        write_producers(stored.log, stored.producers.snapshot(stored.log.epochs))
         data = batch(b"kept")
         assign_offsets(data, Offset(0), Epoch(0))
         stored.log.append(data)

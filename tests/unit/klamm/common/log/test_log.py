@@ -37,7 +37,7 @@ def log(request: pytest.FixtureRequest, tmp_path: Path) -> Log:
 
 def reopen(log: Log, **options: Any) -> Log:
     log.close()
-    return Log.open(log._files, log.directory, log.config, **options)
+    return Log.open(log.files, log.directory, log.config, **options)
 
 
 def test_an_empty_log(log: Log) -> None:

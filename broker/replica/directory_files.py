@@ -1,0 +1,101 @@
+"""Keeps work in a thread from reaching the files of a later topic with the same name.
+
+Retention, compaction and flushes name their files by path, in threads. Meanwhile the event loop may
+rename the directory, and create another one with that path. So each directory has its own `Files`:
+
+    revoke ──▶ later calls find no files ──▶ rename ──▶ no call is under way ──▶ the name is free
+
+The event loop waits for no call, however slow the disk is.
+"""
+
+import errno
+import os
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import ParamSpec, TypeVar
+
+from klamm.common.log.files import File, Files
+
+Parameters = ParamSpec("Parameters")
+Result = TypeVar("Result")
+
+
+class DirectoryFiles:
+    """Implements `Files` for one directory of a partition. Safe for threads."""
+
+    def __init__(self, files: Files, directory: Path) -> None:
+        self._files = files
+        self._directory = directory
+        self._lock = threading.Lock()
+        self._is_revoked = False
+        self._calls = 0
+
+    def revoke(self) -> None:
+        """Let all later calls act as if the directory did not exist."""
+        with self._lock:
+            self._is_revoked = True
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no call is under way."""
+        return not self._calls
+
+    def _call(
+        self, call: Callable[Parameters, Result], *args: Parameters.args, **more: Parameters.kwargs
+    ) -> Result:
+        with self._lock:
+            if self._is_revoked:
+                reason = os.strerror(errno.ENOENT)
+                raise FileNotFoundError(errno.ENOENT, reason, str(self._directory))
+            self._calls += 1
+        try:
+            return call(*args, **more)
+        finally:
+            with self._lock:
+                self._calls -= 1
+
+    def open(self, path: Path) -> File:
+        return self._call(self._files.open, path)
+
+    def open_existing(self, path: Path) -> File | None:
+        with suppress(FileNotFoundError):
+            return self._call(self._files.open_existing, path)
+        return None
+
+    def open_later(self, path: Path, size: int) -> File:
+        """The log closes such files before its directory is renamed."""
+        return self._files.open_later(path, size)
+
+    def exists(self, path: Path) -> bool:
+        with suppress(FileNotFoundError):
+            return self._call(self._files.exists, path)
+        return False
+
+    def stat(self, path: Path) -> tuple[int, int] | None:
+        with suppress(FileNotFoundError):
+            return self._call(self._files.stat, path)
+        return None
+
+    def list(self, directory: Path) -> tuple[str, ...]:
+        return self._call(self._files.list, directory)
+
+    def make_directory(self, path: Path) -> None:
+        self._call(self._files.make_directory, path)
+
+    def rename(self, source: Path, target: Path) -> None:
+        self._call(self._files.rename, source, target)
+
+    def remove(self, path: Path) -> None:
+        self._call(self._files.remove, path)
+
+    def remove_directory(self, path: Path) -> None:
+        self._call(self._files.remove_directory, path)
+
+    def sync_directory(self, path: Path) -> None:
+        """It does no harm to a later directory, so nobody has to wait for it."""
+        self._files.sync_directory(path)
+
+    def room(self, directory: Path) -> tuple[int, int]:
+        return self._files.room(directory)
