@@ -17,7 +17,7 @@ from contextlib import suppress
 from broker.replica.directory_state import NOT_CREATED, Assignment, Directory, State
 from broker.replica.isr import LossReports
 from broker.replica.partition import Partition
-from broker.replica.storage import PartitionStorage, Stored
+from broker.replica.storage import Checkpoint, Mark, Offsets, PartitionStorage, Stored
 from klamm.common.ids import LOG_START, NO_NODE, NodeId, Offset, TopicPartition
 from klamm.common.log.log import Log
 from klamm.common.metadata.image import TopicImage
@@ -34,8 +34,6 @@ start."""
 PERHAPS_LOST = 2**61
 """Like LOST, for a log that cannot prove that it is complete: it has a damaged batch, or recovery
 has cut off what looked like an unfinished write."""
-
-Offsets = dict[TopicPartition, Offset]
 
 
 def offsets_of(partitions: Iterable[Partition]) -> tuple[Offsets, Offsets]:
@@ -96,10 +94,10 @@ class Checkpoints:
         self._starts: Offsets = {}
         """Log start offsets that are larger than the first offset on the disk, because of
         DeleteRecords."""
-        self._written: tuple[Offsets, Offsets] | None = None
         self._failures = RepeatedFailures(_log, "checkpoint failed, will retry")
         self._registered = asyncio.Event()
-        self._losses_reported = asyncio.Event()
+        self.losses_reported = asyncio.Event()
+        """Set when the controllers know of all losses that were found after the registration."""
         self._writing = asyncio.Lock()
         self._asked = self._saved = 0
         """The number of calls of `save`, and of those that are done."""
@@ -110,9 +108,9 @@ class Checkpoints:
         self._is_new = former is None
         self._former = former or {}
         self._starts = self._storage.read_log_starts()
-        for name in self._storage.recreated:
-            self._former.pop(name, None)
-            self._starts.pop(name, None)
+        for name, stored in logs.items():
+            if Mark.YOUNGER in stored.marks:
+                self.forget(name)
         boot_id = self._storage.read_boot_id()
         if boot_id and self._storage.clean_shutdown_epoch < 0:
             self._boot_id_written = boot_id
@@ -123,7 +121,7 @@ class Checkpoints:
         try:
             if lost:
                 # Now: by the next start, the log has been repaired, and is only shorter.
-                self._storage.write_high_watermarks(self._former)
+                self._storage.write_high_watermarks(self._former.copy())
             if self._boot_id_written == self._boot_id != boot_id:
                 self._storage.write_boot_id(self._boot_id)
         except OSError as error:
@@ -189,11 +187,14 @@ class Checkpoints:
         for name in [*self._former, *self._starts]:
             if directory_of(name).state in NOT_CREATED:
                 self.forget(name)
+                self._storage.on_gone(name)
         self._registered.set()
         self.on_losses_received()
 
     def on_opened(self, name: TopicPartition, stored: Stored) -> None:
         """Note what a log has lost that was opened after the others."""
+        if Mark.YOUNGER in stored.marks:
+            self.forget(name)
         if marks := _marks_of(stored.log):
             self._former[name] = Offset(self._former.get(name, 0) | marks)
 
@@ -230,14 +231,14 @@ class Checkpoints:
     def on_losses_received(self) -> None:
         """The controllers have all reports of losses."""
         if self._registered.is_set() and self._losses.are_all_received:
-            self._losses_reported.set()
+            self.losses_reported.set()
 
     async def run(self, partitions: Iterable[Partition], deleted: asyncio.Event) -> None:
         """Write high watermarks and log start offsets periodically, until cancelled; and whenever
         `deleted` is set: records that a client has deleted must not be back after a crash."""
         await self._registered.wait()
         await self._write_broker_epoch()
-        await self._losses_reported.wait()
+        await self.losses_reported.wait()
         await self.save(partitions)
         self._on_losses_reported()
         while True:
@@ -254,7 +255,7 @@ class Checkpoints:
         self._asked += 1
         number = self._asked
         async with self._writing:
-            if self._saved < number and self._losses_reported.is_set():
+            if self._saved < number and self.losses_reported.is_set():
                 latest = self._asked
                 await self._write(offsets_of(partitions))
                 self._saved = latest
@@ -274,13 +275,9 @@ class Checkpoints:
     def close(self, high_watermarks: Offsets, starts: Offsets) -> bool:
         """Write the final values when the broker stops. False: the disk failed or is full.
         Synchronous."""
-        if self._losses_reported.is_set() and self._losses.are_all_received:
-            begun = self._storage.begin_checkpoint()
-            high_watermarks, starts = self._with_unopened(high_watermarks, starts)
+        if self.losses_reported.is_set() and self._losses.are_all_received:
             try:
-                self._storage.write_high_watermarks(high_watermarks)
-                self._storage.write_log_starts(starts)
-                self._storage.end_checkpoint(begun)
+                self._storage.write_checkpoint(self._begin(high_watermarks, starts))
             except OSError as error:
                 _log.error(
                     "checkpoint failed; the next start will run log recovery",
@@ -289,32 +286,25 @@ class Checkpoints:
                 return False
         return True
 
-    def _with_unopened(self, high_watermarks: Offsets, starts: Offsets) -> tuple[Offsets, Offsets]:
-        """Add the former offsets of logs that could not be opened, for when they can."""
-        return {**self._former, **high_watermarks}, {**self._starts, **starts}
+    def _begin(self, high_watermarks: Offsets, starts: Offsets) -> Checkpoint:
+        """A checkpoint with these offsets, and the former ones of the logs that are not in use."""
+        return self._storage.begin_checkpoint(
+            self._former | high_watermarks, self._starts | starts, in_use=high_watermarks
+        )
 
     async def _write(self, current: tuple[Offsets, Offsets]) -> None:
         def write() -> None:
             if self._boot_id_written != self._boot_id:
                 self._storage.write_boot_id(self._boot_id)
                 self._boot_id_written = self._boot_id
-            self._storage.sync_new()
-            high_watermarks, starts = current
-            before, starts_before = self._written or (None, {})
-            if high_watermarks != before:
-                self._storage.write_high_watermarks(high_watermarks)
-            if starts != starts_before:
-                self._storage.write_log_starts(starts)
-            self._written = current
-            self._storage.end_checkpoint(begun)
+            self._storage.write_checkpoint(begun)
 
         if self._losses.are_all_received:
-            begun = self._storage.begin_checkpoint()
-            current = self._with_unopened(*current)
+            begun = self._begin(*current)
             try:
                 await asyncio.to_thread(write)
             except OSError as error:
-                self._storage.undo_checkpoint(begun)
                 self._failures.failed("offsets", error=error)
             else:
+                self._storage.end_checkpoint(begun)
                 self._failures.succeeded("offsets")

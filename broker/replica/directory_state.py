@@ -11,7 +11,7 @@ DELETE and KEEP_AS_STRAY rename the directory, which leads to ABSENT; by way of 
 still uses its path. If the renaming fails, they lead to NO_ROOM_TO_OPEN or UNREADABLE.
 
     state             assigned to this broker              not assigned, or of another topic
-    ABSENT            CREATE                               FORGET
+    ABSENT            CREATE (0)                           FORGET
     LOADED            OPEN (1)                             DELETE (2)
     IN_USE            OPEN                                 DELETE (2)
     NO_ROOM_TO_OPEN   WAIT                                 WAIT until it can be deleted (2)
@@ -19,6 +19,7 @@ still uses its path. If the renaming fails, they lead to NO_ROOM_TO_OPEN or UNRE
     UNREADABLE        WAIT                                 KEEP_AS_STRAY
     UNIDENTIFIED      WAIT (3)                             KEEP_AS_STRAY
 
+    (0) WAIT until the controllers know what is missing: an empty log would hide that.
     (1) KEEP_AS_STRAY if the history is not the followed one, and a follower would truncate the log.
     (2) KEEP_AS_STRAY if the history is not the followed one, so that it proves no deletion.
     (3) KEEP_AS_STRAY once the controllers know of the loss, and another broker leads.
@@ -118,7 +119,12 @@ class Verdict(NamedTuple):
 
 
 def decide(
-    directory: Directory, assignment: Assignment | None, me: NodeId, *, is_history_followed: bool
+    directory: Directory,
+    assignment: Assignment | None,
+    me: NodeId,
+    *,
+    is_history_followed: bool,
+    are_losses_reported: bool,
 ) -> Verdict:
     """Decide what happens to a directory; see the table above.
 
@@ -126,11 +132,14 @@ def decide(
         assignment: The partition with the directory's name; None if it does not exist, or has no
             replica on this broker.
         is_history_followed: The metadata continue the history that the log directory has followed.
+        are_losses_reported: The controllers know which replicas of this broker lack records.
     """
     if directory.state in (State.OPENING, State.RENAMED):
         return Verdict(Action.WAIT)
     if directory.state in NOT_CREATED:
-        return Verdict(Action.FORGET if assignment is None else Action.CREATE)
+        if assignment is None:
+            return Verdict(Action.FORGET)
+        return Verdict(Action.CREATE if are_losses_reported else Action.WAIT)
     if assignment is None or directory.topic_id not in (None, assignment.topic_id):
         return _decide_unassigned(directory.state, is_history_followed)
     partition = assignment.partition

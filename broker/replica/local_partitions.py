@@ -163,6 +163,7 @@ class LocalPartitions:
             self.assignment(name, image),
             self._context.me,
             is_history_followed=self._storage.history.is_followed,
+            are_losses_reported=self._checkpoints.losses_reported.is_set(),
         )
 
     def unassigned(self, topic: str, image: MetadataImage) -> list[TopicPartition]:
@@ -283,6 +284,7 @@ class LocalPartitions:
         _log.info("log opened now that disk space is available", partition=name)
         if opened is None:
             del self._unused[name]
+            self._storage.on_gone(name)
         else:
             self._unused[name] = _Unused(State.LOADED, opened.topic_id, opened)
             self._checkpoints.on_opened(name, opened)

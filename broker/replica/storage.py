@@ -28,10 +28,11 @@ Source: Kafka's LogManager.
 import json
 import re
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from enum import Enum
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -75,7 +76,6 @@ RECOVERY_POINTS = checkpoint.RECOVERY_POINT_CHECKPOINT
 HIGH_WATERMARKS = checkpoint.REPLICATION_OFFSET_CHECKPOINT
 FLUSHED_LOGS = "flushed-logs"
 DELETE_SUFFIX = "-delete"
-RECREATED_SUFFIX = checkpoint.RECREATED_SUFFIX
 
 TOPIC_CHARACTERS_KEPT = 200
 """How much of a topic's name is in directory names with a suffix: file systems allow 255 bytes."""
@@ -93,6 +93,17 @@ _UNREADABLE = "'A partition whose files cannot be read' in docs/how-to/manage-pa
 _PARTITION_DIRECTORY = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249})-(?P<partition>\d{1,10})")
 
 
+Offsets = dict[TopicPartition, Offset]
+
+
+class Mark(Enum):
+    """An empty file in a partition's directory, which says what the checkpoints do not know yet.
+    Its name is the topic id with this suffix. It needs no disk space, and follows the directory."""
+
+    YOUNGER = checkpoint.RECREATED_SUFFIX
+    """The checkpoints' entries for the partition's name belong to a former directory."""
+
+
 @dataclass(slots=True)
 class Stored:
     """One partition that was opened from the disk."""
@@ -100,6 +111,8 @@ class Stored:
     topic_id: TopicId
     log: Log
     producers: ProducerStateManager
+    marks: frozenset[Mark] = frozenset()
+    """Those that it had when it was opened."""
 
 
 class Unopened(NamedTuple):
@@ -114,13 +127,22 @@ class UnknownTopicIdError(StorageError):
     """A directory has records, but its topic id cannot be read."""
 
 
-class ChangedPartitions(NamedTuple):
-    """Partitions that were deleted since the last checkpoint, and new ones with the same names. The
-    checkpoint's entries for these names belong to the deleted topics."""
+class _Marks(NamedTuple):
+    """The marks in one directory."""
 
-    recreated: dict[TopicPartition, TopicId]
-    deleted: set[TopicPartition]
-    """Also those that were created again. For membership only: its order is not deterministic."""
+    files: Files
+    paths: tuple[Path, ...]
+
+
+class Checkpoint(NamedTuple):
+    """The offsets of all partitions at one moment, and what is superfluous once they are on the
+    disk."""
+
+    number: int
+    """Later checkpoints have higher ones."""
+    high_watermarks: Offsets
+    log_starts: Offsets
+    marks: dict[TopicPartition, _Marks]
 
 
 class PartitionStorage:
@@ -135,9 +157,14 @@ class PartitionStorage:
         self._revoked: list[tuple[TopicPartition, DirectoryFiles]] = []
         """Those of renamed directories, while a call may be under way."""
         self._unsynced: list[Path] = []
-        self.recreated: dict[TopicPartition, TopicId] = {}
-        """See `ChangedPartitions`."""
-        self._deleted_since_checkpoint: set[TopicPartition] = set()
+        self._marks: dict[TopicPartition, _Marks] = {}
+        self._gone: dict[TopicPartition, int] = {}
+        """The names whose entries in the checkpoints on the disk may belong to a directory that is
+        gone, with the number of the first checkpoint that lacks these entries."""
+        self._next_checkpoint = 1
+        self._written_checkpoint = 0
+        self._written: dict[str, Offsets] = {}
+        """The contents of the files with offsets, by their names, as far as they are known."""
         self._writing = threading.Lock()
         """Held while checkpoint files are written. When the broker stops, the thread of the
         cancelled periodic task may still be writing."""
@@ -153,8 +180,8 @@ class PartitionStorage:
         self.progress = ""
         """How far `load` has come, as a phrase for people."""
         self._checked_bytes = 0
-        self._recovery_points: dict[TopicPartition, Offset] = {}
-        """Those of the last process, for logs that are not open yet."""
+        self._recovery_points: Offsets = {}
+        """The offsets up to which logs are flushed. After a crash, only what follows is checked."""
         self._is_all_durable = False
         self.history = FollowedHistory(files, directory)
         self.strays = Strays(files, directory)
@@ -186,7 +213,7 @@ class PartitionStorage:
             bool(boot_id) and boot_id == self.read_boot_id()
         )
         self._recovery_points = self._read_offsets(RECOVERY_POINTS)
-        unopened: set[TopicPartition] = set()
+        absent = dict.fromkeys(self._recovery_points)
         found: dict[TopicPartition, Stored] = {}
         entries = self._files.list(self._directory)
         self.strays.load(entries)
@@ -202,6 +229,7 @@ class PartitionStorage:
             if match is None:
                 continue
             name = TopicPartition(match["topic"], int(match["partition"]))
+            absent.pop(name, None)
             if entry in flushed:
                 known, line = flushed[entry]
                 stored = self._reopen(name, known, data_config)
@@ -214,13 +242,14 @@ class PartitionStorage:
                 if lacks_descriptor(error):
                     raise error  # With some logs missing, the broker would report them as lost.
                 _log.error("failed to open log", partition=name, error=error, help=_UNREADABLE)
-                unopened.add(name)
                 on_unopened(name, opened)
-            elif opened is not None:
+            elif opened is None:
+                self.on_gone(name)
+            else:
                 found[name] = opened
         self.progress = ""
-        points = self._recovery_points
-        self._recovery_points = {name: points[name] for name in points if name in unopened}
+        for name in absent:
+            self.on_gone(name)
         return found
 
     def open(self, name: TopicPartition, config: TopicConfig) -> Stored | Unopened | None:
@@ -257,13 +286,29 @@ class PartitionStorage:
 
     def _load_checked(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Stored:
         path = self._path(name)
-        if self._files.exists(path / f"{topic_id.hex}{RECREATED_SUFFIX}"):
-            self.recreated[name] = topic_id
+        marks = [mark for mark in Mark if self._files.exists(self._mark_path(name, topic_id, mark))]
+        for mark in marks:
+            self._note_mark(name, self._mark_path(name, topic_id, mark))
+        if Mark.YOUNGER in marks:
             self._recovery_points.pop(name, None)
         self._unsynced.append(path)  # The last process may have ended before it synced it.
         stored = self._open(name, topic_id, config)
-        self._recovery_points.pop(name, None)
+        stored.marks = frozenset(marks)
         return stored
+
+    def _mark(self, name: TopicPartition, topic_id: TopicId, mark: Mark) -> None:
+        """Create a mark, without a sync. Raises: OSError."""
+        path = self._mark_path(name, topic_id, mark)
+        self._files.open(path).close()
+        self._note_mark(name, path)
+
+    def _note_mark(self, name: TopicPartition, path: Path) -> None:
+        others = self._marks[name].paths if name in self._marks else ()
+        if path not in others:
+            self._marks[name] = _Marks(self._files_in(name), (*others, path))
+
+    def _mark_path(self, name: TopicPartition, topic_id: TopicId, mark: Mark) -> Path:
+        return self._path(name) / f"{topic_id.hex}{mark.value}"
 
     def _has_records(self, path: Path) -> bool:
         segments = (path / entry for entry in self._files.list(path) if entry.endswith(".log"))
@@ -319,14 +364,13 @@ class PartitionStorage:
             self.strays.add(path, _short_name(name), "a new partition requires a name")
         try:
             self._files.make_directory(path)
+            if name in self._gone:  # First: a power failure must not leave the topic id without it.
+                self._mark(name, topic_id, Mark.YOUNGER)
             file = self._files.open(path / PARTITION_METADATA)
             try:
                 file.append(_metadata(name, topic_id))
             finally:
                 file.close()
-            if name in self._deleted_since_checkpoint:
-                self._files.open(path / f"{topic_id.hex}{RECREATED_SUFFIX}").close()
-                self.recreated[name] = topic_id
             made = self._open(name, topic_id, config)
             if config.flush_messages < LONG_MAX:
                 self._sync_new(path)
@@ -368,12 +412,11 @@ class PartitionStorage:
         """
         stored.log.abandon()
         self._revoke(name)
-        self._flushed.pop(str(name), None)
-        self._deleted_since_checkpoint.add(name)
         doomed = self._directory / f"{_short_name(name)}.{stored.topic_id.hex}{DELETE_SUFFIX}"
         if self._files.exists(doomed):
             self._remove_tree(doomed)
         self._files.rename(self._path(name), doomed)
+        self.on_gone(name)
         return doomed
 
     def keep_as_stray(self, name: TopicPartition, reason: str, log_start_offset: Offset) -> None:
@@ -381,11 +424,14 @@ class PartitionStorage:
         must not be open. `log_start_offset` is LOG_START unless its segments have deleted records.
         Raises: OSError."""
         self._revoke(name)
-        self._flushed.pop(str(name), None)
         if self._files.exists(self._path(name)):
             label = self.strays.keep_start(self._path(name), name, log_start_offset)
             self.strays.add(self._path(name), _short_name(name), reason, label)
-        self._deleted_since_checkpoint.add(name)
+        self.on_gone(name)
+
+    def on_gone(self, name: TopicPartition) -> None:
+        """The directory with this name is gone, but the checkpoints may have entries for it."""
+        self._gone[name] = self._next_checkpoint
         self._recovery_points.pop(name, None)
 
     def is_name_free(self, name: TopicPartition) -> bool:
@@ -399,6 +445,8 @@ class PartitionStorage:
         return self._files_of[name]
 
     def _revoke(self, name: TopicPartition) -> None:
+        self._flushed.pop(str(name), None)
+        self._marks.pop(name, None)
         files = self._files_of.pop(name, None)
         if files is not None:
             files.revoke()
@@ -419,41 +467,58 @@ class PartitionStorage:
             _report_damaged_checkpoint(error=error)
             return {}
 
-    def begin_checkpoint(self) -> ChangedPartitions:
-        """Begin a checkpoint. Returns what `end_checkpoint` or `undo_checkpoint` needs.
-
-        Called on the event loop; followed by `end_checkpoint` in a thread, or by `undo_checkpoint`.
-        """
-        begun = ChangedPartitions(self.recreated, self._deleted_since_checkpoint)
-        self.recreated, self._deleted_since_checkpoint = {}, set()
-        return begun
-
-    def undo_checkpoint(self, begun: ChangedPartitions) -> None:
-        """The checkpoint was not written."""
-        self.recreated = {**begun.recreated, **self.recreated}
-        self._deleted_since_checkpoint |= begun.deleted
-
-    def end_checkpoint(self, begun: ChangedPartitions) -> None:
-        """The checkpoint is on the disk. Raises: OSError."""
-        for name, topic_id in begun.recreated.items():
-            path = self._path(name) / f"{topic_id.hex}{RECREATED_SUFFIX}"
-            if self._files.exists(path):
-                self._files.remove(path)
-
-    def write_high_watermarks(self, offsets: Mapping[TopicPartition, Offset]) -> None:
-        with self._writing:
-            checkpoint.write_offsets(self._files, self._directory / HIGH_WATERMARKS, offsets)
-
-    def read_log_starts(self) -> dict[TopicPartition, Offset]:
+    def read_log_starts(self) -> Offsets:
         """Log start offsets that are larger than the first offset on the disk."""
         return self._read_offsets(LOG_STARTS)
 
-    def write_recovery_points(self, offsets: Mapping[TopicPartition, Offset]) -> None:
-        """Write the offsets up to which logs are flushed. After a crash, only what follows is
-        checked."""
-        offsets = {**self._recovery_points, **offsets}  # Also of those that are not open yet.
+    def begin_checkpoint(
+        self, high_watermarks: Offsets, log_starts: Offsets, in_use: Container[TopicPartition]
+    ) -> Checkpoint:
+        """To be followed by `write_checkpoint`, in a thread, and then by `end_checkpoint`.
+
+        The marks of the partitions that are `in_use` must have served by now.
+        """
+        marks = {name: marks for name, marks in list(self._marks.items()) if name in in_use}
+        self._next_checkpoint += 1
+        return Checkpoint(self._next_checkpoint - 1, high_watermarks, log_starts, marks)
+
+    def write_checkpoint(self, begun: Checkpoint) -> None:
+        """Write all offsets that have changed, and then remove the marks. Raises: OSError."""
+        self.sync_new()
         with self._writing:
-            checkpoint.write_offsets(self._files, self._directory / RECOVERY_POINTS, offsets)
+            if begun.number < self._written_checkpoint:
+                return  # The shutdown has overtaken this thread.
+            self._written_checkpoint = begun.number
+            self._write_offsets(HIGH_WATERMARKS, begun.high_watermarks)
+            self._write_offsets(LOG_STARTS, begun.log_starts)
+            self._write_offsets(RECOVERY_POINTS, self._recovery_points.copy())
+            _side_by_side(_remove_marks, begun.marks.values())
+
+    def end_checkpoint(self, written: Checkpoint) -> None:
+        """The checkpoint is on the disk."""
+        self._gone = {name: first for name, first in self._gone.items() if first > written.number}
+        for name, marks in written.marks.items():
+            if self._marks.get(name) is marks:
+                del self._marks[name]
+
+    def recovery_point(self, name: TopicPartition) -> Offset:
+        return self._recovery_points.get(name, LOG_START)
+
+    def note_recovery_point(self, name: TopicPartition, offset: Offset) -> None:
+        """The log is flushed up to this offset."""
+        self._recovery_points[name] = offset
+
+    def write_recovery_points(self) -> None:
+        """Raises: OSError."""
+        with self._writing:
+            self._write_offsets(RECOVERY_POINTS, self._recovery_points.copy())
+
+    def _write_offsets(self, name: str, offsets: Offsets) -> None:
+        """Write a file with offsets, unless it has these. The caller holds `_writing`."""
+        if self._written.get(name) != offsets:
+            self._written.pop(name, None)  # After an error, it may have either.
+            checkpoint.write_offsets(self._files, self._directory / name, offsets)
+            self._written[name] = offsets
 
     def is_noted(self, name: TopicPartition, data: Log) -> bool:
         """Whether everything is on the disk, and `write_flushed_logs` includes that."""
@@ -465,10 +530,8 @@ class PartitionStorage:
         stored.log.saved_version = stored.log.version
         self._flushed.pop(str(name), None)
         state = stored.log.flushed()
-        # Logs with this mark need the slower start, which reads it.
-        mark = self._path(name) / f"{stored.topic_id.hex}{RECREATED_SUFFIX}"
-        # The next start has to find damage again.
-        if state is not None and stored.log.damaged_from is None and not self._files.exists(mark):
+        # The next start has to find damage again, and marks.
+        if state is not None and stored.log.damaged_from is None and name not in self._marks:
             row = FlushedPartition(stored.topic_id, stored.producers.has_state, state)
             self._flushed[str(name)] = flushed_logs.encode_line(str(name), row)
 
@@ -481,17 +544,15 @@ class PartitionStorage:
                 self._write(self._directory, FLUSHED_LOGS, flushed_logs.encode(lines))
                 self._flushed_written = lines
 
-    def _read_offsets(self, name: str) -> dict[TopicPartition, Offset]:
+    def _read_offsets(self, name: str) -> Offsets:
         """The offsets in a checkpoint file; a damaged one counts as empty."""
         try:
-            return checkpoint.read_offsets(self._files, self._directory / name)
+            offsets = checkpoint.read_offsets(self._files, self._directory / name)
         except checkpoint.CorruptCheckpointError as error:
             _report_damaged_checkpoint(error=error)
             return {}
-
-    def write_log_starts(self, offsets: Mapping[TopicPartition, Offset]) -> None:
-        with self._writing:
-            checkpoint.write_offsets(self._files, self._directory / LOG_STARTS, offsets)
+        self._written[name] = offsets.copy()
+        return offsets
 
     def read_boot_id(self) -> str:
         """The boot id of the machine when this directory was last used; empty if unknown."""
@@ -582,7 +643,8 @@ class PartitionStorage:
     def _open_as(
         self, name: TopicPartition, topic_id: TopicId, config: TopicConfig, *, clean_shutdown: bool
     ) -> Stored:
-        path, recovery_point = self._path(name), self._recovery_points.get(name, LOG_START)
+        path = self._path(name)
+        recovery_point = self.recovery_point(name)
         data = Log.open(
             self._files_in(name),
             path,
@@ -672,6 +734,15 @@ def read_cleaned(log: Log) -> OffsetAndEpoch | None:
 def write_cleaned(log: Log, end: OffsetAndEpoch) -> None:
     """Write what `read_cleaned` reads."""
     checkpoint.write_cleaned(log.files, log.directory, end)
+
+
+def _remove_marks(marks: _Marks) -> None:
+    """Remove the marks of a directory durably, unless it is gone."""
+    with suppress(FileNotFoundError):
+        for path in marks.paths:
+            if marks.files.exists(path):
+                marks.files.remove(path)
+        marks.files.sync_directory(marks.paths[0].parent)
 
 
 def _report_damaged_checkpoint(**fields: object) -> None:

@@ -10,13 +10,14 @@ import pytest
 
 from broker.replica.context import FetchRow
 from broker.replica.follower import FetchAnswer
-from broker.replica.storage import PartitionStorage
+from broker.replica.storage import HIGH_WATERMARKS
 from klamm.common.errors import ApiError, ErrorCode, StorageError
-from klamm.common.ids import NO_NODE, NodeId, Offset, TopicPartition
+from klamm.common.ids import NO_NODE, NodeId, Offset
+from klamm.common.log.checkpoint import write_offsets
 from klamm.common.log.files import SystemFiles
 from klamm.common.log.record_batch import LENGTH_END, MAGIC_AT
 from tests.deadline import wait_until
-from tests.unit.broker.api.worlds import EPOCHS, ME, THREE, TOPIC, TWO, Replicas, partition_image
+from tests.unit.broker.api.worlds import EPOCHS, ME, THREE, TWO, Replicas, partition_image
 from tests.unit.broker.replica.test_manager import OTHER_ID, append, restarted, started
 
 DELTA_AT = 23
@@ -33,8 +34,7 @@ class TestLosses:
         replicas.publish(partition_image(isr=(ME,)), configs={"min.insync.replicas": "1"})
         append(replicas, *values)
         assert replicas.partition().high_watermark == len(values)
-        storage = PartitionStorage(SystemFiles(), replicas.directory, replicas.clock)
-        storage.write_high_watermarks({TopicPartition(TOPIC, 0): Offset(len(values))})
+        await replicas.manager.save_log_starts()
 
     async def back(self, replicas: Replicas, leader: NodeId = NO_NODE, **image: Any) -> Replicas:
         again = await started(replicas)
@@ -54,9 +54,21 @@ class TestLosses:
             shutil.rmtree(path) if path.is_dir() else path.unlink()
         if (replicas.directory / "orders-0").exists():
             (replicas.directory / "orders-0").rmdir()
-        assert (await self.back(replicas)).losses.reported == [(0, None, False)]
-        # Killed again before the controllers knew of the loss, which must still be reported.
-        assert (await self.back(replicas)).losses.reported == [(0, None, False)]
+        await self.assert_is_reported_until_received(replicas, (0, None, False))
+
+    async def assert_is_reported_until_received(
+        self, replicas: Replicas, report: tuple[int, None, bool]
+    ) -> None:
+        """The broker is killed before the controllers have the report."""
+        for _ in range(2):
+            again = await started(replicas)
+            again.losses.are_all_received = False
+            again.publish(partition_image(leader=NO_NODE))
+            assert again.losses.reported == [report]
+        again.losses.are_all_received = True
+        again.manager.checkpoints.on_losses_received()
+        again.manager.create_next()
+        assert again.partition().log.end_offset == 0
 
     async def test_a_log_without_the_checkpoints_has_lost_nothing(self, replicas: Replicas) -> None:
         await self.broker_with(replicas, b"1", b"2")
@@ -66,15 +78,14 @@ class TestLosses:
         assert again.losses.reported == []
         assert again.partition().log.end_offset == 2
 
-    async def test_a_missing_log_without_a_checkpoint_is_not_reported(
+    async def test_a_missing_log_without_a_checkpoint_is_a_possible_loss(
         self, replicas: Replicas
     ) -> None:
         """It may never have existed."""
         await self.broker_with(replicas, b"1", b"2")
-        storage = PartitionStorage(SystemFiles(), replicas.directory, replicas.clock)
-        storage.write_high_watermarks({})
+        write_offsets(SystemFiles(), replicas.directory / HIGH_WATERMARKS, {})
         shutil.rmtree(replicas.directory / "orders-0")
-        assert (await self.back(replicas)).losses.reported == [(0, None, True)]
+        await self.assert_is_reported_until_received(replicas, (0, None, True))
 
     async def test_a_recreated_topic_has_lost_nothing(self, replicas: Replicas) -> None:
         """Until the next checkpoint, the old one describes the former topic with the same name."""

@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.directory_state import Action, Assignment, Directory, State, decide
+from broker.replica.directory_state import NOT_CREATED, Action, Assignment, Directory, State, decide
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, Offset, TopicId
 from tests.unit.broker.api.worlds import ME, TOPIC_ID, TWO, partition_image
 
@@ -79,7 +79,13 @@ TABLE = [
 
 def action(state: State, assignment: str, *, is_followed: bool, last_epoch: int = 2) -> Action:
     directory = Directory(state, TOPIC_ID, Offset(10), Epoch(last_epoch))
-    return decide(directory, ASSIGNMENTS[assignment], ME, is_history_followed=is_followed).action
+    return decide(
+        directory,
+        ASSIGNMENTS[assignment],
+        ME,
+        is_history_followed=is_followed,
+        are_losses_reported=True,
+    ).action
 
 
 @pytest.mark.parametrize(("state", "assignment", "followed", "unfollowed"), TABLE)
@@ -95,6 +101,18 @@ def test_the_table_has_every_state() -> None:
 @pytest.mark.parametrize("last_epoch", [NO_EPOCH, 3, 4])
 def test_a_log_that_is_empty_or_has_followed_the_unclean_leader_is_used(last_epoch: int) -> None:
     assert action(State.LOADED, "unclean", is_followed=False, last_epoch=last_epoch) is OPEN
+
+
+def test_no_directory_is_created_before_the_losses_are_reported() -> None:
+    for state in NOT_CREATED:
+        verdict = decide(
+            Directory(state),
+            ASSIGNMENTS["in sync"],
+            ME,
+            is_history_followed=True,
+            are_losses_reported=False,
+        )
+        assert verdict.action is WAIT
 
 
 def test_only_the_followed_history_deletes_and_never_an_assigned_partition() -> None:

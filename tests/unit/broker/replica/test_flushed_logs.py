@@ -9,10 +9,11 @@ from uuid import UUID
 import pytest
 
 from broker.replica.retention import summaries
-from broker.replica.storage import PartitionStorage, Stored
+from broker.replica.storage import RECOVERY_POINTS, PartitionStorage, Stored
 from klamm.common.clock import SystemClock
 from klamm.common.config.topic import TopicConfig
 from klamm.common.ids import Epoch, Offset, TopicId, TopicPartition
+from klamm.common.log.checkpoint import write_offsets
 from klamm.common.log.files import SystemFile, SystemFiles
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import assign_offsets
@@ -112,9 +113,7 @@ def test_unchanged_partitions_are_not_written_at_a_shutdown(tmp_path: Path) -> N
 def test_data_from_a_checkpoint_before_a_crash_is_not_written_again(tmp_path: Path) -> None:
     stop(tmp_path, records=3)
     (tmp_path / ".kafka_cleanshutdown").unlink()
-    PartitionStorage(SystemFiles(), tmp_path, SystemClock()).write_recovery_points(
-        {NAME: Offset(3)}
-    )
+    write_offsets(SystemFiles(), tmp_path / RECOVERY_POINTS, {NAME: Offset(3)})
     before = (tmp_path / str(NAME) / "producers.snapshot").stat().st_mtime_ns
     stop(tmp_path, records=0)
     assert before == (tmp_path / str(NAME) / "producers.snapshot").stat().st_mtime_ns

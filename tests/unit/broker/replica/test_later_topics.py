@@ -11,16 +11,21 @@ import pytest
 
 from broker.replica import maintenance
 from broker.replica.partition import Partition
-from klamm.common.ids import Offset
+from broker.replica.storage import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
+from klamm.common import node
+from klamm.common.ids import Offset, TopicPartition
+from klamm.common.log.checkpoint import read_offsets
 from klamm.common.log.files import SystemFiles
 from klamm.common.log.record_batch import BatchHeader, build_batch, peek_header
 from klamm.common.log.records import NewRecord
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.worlds import ME, TOPIC, Replicas, partition_image
-from tests.unit.broker.replica.test_manager import OTHER_ID
+from tests.unit.broker.replica.test_manager import OTHER_ID, append, started
 
 ALONE = partition_image(replicas=(ME,))
 COMPACTED = {"cleanup.policy": "compact,delete", "min.cleanable.dirty.ratio": "0"}
+OFFSETS = HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
+NEVER = 10**9
 
 
 class StallingFiles(SystemFiles):
@@ -29,15 +34,15 @@ class StallingFiles(SystemFiles):
     def __init__(self, calls_before: int) -> None:
         self.stalled = threading.Event()
         self.may_go_on = threading.Event()
-        self._calls_left = calls_before
+        self.calls_left = calls_before
         for name in ("open", "open_existing", "exists", "rename", "remove"):
             setattr(self, name, self._stalling(getattr(self, name)))
 
     def _stalling(self, call: Callable[..., Any]) -> Callable[..., Any]:
         def stall_and_call(*args: Any) -> Any:
             if threading.current_thread() is not threading.main_thread():
-                self._calls_left -= 1
-                if self._calls_left == -1:
+                self.calls_left -= 1
+                if self.calls_left == -1:
                     self.stalled.set()
                     self.may_go_on.wait(DEADLINE_S)
             return call(*args)
@@ -108,3 +113,66 @@ def keyed(partition: Partition, value: bytes) -> tuple[memoryview, list[BatchHea
         timestamp_ms=1_700_000_000_000,
     )
     return memoryview(data), [peek_header(data)]
+
+
+async def checkpoint(replicas: Replicas) -> None:
+    await replicas.manager.save_log_starts()
+
+
+async def former_topic(directory: Path) -> Replicas:
+    """A broker whose checkpoints have all offsets of a partition: 2, and the log start offset 1."""
+    replicas = Replicas(directory, log_flush_offset_checkpoint_interval_ms="1")
+    await replicas.manager.load()
+    replicas.publish(ALONE)
+    append(replicas, b"1", b"2")
+    replicas.partition().delete_before(Offset(1))
+    running = asyncio.create_task(replicas.manager.run())
+    await wait_until(lambda: all(read_offsets(SystemFiles(), directory / name) for name in OFFSETS))
+    await node.end([running])
+    return replicas
+
+
+async def assert_is_unaffected(replicas: Replicas) -> None:
+    """Append a record to the later topic, kill the broker, and see what it finds."""
+    append(replicas, b"new")
+    again = await started(replicas)
+    assert again.manager._storage.recovery_point(TopicPartition(TOPIC, 0)) == 0
+    again.publish(ALONE, topic_id=OTHER_ID)
+    assert again.losses.reported == []
+    assert again.partition().log_start_offset == 0
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["one process", "killed in between"])
+@pytest.mark.parametrize("checkpoints", ["none", "in between", "afterwards"])
+async def test_the_offsets_of_a_deleted_topic_do_not_apply_to_a_later_one(
+    tmp_path: Path, is_killed: bool, checkpoints: str
+) -> None:
+    replicas = await former_topic(tmp_path)
+    replicas.remove()
+    if is_killed:
+        replicas = await started(replicas)
+        replicas.publish()
+    if checkpoints == "in between":
+        await checkpoint(replicas)
+    replicas.publish(ALONE, topic_id=OTHER_ID)
+    if checkpoints == "afterwards":
+        await checkpoint(replicas)
+    await assert_is_unaffected(replicas)
+
+
+async def test_nor_if_the_later_one_is_created_during_a_checkpoint(tmp_path: Path) -> None:
+    await former_topic(tmp_path)
+    files = StallingFiles(calls_before=NEVER)
+    replicas = Replicas(tmp_path, files=files)
+    await replicas.manager.load()
+    replicas.publish(ALONE)
+    replicas.remove()
+    files.calls_left = 0
+    saving = asyncio.create_task(checkpoint(replicas))
+    await wait_until(files.stalled.is_set)
+    replicas.publish(ALONE, topic_id=OTHER_ID)
+    try:
+        await assert_is_unaffected(replicas)
+    finally:
+        files.may_go_on.set()
+        await saving

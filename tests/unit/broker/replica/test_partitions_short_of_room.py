@@ -19,7 +19,7 @@ from broker.replica.partition import Partition
 from broker.replica.storage import HIGH_WATERMARKS, PARTITION_METADATA
 from klamm.common.errors import DISK_FULL, TOO_MANY_OPEN_FILES, ApiError, ErrorCode, StartError
 from klamm.common.ids import Epoch, Offset, TopicPartition
-from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
+from klamm.common.log.checkpoint import CLEAN_SHUTDOWN, write_offsets
 from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.common.log.record_batch import assign_offsets
 from tests.deadline import wait_until
@@ -249,7 +249,7 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     images = [partition_image(index, replicas=(ME, TWO)) for index in range(2)]
     before.publish(*images)
     append(before, b"1", b"2")
-    before.manager._storage.write_high_watermarks({TopicPartition(TOPIC, 0): Offset(2)})
+    write_offsets(files, tmp_path / HIGH_WATERMARKS, {TopicPartition(TOPIC, 0): Offset(2)})
     files.kill()
     files.fail("open", errno.ENOSPC, path=f"{TOPIC}-0/{0:020d}.log", once=False)
     again = replicas_on(tmp_path, files)

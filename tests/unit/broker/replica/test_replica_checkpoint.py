@@ -34,9 +34,12 @@ def test_a_shutdown_waits_for_a_periodic_checkpoint(tmp_path: Path) -> None:
     files = SlowFiles()
     storage = PartitionStorage(files, tmp_path, SystemClock())
     name = TopicPartition("orders", 0)
+    periodic, final = (storage.begin_checkpoint({name: Offset(at)}, {}, ()) for at in (5, 7))
     with ThreadPoolExecutor() as threads:
-        periodic = threads.submit(storage.write_high_watermarks, {name: Offset(5)})
+        writing = threads.submit(storage.write_checkpoint, periodic)
         assert files.begun.wait(DEADLINE_S)
-        storage.write_high_watermarks({name: Offset(7)})
-        periodic.result(DEADLINE_S)
+        storage.write_checkpoint(final)
+        writing.result(DEADLINE_S)
     assert storage.read_high_watermarks() == {name: 7}
+    storage.write_checkpoint(periodic)
+    assert storage.read_high_watermarks() == {name: 7}, "nor if that thread begins late"
