@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Protocol
+from uuid import UUID
 
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.directory import DataDirectory
@@ -36,6 +37,8 @@ class Disk(Protocol):
 
     def stored(self) -> Iterator[tuple[TopicPartition, TopicId]]: ...
 
+    async def note_registration(self, incarnation_id: UUID) -> tuple[UUID, ...]: ...
+
 
 class DirectoryGuard:
     """Each method raises StartError if the log directory is foreign to the controllers. The message
@@ -53,8 +56,12 @@ class DirectoryGuard:
     async def register(
         self, request: pb.RegisterBrokerRequest, timeout_ms: int
     ) -> pb.RegisterBrokerResponse:
-        """`ControllerClient.register_broker`, with the partitions that are on the disk now."""
-        response = await self._client.register_broker(self._with_stored(request), timeout_ms)
+        """`ControllerClient.register_broker`, with what is on the disk now: the partitions, and the
+        incarnations of failed starts."""
+        previous_ids = await self._disk.note_registration(UUID(bytes=request.incarnation_id))
+        complete = self._with_stored(request)
+        complete.previous_incarnation_ids.extend(id_.bytes for id_ in previous_ids)
+        response = await self._client.register_broker(complete, timeout_ms)
         if response.strays:
             raise self._refusal()
         self._accepted = request

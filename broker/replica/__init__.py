@@ -23,6 +23,7 @@
     fetch_sessions clients that fetch the same partitions repeatedly (KIP-227)
     fetchers       one fetcher for each leader; link: its connection
     storage        the files of the data directory
+    last_use       what shows an old copy of the disk, a power failure, or a clean shutdown
     strays         the history that proves a deletion, and what is kept without that proof
     disk_reserve   keeps a part of the disk free, so that a full disk has a way out
     checkpoints    saves offsets, and detects lost records after a start

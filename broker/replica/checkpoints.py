@@ -5,9 +5,9 @@
            high watermarks, written periodically ◀── the broker may be unfenced ◀┘
 
 A log has lost records if it ends below the high watermark that was written before the start. Until
-the controllers have all reports, the old high watermarks stay on the disk: if the process dies
-earlier, its next start finds the same losses again. The broker epoch, however, is written as soon
-as it is known: the controllers use it to recognise an old copy of the disk.
+the controllers have all reports, all signs of losses stay on the disk: the old high watermarks, the
+old boot id, and the marks of `storage`. If the process ends earlier, its next start finds the same
+losses again. The broker epoch, however, is written as soon as it is known (`last_use`).
 """
 
 import asyncio
@@ -19,7 +19,6 @@ from broker.replica.isr import LossReports
 from broker.replica.partition import Partition
 from broker.replica.storage import Checkpoint, Mark, Offsets, PartitionStorage, Stored
 from klamm.common.ids import LOG_START, NO_NODE, NodeId, Offset, TopicPartition
-from klamm.common.log.log import Log
 from klamm.common.metadata.image import TopicImage
 from klamm.common.metadata.strays import summarize_by_topic
 from klamm.common.telemetry.logs import RepeatedFailures, logger
@@ -27,13 +26,13 @@ from klamm.common.telemetry.logs import RepeatedFailures, logger
 _log = logger(__name__)
 
 LOST = 2**62
-"""This bit is set in the checkpointed high watermark of a log that has lost records, until the
-controllers know. So the value is larger than any end offset that the log may have at the next
-start."""
+"""This bit is set in the former high watermark of a log that has `Mark.LOST`. So the value is
+larger than any end offset. Earlier versions have written it to the disk in place of the mark."""
 
 PERHAPS_LOST = 2**61
-"""Like LOST, for a log that cannot prove that it is complete: it has a damaged batch, or recovery
-has cut off what looked like an unfinished write."""
+"""Like LOST, for `Mark.PERHAPS_LOST`."""
+
+_BITS = {Mark.LOST: LOST, Mark.PERHAPS_LOST: PERHAPS_LOST}
 
 
 def offsets_of(partitions: Iterable[Partition]) -> tuple[Offsets, Offsets]:
@@ -45,14 +44,6 @@ def offsets_of(partitions: Iterable[Partition]) -> tuple[Offsets, Offsets]:
     }
 
 
-def _marks_of(log: Log) -> int:
-    """The bits to set in the high watermark of a log that was just opened."""
-    if log.recovery.lost_something:
-        return LOST
-    is_cut = any(cut.bytes_cut for cut in log.recovery.cuts)
-    return PERHAPS_LOST if is_cut or log.damaged_from is not None else 0
-
-
 class Checkpoints:
     """The checkpoints of one broker."""
 
@@ -62,15 +53,12 @@ class Checkpoints:
         losses: LossReports,
         *,
         interval_ms: int,
-        boot_id: str,
         broker_epoch: Callable[[], int],
         on_losses_reported: Callable[[], None],
     ) -> None:
         """
         Args:
             interval_ms: Time between two checkpoints.
-            boot_id: Identifies this boot of the machine, and this copy of the directory; empty if
-                that is not known.
             broker_epoch: Returns this process's broker epoch; called once the broker is registered.
             on_losses_reported: Called once, when the controllers know of all losses, so that the
                 broker may be unfenced.
@@ -78,16 +66,14 @@ class Checkpoints:
         self._storage = storage
         self._losses = losses
         self._interval_ms = interval_ms
-        self._boot_id = boot_id
-        self._boot_id_written = boot_id
-        """The boot id on the disk. If it differs from the present one, the machine went down while
-        the broker ran, and writes that were not synced may be lost."""
         self._broker_epoch = broker_epoch
         self._broker_epoch_written = -1
         self._on_losses_reported = on_losses_reported
         self._is_new = False
         """No high watermarks were found: the broker has never run with this directory, or its
         contents are gone."""
+        self._may_lack_writes = False
+        """See `LastUse`."""
         self._former: dict[TopicPartition, Offset] = {}
         """The high watermarks that were on the disk at the start; with LOST or PERHAPS_LOST set
         for logs that have lost records."""
@@ -108,24 +94,17 @@ class Checkpoints:
         self._is_new = former is None
         self._former = former or {}
         self._starts = self._storage.read_log_starts()
+        self._may_lack_writes = self._storage.last_use.may_lack_writes
         for name, stored in logs.items():
-            if Mark.YOUNGER in stored.marks:
-                self.forget(name)
-        boot_id = self._storage.read_boot_id()
-        if boot_id and self._storage.clean_shutdown_epoch < 0:
-            self._boot_id_written = boot_id
-        marks = {name: _marks_of(partition.log) for name, partition in logs.items()}
-        lost = [name for name in marks if marks[name]]
-        for name in lost:
-            self._former[name] = Offset(self._former.get(name, 0) | marks[name])
-        try:
-            if lost:
-                # Now: by the next start, the log has been repaired, and is only shorter.
-                self._storage.write_high_watermarks(self._former.copy())
-            if self._boot_id_written == self._boot_id != boot_id:
-                self._storage.write_boot_id(self._boot_id)
-        except OSError as error:
-            _log.warning("checkpoint failed, will retry", error=error)
+            self.on_opened(name, stored)
+
+    def on_opened(self, name: TopicPartition, stored: Stored) -> None:
+        """Apply the marks of a log that was opened."""
+        if Mark.YOUNGER in stored.marks:
+            self.forget(name)
+        for mark, bit in _BITS.items():
+            if mark in stored.marks:
+                self._former[name] = Offset(self._former.get(name, 0) | bit)
 
     def take(self, name: TopicPartition, default: Offset) -> Offset:
         """Returns the partition's high watermark before the start, or `default`, and removes it
@@ -191,13 +170,6 @@ class Checkpoints:
         self._registered.set()
         self.on_losses_received()
 
-    def on_opened(self, name: TopicPartition, stored: Stored) -> None:
-        """Note what a log has lost that was opened after the others."""
-        if Mark.YOUNGER in stored.marks:
-            self.forget(name)
-        if marks := _marks_of(stored.log):
-            self._former[name] = Offset(self._former.get(name, 0) | marks)
-
     def report_loss(
         self, me: NodeId, name: TopicPartition, assignment: Assignment, directory: Directory
     ) -> None:
@@ -217,7 +189,7 @@ class Checkpoints:
         is_short = (former & ~PERHAPS_LOST) > end and not is_waiting
         is_unreadable = state in (State.UNREADABLE, State.UNIDENTIFIED)
         is_there = state is State.LOADED and not is_of_another
-        may_lack = former & PERHAPS_LOST or self._boot_id_written != self._boot_id
+        may_lack = former & PERHAPS_LOST or self._may_lack_writes
         if (is_short or is_unreadable) and not is_of_another:
             _log.error(
                 "committed records were lost: this replica must fetch them again",
@@ -265,7 +237,7 @@ class Checkpoints:
         epoch = self._broker_epoch()
         if epoch != self._broker_epoch_written:
             try:
-                await asyncio.to_thread(self._storage.write_broker_epoch, epoch)
+                await asyncio.to_thread(self._storage.last_use.write_broker_epoch, epoch)
             except OSError as error:
                 self._failures.failed("broker epoch", error=error)
             else:
@@ -273,17 +245,19 @@ class Checkpoints:
                 self._broker_epoch_written = epoch
 
     def close(self, high_watermarks: Offsets, starts: Offsets) -> bool:
-        """Write the final values when the broker stops. False: the disk failed or is full.
-        Synchronous."""
-        if self.losses_reported.is_set() and self._losses.are_all_received:
-            try:
-                self._storage.write_checkpoint(self._begin(high_watermarks, starts))
-            except OSError as error:
-                _log.error(
-                    "checkpoint failed; the next start will run log recovery",
-                    error=error,
-                )
-                return False
+        """Write the final values when the broker stops. Synchronous.
+
+        Returns:
+            Whether the shutdown may be marked as clean. It may not if the disk failed, or if the
+            next start has to look for losses again.
+        """
+        if not (self.losses_reported.is_set() and self._losses.are_all_received):
+            return False
+        try:
+            self._storage.write_checkpoint(self._begin(high_watermarks, starts))
+        except OSError as error:
+            _log.error("checkpoint failed; the next start will run log recovery", error=error)
+            return False
         return True
 
     def _begin(self, high_watermarks: Offsets, starts: Offsets) -> Checkpoint:
@@ -294,9 +268,7 @@ class Checkpoints:
 
     async def _write(self, current: tuple[Offsets, Offsets]) -> None:
         def write() -> None:
-            if self._boot_id_written != self._boot_id:
-                self._storage.write_boot_id(self._boot_id)
-                self._boot_id_written = self._boot_id
+            self._storage.last_use.write_boot_id()
             self._storage.write_checkpoint(begun)
 
         if self._losses.are_all_received:

@@ -228,11 +228,12 @@ class LocalPartitions:
         online = [
             (partition.name, _stored(partition)) for partition in self if partition.offline is None
         ]
+        are_all_open = len(online) == len(self) and not self.unused(set(State) - NOT_CREATED)
         offsets = offsets_of(self)
         self._in_use = {}
         self._by_topic = {}
         is_saved = await asyncio.to_thread(self._checkpoints.close, *offsets)
-        in_order = is_saved and not self.unused(NOT_OPENED)
+        in_order = is_saved and are_all_open
         await asyncio.to_thread(self._storage.close, online, broker_epoch, in_order=in_order)
 
     # Changes of state.

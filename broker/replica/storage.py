@@ -5,6 +5,8 @@
         partition.metadata             the topic's id, and the number of the partition
         <topic id>.younger             marks a partition that was created after the last checkpoint;
                                        entries there for its name belong to a deleted topic
+        <topic id>.lost                marks a log that has lost records, or `.perhaps-lost`, until
+                                       the controllers know
         producers.snapshot             the producer state, and the log end offset that it belongs to
         cleaner-offset-checkpoint      the offset up to which the log was compacted
       orders-3.<topic id>-delete/      a deleted partition, removed soon or at the next start
@@ -13,11 +15,9 @@
       replication-offset-checkpoint    high watermarks
       recovery-point-offset-checkpoint offsets before which a log needs no check after a crash
       log-start-offset-checkpoint      log start offsets, if earlier records are still on the disk
-      boot-id                          the boot of the machine in which the directory was last used
-      broker-epoch                     the last broker epoch in which the directory was used
       history-id                       the history of the metadata that was followed last
       flushed-logs                     the state of each log when it was flushed last
-      .kafka_cleanshutdown             the broker epoch of a clean shutdown, until the next start
+      boot-id, broker-epoch and others the last use of the directory; see `last_use`
 
 All methods are synchronous; `load` and removals have to be called in a thread. Long because the
 order in which these files are written decides what a crash leaves.
@@ -25,20 +25,21 @@ order in which these files are written decides what a crash leaves.
 Source: Kafka's LogManager.
 """
 
-import json
 import re
 import threading
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from enum import Enum
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from broker.replica import flushed_logs
 from broker.replica.directory_files import DirectoryFiles
 from broker.replica.flushed_logs import FlushedPartition
+from broker.replica.last_use import LastUse
 from broker.replica.partition_log import log_config
 from broker.replica.producer_state_manager import ProducerStateManager
 from broker.replica.strays import FollowedHistory, Strays
@@ -59,6 +60,7 @@ from klamm.common.log import checkpoint
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
 from klamm.common.log.files import Files
 from klamm.common.log.log import Log, LogConfig
+from klamm.common.log.recovery import Cut
 from klamm.common.telemetry import metrics
 from klamm.common.telemetry.logs import logger
 
@@ -69,8 +71,6 @@ R = TypeVar("R")
 
 PARTITION_METADATA = "partition.metadata"
 PRODUCERS_SNAPSHOT = "producers.snapshot"
-BOOT_ID = "boot-id"
-BROKER_EPOCH = "broker-epoch"
 LOG_STARTS = checkpoint.LOG_START_CHECKPOINT
 RECOVERY_POINTS = checkpoint.RECOVERY_POINT_CHECKPOINT
 HIGH_WATERMARKS = checkpoint.REPLICATION_OFFSET_CHECKPOINT
@@ -97,11 +97,17 @@ Offsets = dict[TopicPartition, Offset]
 
 
 class Mark(Enum):
-    """An empty file in a partition's directory, which says what the checkpoints do not know yet.
-    Its name is the topic id with this suffix. It needs no disk space, and follows the directory."""
+    """An empty file in a partition's directory, with what the next start has to know, until the
+    next checkpoint. Its name is the topic id with this suffix. It needs no disk space, and follows
+    the directory."""
 
     YOUNGER = checkpoint.RECREATED_SUFFIX
     """The checkpoints' entries for the partition's name belong to a former directory."""
+    LOST = ".lost"
+    """Durable records are missing. Once recovery has truncated the log, nothing else shows that."""
+    PERHAPS_LOST = ".perhaps-lost"
+    """The log cannot prove that it is complete: it has a damaged batch, or recovery has cut off
+    what looked like an unfinished write."""
 
 
 @dataclass(slots=True)
@@ -112,7 +118,7 @@ class Stored:
     log: Log
     producers: ProducerStateManager
     marks: frozenset[Mark] = frozenset()
-    """Those that it had when it was opened."""
+    """Those that it had once it was opened."""
 
 
 class Unopened(NamedTuple):
@@ -171,18 +177,12 @@ class PartitionStorage:
         self._flushed: dict[str, bytes] = {}
         """The lines of `flushed-logs`, by directory."""
         self._flushed_written: tuple[bytes, ...] | None = None
-        self.clean_shutdown_epoch = -1
-        """The broker epoch that the last clean shutdown wrote; -1 if there was none. Known after
-        `load`."""
-        self.previous_broker_epoch = -1
-        """The last broker epoch in which the directory was used; -1 if unknown. Known after
-        `load`."""
         self.progress = ""
         """How far `load` has come, as a phrase for people."""
         self._checked_bytes = 0
         self._recovery_points: Offsets = {}
         """The offsets up to which logs are flushed. After a crash, only what follows is checked."""
-        self._is_all_durable = False
+        self.last_use = LastUse(files, directory)
         self.history = FollowedHistory(files, directory)
         self.strays = Strays(files, directory)
 
@@ -207,15 +207,11 @@ class PartitionStorage:
         Raises:
             OSError, NoSpaceError: The directory cannot be read, or too many files are open.
         """
-        self.history.load()
-        self._take_epochs()
-        self._is_all_durable = self.clean_shutdown_epoch >= 0 or (
-            bool(boot_id) and boot_id == self.read_boot_id()
-        )
+        entries = self._files.list(self._directory)
+        self._load_last_use(boot_id, entries)
         self._recovery_points = self._read_offsets(RECOVERY_POINTS)
         absent = dict.fromkeys(self._recovery_points)
         found: dict[TopicPartition, Stored] = {}
-        entries = self._files.list(self._directory)
         self.strays.load(entries)
         flushed, data_config = self._read_flushed(), log_config(config)
         for at, entry in enumerate(entries):
@@ -252,6 +248,14 @@ class PartitionStorage:
             self.on_gone(name)
         return found
 
+    def _load_last_use(self, boot_id: str, entries: Sequence[str]) -> None:
+        has_logs = any(map(_PARTITION_DIRECTORY.fullmatch, entries))
+        self.last_use.load(boot_id, entries, has_logs=has_logs)
+        self.history.load()
+        if self.last_use.is_epoch_unknown:
+            self.history.forget()  # The controllers would not notice that they are out of date.
+        self.last_use.end_clean_shutdown()
+
     def open(self, name: TopicPartition, config: TopicConfig) -> Stored | Unopened | None:
         """Open and check the log of one partition. Returns None if the directory has neither a
         topic id nor records, as after a crash while it was created."""
@@ -286,21 +290,37 @@ class PartitionStorage:
 
     def _load_checked(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Stored:
         path = self._path(name)
-        marks = [mark for mark in Mark if self._files.exists(self._mark_path(name, topic_id, mark))]
-        for mark in marks:
-            self._note_mark(name, self._mark_path(name, topic_id, mark))
-        if Mark.YOUNGER in marks:
+        for mark in Mark:
+            if self._files.exists(self._mark_path(name, topic_id, mark)):
+                self._note_mark(name, self._mark_path(name, topic_id, mark))
+        if self._has_mark(name, topic_id, Mark.YOUNGER):
             self._recovery_points.pop(name, None)
         self._unsynced.append(path)  # The last process may have ended before it synced it.
         stored = self._open(name, topic_id, config)
+        marks = {mark for mark in Mark if self._has_mark(name, topic_id, mark)}
+        if (loss := _loss_of(stored.log)) is not None:
+            marks.add(loss)
+            with suppress(OSError):  # The next start will probably find the same damage.
+                self._mark(name, topic_id, loss)
         stored.marks = frozenset(marks)
         return stored
 
+    def _mark_cut(self, name: TopicPartition, topic_id: TopicId, cut: Cut) -> None:
+        """Recovery is about to remove data, and with it the only sign that it was there."""
+        if cut.bytes_cut:
+            self._mark(name, topic_id, Mark.PERHAPS_LOST if cut.unfinished else Mark.LOST)
+
     def _mark(self, name: TopicPartition, topic_id: TopicId, mark: Mark) -> None:
-        """Create a mark, without a sync. Raises: OSError."""
+        """Raises: OSError."""
         path = self._mark_path(name, topic_id, mark)
         self._files.open(path).close()
+        if mark is Mark.LOST:  # After a power failure, each log is perhaps lost in any case.
+            self._files.sync_directory(path.parent)
         self._note_mark(name, path)
+
+    def _has_mark(self, name: TopicPartition, topic_id: TopicId, mark: Mark) -> bool:
+        marks = self._marks.get(name)
+        return marks is not None and self._mark_path(name, topic_id, mark) in marks.paths
 
     def _note_mark(self, name: TopicPartition, path: Path) -> None:
         others = self._marks[name].paths if name in self._marks else ()
@@ -554,32 +574,6 @@ class PartitionStorage:
         self._written[name] = offsets.copy()
         return offsets
 
-    def read_boot_id(self) -> str:
-        """The boot id of the machine when this directory was last used; empty if unknown."""
-        return (self._read(self._directory, BOOT_ID) or b"").decode(errors="replace").strip()
-
-    def write_boot_id(self, boot_id: str) -> None:
-        self._write(self._directory, BOOT_ID, f"{boot_id}\n".encode())
-
-    def write_broker_epoch(self, epoch: int) -> None:
-        self._write(self._directory, BROKER_EPOCH, _epoch_file(epoch))
-
-    def _take_epochs(self) -> None:
-        """Read the broker epochs that the last process wrote, and delete the files.
-
-        They are deleted because this process gets a new epoch. If it dies before that one is
-        written, an old epoch on the disk would be wrong.
-        """
-        epochs = -1, -1
-        for name in checkpoint.CLEAN_SHUTDOWN, BROKER_EPOCH:
-            data = self._read(self._directory, name)
-            if data is not None:
-                self._files.remove(self._directory / name)
-            epochs = epochs[1], parse_epoch(data or b"")
-        if epochs != (-1, -1):
-            self._files.sync_directory(self._directory)
-        self.clean_shutdown_epoch, self.previous_broker_epoch = epochs[0], max(epochs)
-
     def close(
         self,
         partitions: Iterable[tuple[TopicPartition, Stored]],
@@ -588,8 +582,8 @@ class PartitionStorage:
         in_order: bool = True,
     ) -> None:
         """Flush and close all logs, and write the files that mark a clean shutdown. Not if a log
-        could not be closed, or if `in_order` is False, because an earlier step has failed. Disk
-        errors are logged."""
+        could not be closed, or if `in_order` is False, because the next start has to check
+        something. Disk errors are logged."""
         partitions = tuple(partitions)
         closed = _side_by_side(lambda partition: self._close(*partition), partitions)
         try:
@@ -599,7 +593,7 @@ class PartitionStorage:
                     self.note_flushed(name, partition)
             self.write_flushed_logs()
             if in_order and all(closed):
-                self._write(self._directory, checkpoint.CLEAN_SHUTDOWN, _epoch_file(broker_epoch))
+                self.last_use.write_clean_shutdown(broker_epoch)
         except OSError as error:
             _log.error("unclean shutdown: logs will be checked at the next start", error=error)
 
@@ -625,7 +619,7 @@ class PartitionStorage:
         return True
 
     def _open(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Stored:
-        clean = self.clean_shutdown_epoch >= 0
+        clean = self.last_use.clean_shutdown_epoch >= 0
         try:
             return self._open_as(name, topic_id, config, clean_shutdown=clean)
         except CorruptLogError:
@@ -651,8 +645,9 @@ class PartitionStorage:
             log_config(config),
             clean_shutdown=clean_shutdown,
             recovery_point=recovery_point,
-            known_durable=Offset(LONG_MAX) if self._is_all_durable else recovery_point,
+            known_durable=Offset(LONG_MAX) if self.last_use.is_all_durable else recovery_point,
             on_checked=self._on_checked,
+            before_cut=partial(self._mark_cut, name, topic_id),
         )
         if data.end_offset == self._recovery_points.get(name) and not data.recovery.cuts:
             data.saved_version = data.version
@@ -736,6 +731,13 @@ def write_cleaned(log: Log, end: OffsetAndEpoch) -> None:
     checkpoint.write_cleaned(log.files, log.directory, end)
 
 
+def _loss_of(log: Log) -> Mark | None:
+    """The mark for a log that was just opened; None if it is whole."""
+    if log.recovery.lost_something:
+        return Mark.LOST
+    return None if log.damaged_from is None else Mark.PERHAPS_LOST
+
+
 def _remove_marks(marks: _Marks) -> None:
     """Remove the marks of a directory durably, unless it is gone."""
     with suppress(FileNotFoundError):
@@ -773,17 +775,3 @@ def _intact_copy(data: bytes) -> bytes:
         with suppress(ValueError):
             return decode_lines(copy)
     return b""
-
-
-def _epoch_file(broker_epoch: int) -> bytes:
-    return json.dumps({"version": 0, "brokerEpoch": broker_epoch}).encode()
-
-
-def parse_epoch(data: bytes) -> int:
-    """The broker epoch in a file in the format of Kafka's `.kafka_cleanshutdown`; -1 if it has
-    none."""
-    try:
-        epoch = json.loads(data)["brokerEpoch"]
-    except (ValueError, KeyError, TypeError, RecursionError):
-        return -1
-    return epoch if type(epoch) is int and 0 <= epoch < 2**63 else -1

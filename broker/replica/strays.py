@@ -73,12 +73,17 @@ class FollowedHistory:
             "the controllers' log does not continue the metadata this broker has followed. "
             "Partitions that are no longer assigned to it are kept as strays"
         )
-        self._id = None
         try:
-            self._files.remove(self._path)
-            self._files.sync_directory(self._path.parent)
+            self.forget()
         except OSError as error:
             _log.warning("failed to delete", path=self._path, error=error)
+
+    def forget(self) -> None:
+        """Stop following the history, durably. Raises: OSError: The file may still be there."""
+        self._id = None
+        if self._files.exists(self._path):
+            self._files.remove(self._path)
+            self._files.sync_directory(self._path.parent)
 
     def adopt(self, history_id: UUID) -> None:
         """Follow this history. It must assign all partitions in the directory to this broker. If

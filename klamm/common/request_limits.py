@@ -16,3 +16,6 @@ PARTITIONS_MAX = 10_000
 
 TOTAL_REPLICAS_MAX = 100_000
 """Replicas that one request creates, assigns to partitions, or lists as stored on a broker."""
+
+INCARNATIONS_MAX = 100
+"""Incarnations that a broker remembers, of starts that have failed while they registered."""

@@ -121,6 +121,7 @@ class RegisterBrokerRequest(_message.Message):
     FEATURES_FIELD_NUMBER: _builtins.int
     STORED_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    PREVIOUS_INCARNATION_IDS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """The broker's cluster id; must be the same as the controller's."""
     broker_id: _builtins.int
@@ -155,6 +156,14 @@ class RegisterBrokerRequest(_message.Message):
     def stored(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredTopic]:
         """The partitions in its log directories; at most 100,000."""
 
+    @_builtins.property
+    def previous_incarnation_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Incarnations that have tried to register with this log directory after
+        `previous_broker_epoch`, and ended before they could write their broker epoch; 16 bytes each,
+        at most 100. If the controllers know one of them as the broker's last, the directory is no old
+        copy.
+        """
+
     def __init__(
         self,
         *,
@@ -168,10 +177,11 @@ class RegisterBrokerRequest(_message.Message):
         features: _abc.Iterable[_records_pb2.SupportedFeature] | None = ...,
         stored: _abc.Iterable[Global___StoredTopic] | None = ...,
         validate_only: _builtins.bool = ...,
+        previous_incarnation_ids: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_rack", b"_rack", "rack", b"rack"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rack", b"_rack", "broker_id", b"broker_id", "cluster_id", b"cluster_id", "endpoints", b"endpoints", "features", b"features", "incarnation_id", b"incarnation_id", "log_dirs", b"log_dirs", "previous_broker_epoch", b"previous_broker_epoch", "rack", b"rack", "stored", b"stored", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rack", b"_rack", "broker_id", b"broker_id", "cluster_id", b"cluster_id", "endpoints", b"endpoints", "features", b"features", "incarnation_id", b"incarnation_id", "log_dirs", b"log_dirs", "previous_broker_epoch", b"previous_broker_epoch", "previous_incarnation_ids", b"previous_incarnation_ids", "rack", b"rack", "stored", b"stored", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__rack: _TypeAlias = _typing.Literal["rack"]  # noqa: Y015
     _WhichOneofArgType__rack: _TypeAlias = _typing.Literal["_rack", b"_rack"]  # noqa: Y015

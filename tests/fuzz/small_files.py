@@ -13,9 +13,9 @@ from uuid import UUID
 
 from crc32c import crc32c
 
+from broker.replica.last_use import parse_epoch
 from broker.replica.producer_state import ProducedBatch, Producer
 from broker.replica.producer_state_manager import ProducerStateManager
-from broker.replica.storage import parse_epoch
 from controller.quorum.disk.bounds import Bounds
 from controller.quorum.disk.quorum_state import format_state, parse_state
 from controller.raft.state import SavedState

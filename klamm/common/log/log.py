@@ -39,7 +39,7 @@ from klamm.common.log.flushed import FlushedLog, describe, reopen
 from klamm.common.log.log_config import LogConfig as LogConfig
 from klamm.common.log.log_config import OnCorruption
 from klamm.common.log.record_batch import BatchHeader, headers_in_order
-from klamm.common.log.recovery import Recovered, Recoverer
+from klamm.common.log.recovery import Cut, Recovered, Recoverer
 from klamm.common.log.segment import Segment, reading
 from klamm.common.log.segment_reader import SegmentReader
 from klamm.common.log.segments import Segments
@@ -88,6 +88,7 @@ class Log:
         clean_shutdown: bool = False,
         known_durable: Offset | None = None,
         on_checked: Callable[[int], None] = lambda _: None,
+        before_cut: Callable[[Cut], None] = lambda _: None,
     ) -> "Log":
         """Open the log in `directory`, and recover it after a crash. The directory is created if it
         does not exist.
@@ -105,6 +106,7 @@ class Log:
             known_durable: Batches before this offset were durable. Later ones may have any gaps
                 after a power failure.
             on_checked: Called now and then with the number of bytes that were checked since.
+            before_cut: Called before recovery removes data. If it raises OSError, that stays.
 
         Raises:
             CorruptLogError: There is damage other than a torn tail, and the log is configured with
@@ -116,7 +118,7 @@ class Log:
         try:
             files.make_directory(directory)
             recoverer = Recoverer(
-                files, directory, config, recovery_point, known_durable, on_checked
+                files, directory, config, recovery_point, known_durable, on_checked, before_cut
             )
             return cls(files, directory, config, recoverer.run(clean_shutdown=clean_shutdown))
         except OSError as error:

@@ -131,6 +131,7 @@ class Recoverer:
         recovery_point: Offset = LOG_START,
         known_durable: Offset | None = None,
         on_checked: Callable[[int], None] = lambda _: None,
+        before_cut: Callable[[Cut], None] = lambda _: None,
     ) -> None:
         """For the arguments, see `Log.open`."""
         self._files = files
@@ -140,6 +141,7 @@ class Recoverer:
         self._recovery_point = recovery_point
         self._known_durable = known_durable
         self._on_checked = on_checked
+        self._before_cut = before_cut
         self._segments = self._open_segments(self._find_bases() or [LOG_START])
         self._tails = Tails(self._segments)
         self._checkpoint = (
@@ -368,7 +370,7 @@ class Recoverer:
         self._remove_from(at + 1)
         if damage.position == segment.size_bytes:
             return
-        self._cuts.append(
+        self._note_cut(
             Cut(
                 path=str(segment.path),
                 position=damage.position,
@@ -379,6 +381,10 @@ class Recoverer:
             )
         )
         segment.cut_tail(damage.position)
+
+    def _note_cut(self, cut: Cut) -> None:
+        self._before_cut(cut)
+        self._cuts.append(cut)
 
     def _proves_what_was_before(self, segment: Segment) -> bool:
         """Whether the segments before this one must have been complete: it has batches itself, or
@@ -402,7 +408,7 @@ class Recoverer:
             return
         for segment in reversed(self._segments[first:]):
             size_bytes = segment.size_bytes
-            self._cuts.append(
+            self._note_cut(
                 Cut(
                     path=str(segment.path),
                     position=0,

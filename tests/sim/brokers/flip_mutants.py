@@ -5,8 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from broker.replica import checkpoints, partition_log, retention, storage
-from broker.replica.checkpoints import LOST
+from broker.replica import partition_log, retention, storage
 from broker.replica.partition_log import _whole_batches
 from klamm.common.errors import CorruptLogError
 from klamm.common.ids import Offset
@@ -34,8 +33,8 @@ def _end_of_the_log(self: partition_log.PartitionLog, _fetch_offset: Offset) -> 
     return self.log.end_offset
 
 
-def _only_certain_losses(log: Log) -> int:
-    return LOST if log.recovery.lost_something else 0
+def _only_certain_losses(log: Log) -> storage.Mark | None:
+    return storage.Mark.LOST if log.recovery.lost_something else None
 
 
 def _with_a_snapshot(self: storage.PartitionStorage, name: Any, stored: storage.Stored) -> bool:
@@ -89,14 +88,14 @@ MUTANTS = (
         "longer batch is a torn write",
         "a last batch whose length is too large is cut off, and the replica counts as complete",
         _patches(
-            (damage, "extent_of_last", _nothing), (checkpoints, "_marks_of", _only_certain_losses)
+            (damage, "extent_of_last", _nothing), (storage.PartitionStorage, "_mark_cut", _nothing)
         ),
         "all killed/leader/last length",
     ),
     Mutant(
         "damaged replica is elected",
         "a replica with a damaged abort marker leads, although others are complete",
-        _patches((checkpoints, "_marks_of", _only_certain_losses)),
+        _patches((storage, "_loss_of", _only_certain_losses)),
         "all killed/leader/middle payload",
     ),
     Mutant(

@@ -114,6 +114,8 @@ class Replicas:
         self.config = BrokerConfig.for_tests(**keys)
         self.broker_epoch = EPOCHS[ME]
         self.in_session = self.has_lease = True
+        self.times_ready = 0
+        """How often the broker would have asked to be unfenced."""
         self.manager = ReplicaManager(
             config=self.config,
             files=files or SystemFiles(),
@@ -123,10 +125,14 @@ class Replicas:
             losses=self.losses,
             broker_epoch=lambda: self.broker_epoch,
             boot_id=boot_id,
+            on_losses_reported=self._on_losses_reported,
             in_session=lambda: self.in_session,
             use_lease=lambda: self.has_lease,
         )
         self.image = MetadataImage(brokers=Map({epoch: broker(epoch) for epoch in EPOCHS}))
+
+    def _on_losses_reported(self) -> None:
+        self.times_ready += 1
 
     def partition(self, index: int = 0, topic: str = TOPIC) -> Partition:
         """A partition of which the broker must have a replica."""

@@ -57,6 +57,9 @@ class Controller(FakeController, ControllerServiceServicer):  # type: ignore[mis
             return controller_pb2.RegisterBrokerResponse(strays=request.stored)
         return controller_pb2.RegisterBrokerResponse(broker_epoch=FORMER.brokers[ME].broker_epoch)
 
+    async def ReportLostReplicas(self, request: Any, context: Any) -> Any:
+        return controller_pb2.ReportLostReplicasResponse()
+
     async def Session(self, requests: Any, context: Any) -> Any:
         yield await asyncio.Event().wait()
 

@@ -182,9 +182,7 @@ class TestRestart:
         again = await started(replicas)
         assert again.manager.previous_broker_epoch == EPOCHS[ME]
         third = await started(again)
-        assert third.manager.previous_broker_epoch == -1, (
-            "the previous process may have registered with another epoch"
-        )
+        assert third.manager.previous_broker_epoch == EPOCHS[ME], "also after a failed start"
 
     async def test_after_a_crash_the_producer_state_is_rebuilt_from_the_log(
         self, replicas: Replicas

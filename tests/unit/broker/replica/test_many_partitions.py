@@ -78,7 +78,7 @@ def test_stopping_many_empty_partitions_takes_few_syncs(tmp_path: Path) -> None:
     assert files.counts["syncs"] < 10, files.counts
     again = PartitionStorage(files, tmp_path, SystemClock())
     assert len(again.load(CONFIG)) == MANY
-    assert again.clean_shutdown_epoch == EPOCH
+    assert again.last_use.clean_shutdown_epoch == EPOCH
 
 
 def test_partitions_with_records_are_synced_in_parallel(tmp_path: Path) -> None:
@@ -120,7 +120,7 @@ def test_all_data_survives_a_power_cut_after_a_clean_shutdown() -> None:
         files.crash(Random(seed))
         again = PartitionStorage(files, ROOT, SystemClock())
         found = again.load(CONFIG)
-        assert again.clean_shutdown_epoch == EPOCH
+        assert again.last_use.clean_shutdown_epoch == EPOCH
         assert {name: stored.log.end_offset for name, stored in found.items()} == {
             name: 1 if name.partition < 2 else 0 for name, _ in partitions
         }

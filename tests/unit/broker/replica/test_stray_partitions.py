@@ -72,7 +72,7 @@ async def test_a_new_history_takes_the_place_of_the_former_one(
     fill(replicas)
     set_history(replicas, RESTORED)
     replicas.publish(HERE)
-    again = await started(replicas)
+    again = await restarted(replicas)
     set_history(again, history_id)
     again.publish(ELSEWHERE)
     assert kept(again) == expected

@@ -260,6 +260,22 @@ def test_a_broker_with_an_old_copy_of_its_disk_is_not_eligible(
         view = replayed(view, brokers.fence(view, (TWO,)).records)
 
 
+@pytest.mark.parametrize(("is_own", "eligible"), [(True, nodes(2)), (False, nodes())])
+def test_a_start_that_fails_after_its_registration_makes_no_old_copy(
+    is_own: bool, eligible: tuple[NodeId, ...]
+) -> None:
+    """It has not written its broker epoch, but its incarnation id before it registered."""
+    view = with_topic(cluster(), ((2, 1), (2, 1), 2))
+    config = ConfigRecord(ResourceType.TOPIC, "orders", "min.insync.replicas", "2")
+    view = replayed(view, [config])
+    failed = replace(asked(), previous_broker_epoch=view.image.brokers[TWO].broker_epoch)
+    view = replayed(view, register(view, failed, alive=False).records)
+    previous_ids = (failed.incarnation_id if is_own else UUID(int=998),)
+    following = replace(failed, incarnation_id=UUID(int=999), previous_incarnation_ids=previous_ids)
+    view = replayed(view, register(view, following, alive=False).records)
+    assert partition(view).elr == eligible
+
+
 def test_a_broker_that_registers_during_its_failover_stays_eligible(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

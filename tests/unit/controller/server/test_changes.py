@@ -226,6 +226,7 @@ async def test_a_broker_registers(world: ServedController) -> None:
             incarnation_id=ID,
             endpoints=[records_pb2.Endpoint(name="PLAINTEXT", host="b7", port=9092)],
             log_dirs=[ID],
+            previous_incarnation_ids=[ID],
             rack="r1",
         )
     )
@@ -233,6 +234,7 @@ async def test_a_broker_registers(world: ServedController) -> None:
     _, cluster_id, asked, _, _ = world.active.asked[0]
     assert (cluster_id, asked.broker_id, asked.rack) == ("abc", 7, "r1")
     assert (asked.endpoints[0].host, asked.log_dirs) == ("b7", (UUID(bytes=ID),))
+    assert asked.previous_incarnation_ids == (UUID(bytes=ID),)
 
 
 async def test_alter_partition_and_allocate_producer_ids(world: ServedController) -> None:

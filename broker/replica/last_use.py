@@ -1,0 +1,190 @@
+"""What a log directory knows of its last use: the evidence for the checks of a start.
+
+    file                    it shows                              it is replaced or removed
+    broker-epoch            an old copy of this disk, or of the   after the next registration
+                            controllers' disks
+    <id>.incarnation        that a later registration was made    when `broker-epoch` is written
+                            with this disk, by a start that failed
+    boot-id                 that unflushed records may be lost    when the controllers know that
+    .kafka_cleanshutdown    that all records were flushed         before the first write to a log
+
+A start may fail at any step, so no file goes before it has served, or another one says the same.
+All methods are synchronous, and have to be called in a thread.
+"""
+
+import json
+import re
+import threading
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from uuid import UUID
+
+from klamm.common.log import checkpoint
+from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
+from klamm.common.log.files import Files
+from klamm.common.request_limits import INCARNATIONS_MAX
+from klamm.common.telemetry.logs import logger
+
+_log = logger(__name__)
+
+BOOT_ID = "boot-id"
+BROKER_EPOCH = "broker-epoch"
+INCARNATION_SUFFIX = ".incarnation"
+_INCARNATION_FILE = re.compile(rf"(?P<id>[0-9a-f]{{32}}){re.escape(INCARNATION_SUFFIX)}")
+
+NO_BROKER_EPOCH = -1
+"""The broker epoch of a directory that has none."""
+DAMAGED_EPOCH = 0
+"""The broker epoch of a damaged file. It is older than any registration, so that the controllers
+take the directory for an old copy."""
+
+
+class LastUse:
+    """The files above, of one log directory. The attributes are known after `load`."""
+
+    def __init__(self, files: Files, directory: Path) -> None:
+        self._files = files
+        self._directory = directory
+        self._boot_id = ""
+        self._written_boot_id = ""
+        self._incarnation_ids: list[UUID] = []
+        """Those of the registrations since `broker-epoch` was written, the oldest first."""
+        self._writing = threading.Lock()
+        self.clean_shutdown_epoch = NO_BROKER_EPOCH
+        """The broker epoch that the last process wrote when it shut down gracefully."""
+        self.broker_epoch = NO_BROKER_EPOCH
+        """The last broker epoch in which the directory was used, before this process."""
+        self.may_lack_writes = False
+        """Whether the machine went down while the broker ran, or the directory was copied then."""
+        self.is_all_durable = False
+        """Whether all that the last process has written is certainly there."""
+        self.is_epoch_unknown = False
+        """Whether the controllers cannot compare the directory's broker epoch with their own."""
+
+    def load(self, boot_id: str, entries: Iterable[str], *, has_logs: bool) -> None:
+        """Read the files. Changes nothing.
+
+        Args:
+            boot_id: Identifies this boot of the machine, and this copy of the directory.
+            entries: The names in the directory.
+            has_logs: Whether there are directories of partitions.
+
+        Raises:
+            OSError: A file cannot be read.
+        """
+        self._boot_id = boot_id
+        self._written_boot_id = self._read(BOOT_ID).decode(errors="replace").strip()
+        self.clean_shutdown_epoch = parse_epoch(self._read(CLEAN_SHUTDOWN))
+        self.broker_epoch = max(self._read_broker_epoch(), self.clean_shutdown_epoch)
+        self._incarnation_ids = self._read_incarnation_ids(entries)
+        is_clean = self.clean_shutdown_epoch != NO_BROKER_EPOCH
+        self.may_lack_writes = has_logs and not is_clean and boot_id != self._written_boot_id
+        self.is_all_durable = is_clean or boot_id == self._written_boot_id != ""
+        is_missing = self.broker_epoch == NO_BROKER_EPOCH and not self._incarnation_ids
+        self.is_epoch_unknown = is_missing or self.broker_epoch == DAMAGED_EPOCH
+
+    def end_clean_shutdown(self) -> None:
+        """Remove the mark of a clean shutdown, durably. To be called before any log is written.
+
+        Raises:
+            OSError: The mark may still be there.
+        """
+        if not self.may_lack_writes:
+            try:
+                self.write_boot_id()  # From now on, this says that no record can be missing.
+            except OSError as error:
+                _log.warning("write failed, will retry", file=BOOT_ID, error=error)
+        mark = self._directory / CLEAN_SHUTDOWN
+        if self.clean_shutdown_epoch == self.broker_epoch != NO_BROKER_EPOCH:
+            self._files.rename(mark, self._directory / BROKER_EPOCH)  # It has the same format.
+        elif self._files.exists(mark):
+            self._files.remove(mark)
+        # In any case: the last start may have been killed before this sync.
+        self._files.sync_directory(self._directory)
+
+    def note_registration(self, incarnation_id: UUID) -> tuple[UUID, ...]:
+        """Note, durably, that this incarnation is about to register. If the disk fails, the next
+        start may be taken for one with an old copy.
+
+        Returns:
+            The other incarnations that may have registered since `broker-epoch` was written.
+        """
+        with self._writing:
+            try:
+                if incarnation_id not in self._incarnation_ids:
+                    self._forget_incarnations(self._incarnation_ids[: 1 - INCARNATIONS_MAX])
+                    self._files.open(self._incarnation_path(incarnation_id)).close()
+                    self._files.sync_directory(self._directory)
+                    self._incarnation_ids.append(incarnation_id)
+            except OSError as error:
+                _log.warning("failed to note the registration on the disk", error=error)
+            return tuple(other for other in self._incarnation_ids if other != incarnation_id)
+
+    def write_broker_epoch(self, epoch: int) -> None:
+        """Raises: OSError."""
+        with self._writing:
+            self._write(BROKER_EPOCH, _epoch_file(epoch))
+            self._forget_incarnations(self._incarnation_ids.copy())
+
+    def write_boot_id(self) -> None:
+        """Write the present boot id, unless the file has it. Raises: OSError."""
+        with self._writing:
+            if self._written_boot_id != self._boot_id:
+                self._write(BOOT_ID, f"{self._boot_id}\n".encode())
+                self._written_boot_id = self._boot_id
+
+    def write_clean_shutdown(self, epoch: int) -> None:
+        """Raises: OSError."""
+        self._write(CLEAN_SHUTDOWN, _epoch_file(epoch))
+
+    def _read_broker_epoch(self) -> int:
+        path = self._directory / BROKER_EPOCH
+        if not self._files.exists(path):
+            return NO_BROKER_EPOCH
+        epoch = parse_epoch(self._read(BROKER_EPOCH))
+        if epoch != NO_BROKER_EPOCH:
+            return epoch
+        _log.warning("a file is damaged and will be replaced. Check the disk", file=path)
+        return DAMAGED_EPOCH
+
+    def _read_incarnation_ids(self, entries: Iterable[str]) -> list[UUID]:
+        found: list[tuple[int, UUID]] = []
+        for entry in entries:
+            if (match := _INCARNATION_FILE.fullmatch(entry)) is not None:
+                _, modified_ns = self._files.stat(self._directory / entry) or (0, 0)
+                found.append((modified_ns, UUID(hex=match["id"])))
+        return [incarnation_id for _, incarnation_id in sorted(found)]
+
+    def _forget_incarnations(self, incarnation_ids: Iterable[UUID]) -> None:
+        for incarnation_id in incarnation_ids:
+            self._incarnation_ids.remove(incarnation_id)
+            with suppress(FileNotFoundError):
+                self._files.remove(self._incarnation_path(incarnation_id))
+
+    def _incarnation_path(self, incarnation_id: UUID) -> Path:
+        return self._directory / f"{incarnation_id.hex}{INCARNATION_SUFFIX}"
+
+    def _read(self, name: str) -> bytes:
+        """The content of a file; empty if it is missing, or far too large."""
+        try:
+            return checkpoint.read_whole(self._files, self._directory / name) or b""
+        except checkpoint.CorruptCheckpointError:
+            return b""
+
+    def _write(self, name: str, data: bytes) -> None:
+        checkpoint.write_atomically(self._files, self._directory / name, data)
+
+
+def _epoch_file(broker_epoch: int) -> bytes:
+    return json.dumps({"version": 0, "brokerEpoch": broker_epoch}).encode()
+
+
+def parse_epoch(data: bytes) -> int:
+    """The broker epoch in a file in the format of Kafka's `.kafka_cleanshutdown`; -1 if it has
+    none."""
+    try:
+        epoch = json.loads(data)["brokerEpoch"]
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return NO_BROKER_EPOCH
+    return epoch if type(epoch) is int and 0 <= epoch < 2**63 else NO_BROKER_EPOCH
