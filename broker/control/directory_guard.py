@@ -77,8 +77,7 @@ class DirectoryGuard:
         if self._disk.began and is_foreign(image, self._directory.node_id, log_dirs, stored):
             raise self._refusal()
         if self._is_replaced(image):
-            # Its partitions go on without the records here, which this process would delete or
-            # truncate as it follows them. A start keeps them as strays.
+            # Otherwise it would take the id back as soon as the other process is stopped.
             raise StartError(
                 f"another process has registered as broker {self._directory.node_id} with a "
                 "different log directory. This broker is shutting down and keeps its data in "

@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 
-from broker.replica.directory_state import NOT_CREATED, Assignment, Directory, State
+from broker.replica.directory_state import NOT_CREATED, UNCHECKED, Assignment, Directory, State
 from broker.replica.isr import LossReports
 from broker.replica.partition import Partition
 from broker.replica.storage import Checkpoint, Mark, Offsets, PartitionStorage, Stored
@@ -60,14 +60,18 @@ class Checkpoints:
         Args:
             interval_ms: Time between two checkpoints.
             broker_epoch: Returns this process's broker epoch; called once the broker is registered.
-            on_losses_reported: Called once, when the controllers know of all losses, so that the
-                broker may be unfenced.
+            on_losses_reported: Called after each `report_losses`, when the controllers know of all
+                losses, so that the broker may be unfenced.
         """
         self._storage = storage
         self._losses = losses
         self._interval_ms = interval_ms
         self._broker_epoch = broker_epoch
+        self._checked_epoch = -1
+        """The broker epoch in which `report_losses` was called last."""
         self._broker_epoch_written = -1
+        self._is_ready_due = False
+        """Whether `on_losses_reported` has yet to be called for that."""
         self._on_losses_reported = on_losses_reported
         self._is_new = False
         """No high watermarks were found: the broker has never run with this directory, or its
@@ -167,8 +171,18 @@ class Checkpoints:
             if directory_of(name).state in NOT_CREATED:
                 self.forget(name)
                 self._storage.on_gone(name)
+        # The reports are repeated until they arrive, and the disk keeps the signs until then.
+        self._is_new = False
+        self._may_lack_writes = False
+        self._checked_epoch = self._broker_epoch()
+        self._is_ready_due = True
         self._registered.set()
         self.on_losses_received()
+
+    def suspend(self) -> None:
+        """Write nothing until `report_losses` is called again, and the controllers know."""
+        self._registered.clear()
+        self.losses_reported.clear()
 
     def report_loss(
         self, me: NodeId, name: TopicPartition, assignment: Assignment, directory: Directory
@@ -188,7 +202,7 @@ class Checkpoints:
         is_waiting = state in (State.NO_ROOM_TO_OPEN, State.OPENING)
         is_short = (former & ~PERHAPS_LOST) > end and not is_waiting
         is_unreadable = state in (State.UNREADABLE, State.UNIDENTIFIED)
-        is_there = state is State.LOADED and not is_of_another
+        is_there = state in UNCHECKED and not is_of_another
         may_lack = former & PERHAPS_LOST or self._may_lack_writes
         if (is_short or is_unreadable) and not is_of_another:
             _log.error(
@@ -205,21 +219,22 @@ class Checkpoints:
         if self._registered.is_set() and self._losses.are_all_received:
             self.losses_reported.set()
 
-    async def run(self, partitions: Iterable[Partition], deleted: asyncio.Event) -> None:
-        """Write high watermarks and log start offsets periodically, until cancelled; and whenever
-        `deleted` is set: records that a client has deleted must not be back after a crash."""
-        await self._registered.wait()
-        await self._write_broker_epoch()
-        await self.losses_reported.wait()
-        await self.save(partitions)
-        self._on_losses_reported()
+    async def run(self, partitions: Iterable[Partition], is_due: asyncio.Event) -> None:
+        """Write checkpoints periodically, and whenever `is_due` is set, until cancelled."""
         while True:
+            await self._registered.wait()
+            is_due.clear()
+            epoch = self._checked_epoch
+            await self._write_broker_epoch(epoch)
+            await self.losses_reported.wait()
+            await self.save(partitions)
+            is_current = epoch == self._checked_epoch == self._broker_epoch()
+            if self._is_ready_due and is_current and self.losses_reported.is_set():
+                self._is_ready_due = False
+                self._on_losses_reported()
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._interval_ms / 1_000):
-                    await deleted.wait()
-            deleted.clear()
-            await self._write_broker_epoch()
-            await self.save(partitions)
+                    await is_due.wait()
 
     async def save(self, partitions: Iterable[Partition]) -> None:
         """Write high watermarks and log start offsets now. Calls that wait together share one
@@ -232,9 +247,8 @@ class Checkpoints:
                 await self._write(offsets_of(partitions))
                 self._saved = latest
 
-    async def _write_broker_epoch(self) -> None:
+    async def _write_broker_epoch(self, epoch: int) -> None:
         """Write the broker epoch if it has changed."""
-        epoch = self._broker_epoch()
         if epoch != self._broker_epoch_written:
             try:
                 await asyncio.to_thread(self._storage.last_use.write_broker_epoch, epoch)

@@ -1,29 +1,34 @@
 """The states of a replica's directory, and what happens to it next. Pure.
 
-    found at the start
-      ├─ its log can be opened ──▶ LOADED ──OPEN──▶ IN_USE ◀──CREATE── ABSENT
-      │                               ▲                                 │ ▲
-      ├─ disk full ─▶ NO_ROOM_TO_OPEN ⇄ OPENING             that failed ▼ │ tried again
-      ├─ disk error ─▶ UNREADABLE                        NO_ROOM_TO_CREATE, CREATION_FAILED
+    found at the start                         SUSPENDED
+      │                                     OPEN │   ▲ another registration or history
+      │                                          ▼   │
+      ├─ its log can be opened ─▶ LOADED ─OPEN─▶ IN_USE ◀─CREATE─ ABSENT
+      │                              ▲                              │ ▲
+      ├─ disk full ─▶ NO_ROOM_TO_OPEN ⇄ OPENING         that failed ▼ │ tried again
+      ├─ disk error ─▶ UNREADABLE                    NO_ROOM_TO_CREATE, CREATION_FAILED
       └─ records without a topic id ─▶ UNIDENTIFIED
 
 DELETE and KEEP_AS_STRAY rename the directory, which leads to ABSENT; by way of RENAMED, if a thread
 still uses its path. If the renaming fails, they lead to NO_ROOM_TO_OPEN or UNREADABLE.
 
-    state             assigned to this broker              not assigned, or of another topic
-    ABSENT            CREATE (0)                           FORGET
-    LOADED            OPEN (1)                             DELETE (2)
-    IN_USE            OPEN                                 DELETE (2)
-    NO_ROOM_TO_OPEN   WAIT                                 WAIT until it can be deleted (2)
-    OPENING, RENAMED  WAIT                                 WAIT
-    UNREADABLE        WAIT                                 KEEP_AS_STRAY
-    UNIDENTIFIED      WAIT (3)                             KEEP_AS_STRAY
+    state               assigned to this broker     not assigned, or of another topic
+    ABSENT              CREATE (1)                  FORGET
+    LOADED, SUSPENDED   OPEN (2)                    DELETE (3)
+    IN_USE              OPEN                        DELETE (3)
+    NO_ROOM_TO_OPEN     WAIT                        WAIT until it can be deleted (3)
+    OPENING, RENAMED    WAIT                        WAIT
+    UNREADABLE          WAIT                        KEEP_AS_STRAY
+    UNIDENTIFIED        WAIT (4)                    KEEP_AS_STRAY
 
-    (0) WAIT until the controllers know what is missing: an empty log would hide that.
-    (1) KEEP_AS_STRAY if the history is not the followed one, and a follower would truncate the log.
-    (2) KEEP_AS_STRAY if the history is not the followed one, so that it proves no deletion.
-    (3) KEEP_AS_STRAY once the controllers know of the loss, and another broker leads.
+    (1) WAIT until the controllers know what is missing: an empty log would hide that.
+    (2) Unless the history is not the followed one, and a follower may truncate the log. Then WAIT
+        for a leader; if that is another broker, REPORT_LOSS while this replica counts as complete,
+        and then KEEP_AS_STRAY.
+    (3) KEEP_AS_STRAY if the history is not the followed one, so that it proves no deletion.
+    (4) KEEP_AS_STRAY once the controllers know of the loss, and another broker leads.
 
+So an assigned partition is set aside only when its empty successor cannot count as complete.
 NO_ROOM_TO_CREATE and CREATION_FAILED are decided like ABSENT. `LocalPartitions` owns the states and
 carries out the actions. See docs/decisions/051-one-rule-for-deleting.md.
 """
@@ -50,6 +55,8 @@ class State(Enum):
     """Its log is open, but no replica uses it yet."""
     IN_USE = auto()
     """It belongs to a `Partition`, even if that has gone offline after a disk error."""
+    SUSPENDED = auto()
+    """Its `Partition` has no role, because the log has to be checked again, as at a start."""
     NO_ROOM_TO_OPEN = auto()
     """Its log could not be opened because the disk was full. Nothing is lost."""
     OPENING = auto()
@@ -68,6 +75,9 @@ NOT_CREATED = frozenset(
 NOT_OPENED = frozenset({State.NO_ROOM_TO_OPEN, State.OPENING, State.UNREADABLE, State.UNIDENTIFIED})
 """The states of a directory whose log is not open."""
 
+UNCHECKED = frozenset({State.LOADED, State.SUSPENDED})
+"""The states of an open log that has not been compared with the metadata yet."""
+
 OFFLINE = NOT_OPENED | {State.NO_ROOM_TO_CREATE, State.CREATION_FAILED}
 """The states in which clients get KAFKA_STORAGE_ERROR, and another replica should lead."""
 
@@ -81,6 +91,8 @@ class Action(Enum):
     """Create it, with an empty log."""
     WAIT = auto()
     """Leave it as it is. The broker has no replica of the partition meanwhile."""
+    REPORT_LOSS = auto()
+    """Tell the controllers that the replica may lack records, and wait."""
     KEEP_AS_STRAY = auto()
     """Rename it for a person to look at. Then decide again."""
     DELETE = auto()
@@ -148,10 +160,9 @@ def decide(
         return Verdict(Action.KEEP_AS_STRAY, reason)
     if directory.state in NOT_OPENED:
         return Verdict(Action.WAIT)
-    is_unchecked = directory.state is State.LOADED and not is_history_followed
-    if is_unchecked and _would_be_truncated(directory, partition, me):
-        reason = "the partition continued without these records after an unclean election"
-        return Verdict(Action.KEEP_AS_STRAY, reason)
+    is_from_before = NO_EPOCH < directory.last_epoch < partition.unclean_epoch
+    if directory.state in UNCHECKED and not is_history_followed and is_from_before:
+        return _decide_before_truncation(partition, me)
     return Verdict(Action.OPEN)
 
 
@@ -167,12 +178,17 @@ def _decide_unassigned(state: State, is_history_followed: bool) -> Verdict:
     return Verdict(Action.KEEP_AS_STRAY, reason)
 
 
-def _would_be_truncated(directory: Directory, partition: PartitionImage, me: NodeId) -> bool:
-    """Whether a log on a disk that has been away may have the only copy of records, which it would
-    delete as a follower."""
-    complete = (*partition.isr, *partition.elr)
-    is_from_before = NO_EPOCH < directory.last_epoch < partition.unclean_epoch
-    return is_from_before and bool(complete) and me not in complete
+def _decide_before_truncation(partition: PartitionImage, me: NodeId) -> Verdict:
+    """For a log whose records are from before an unclean election, or a restore, on a disk that has
+    been away. It may have the only copy of them, and a follower would delete them."""
+    if partition.leader == me:
+        return Verdict(Action.OPEN)
+    if partition.leader == NO_NODE:  # It may be elected, and so might an empty successor.
+        return Verdict(Action.WAIT)
+    if me in (*partition.isr, *partition.elr):
+        return Verdict(Action.REPORT_LOSS)
+    reason = "the partition continued without these records after an unclean election or a restore"
+    return Verdict(Action.KEEP_AS_STRAY, reason)
 
 
 def _can_copy(partition: PartitionImage, me: NodeId) -> bool:

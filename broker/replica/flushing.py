@@ -53,7 +53,3 @@ class Flushing:
     def repeat(self) -> None:
         """The flush failed: have it repeated at the next check."""
         self._records = max(1, self._records)
-
-    def end(self) -> None:
-        """The log is being closed: nothing is to be flushed any more."""
-        self._records = 0

@@ -54,7 +54,7 @@ _UNKNOWN_TOPIC_ID = TopicId(UUID(int=0))
 
 @dataclass(slots=True)
 class _Unused:
-    """A name in any state but ABSENT and IN_USE."""
+    """A name that has no `Partition`, and is not ABSENT."""
 
     state: State
     topic_id: TopicId | None = None
@@ -63,7 +63,7 @@ class _Unused:
 
 
 class LocalPartitions:
-    """The directories of one broker. Iterating yields the partitions of those that are IN_USE."""
+    """The directories of one broker. Iterating yields the partitions: those IN_USE or SUSPENDED."""
 
     def __init__(
         self,
@@ -111,7 +111,8 @@ class LocalPartitions:
     def directory(self, name: TopicPartition) -> Directory:
         """What is known of the directory with this name."""
         if (partition := self._in_use.get(name)) is not None:
-            return _with_log(State.IN_USE, partition.topic_id, partition.log)
+            state = State.IN_USE if partition.has_role else State.SUSPENDED
+            return _with_log(state, partition.topic_id, partition.log)
         unused = self._unused.get(name)
         if unused is None:
             return Directory(State.ABSENT)
@@ -120,7 +121,7 @@ class LocalPartitions:
         return _with_log(unused.state, unused.stored.topic_id, unused.stored.log)
 
     def unused(self, states: Collection[State] = tuple(State)) -> list[TopicPartition]:
-        """The names that are in one of these states, other than ABSENT and IN_USE."""
+        """The names that are in one of these states, have no `Partition`, and are not ABSENT."""
         return [name for name, unused in self._unused.items() if unused.state in states]
 
     def stored(self) -> Iterator[tuple[TopicPartition, TopicId]]:
@@ -168,7 +169,7 @@ class LocalPartitions:
 
     def unassigned(self, topic: str, image: MetadataImage) -> list[TopicPartition]:
         """The replicas that `image` does not assign to this broker, among those whose topic has
-        this name. They are the only ones IN_USE for which `release` has something to do."""
+        this name. They are the only ones IN_USE that `release` would rename."""
         partitions = self._by_topic.get(topic, {})
         current = image.topics.named(topic)
         if current is None:
@@ -182,14 +183,12 @@ class LocalPartitions:
             or self._context.me not in current.partitions[index].replicas
         ]
 
-    def are_all_checked(self, image: MetadataImage) -> bool:
-        """Whether the history of `image` accounts for all directories, so that it may be
-        followed."""
-        return not any(
-            self._unused[name].state in (State.NO_ROOM_TO_OPEN, State.OPENING)
-            or self.decide(name, image).action is Action.KEEP_AS_STRAY
-            for name in self.unused(NOT_OPENED)
-        )
+    @property
+    def are_all_checked(self) -> bool:
+        """Whether all directories are IN_USE, so that the history of the image accounts for them.
+        One that cannot be opened now may be repaired, and has to be checked then."""
+        has_others = bool(self.unused(set(State) - NOT_CREATED))
+        return not has_others and all(partition.has_role for partition in self)
 
     # Start and stop.
 
@@ -238,6 +237,12 @@ class LocalPartitions:
 
     # Changes of state.
 
+    def suspend(self) -> None:
+        """Take the roles from all replicas."""
+        for partition in self:
+            self._unfollow(partition)
+            partition.retire()
+
     def identify(self, image: MetadataImage) -> None:
         """Let each directory without a readable topic id belong to the first topic that is seen
         with its name. So it does not block a later topic."""
@@ -258,20 +263,30 @@ class LocalPartitions:
         self, name: TopicPartition, image: MetadataImage, config_of: Callable[[str], TopicConfig]
     ) -> Partition | None:
         """The replica with this name, which gets the log on the disk or a new one if necessary.
-        None if `image` does not assign it to this broker, or its directory cannot be used."""
+        `image` must assign it to this broker, and the caller must give it a role. None if its
+        directory cannot be used yet."""
         action = self.decide(name, image).action
         if action in RELEASING:
             self.release(name, image)
             action = self.decide(name, image).action
+        if action is Action.OPEN:
+            return self._open(name, config_of)
+        topic_id = image.topics.by_name[name.topic]
         if action is Action.CREATE:
-            return self._create(name, image.topics.by_name[name.topic], config_of(name.topic))
-        if action is not Action.OPEN:
-            return None
-        if name in self._in_use:
-            return self._in_use[name]
-        stored = self._unused[name].stored
-        assert stored is not None, "the directory is LOADED"
-        return self._use(name, stored, config_of(name.topic))
+            return self._create(name, topic_id, config_of(name.topic))
+        if action is Action.REPORT_LOSS:
+            self._context.losses.report(topic_id, name.partition, perhaps=True)
+        return None
+
+    def _open(self, name: TopicPartition, config_of: Callable[[str], TopicConfig]) -> Partition:
+        partition = self._in_use.get(name)
+        if partition is None:
+            stored = self._unused[name].stored
+            assert stored is not None, "the directory is LOADED"
+            return self._use(name, stored, config_of(name.topic))
+        if not partition.has_role:
+            partition.reconfigure(config_of(name.topic))
+        return partition
 
     async def reopen(self, name: TopicPartition, config: TopicConfig) -> None:
         """Try again to open a log in the state NO_ROOM_TO_OPEN."""

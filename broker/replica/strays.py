@@ -34,8 +34,8 @@ ADVICE = "see 'Stray partitions' in docs/how-to/back-up-and-recover.md"
 class FollowedHistory:
     """The history of the metadata that a log directory belongs to.
 
-    For each image, call `compare`, then deal with all partitions that it does not assign to this
-    broker, then call `adopt`. The disk is only used when the history changes, which is rare.
+    For each registration, call `compare`, then check all partitions, then call
+    `adopt`. The disk is only used when the history changes, which is rare.
     """
 
     def __init__(self, files: Files, directory: Path) -> None:
@@ -64,9 +64,8 @@ class FollowedHistory:
                 error=error,
             )
 
-    def compare(self, history_id: UUID | None) -> None:
-        """Stop following the history unless it has this id; None if the broker is not
-        registered."""
+    def compare(self, history_id: UUID) -> None:
+        """Stop following the history unless it has this id."""
         if self._id in (None, history_id):
             return
         _log.warning(

@@ -127,7 +127,7 @@ class RegisterBrokerRequest(_message.Message):
     broker_id: _builtins.int
     """node.id of the broker."""
     incarnation_id: _builtins.bytes
-    """A new random id for each start of the broker; 16 bytes."""
+    """A new random id for each registration, but not for its retries; 16 bytes."""
     rack: _builtins.str
     """broker.rack, if set."""
     previous_broker_epoch: _builtins.int

@@ -148,12 +148,11 @@ async def test_a_broker_that_was_replaced_while_it_was_cut_off_stops(
 
 
 async def test_a_backup_from_before_the_disk_was_replaced_does_not_stop_the_broker(
-    controller: Controller, broker: asyncio.Task[None], tmp_path: Path
+    controller: Controller, broker: asyncio.Task[None], caplog: pytest.LogCaptureFixture
 ) -> None:
-    followed = (tmp_path / HISTORY_ID).read_bytes()
     earlier = FORMER.brokers[ME].broker_epoch - 1
     controller.offer(registered_with_another_directory(broker_epoch=earlier, offset=1_000))
-    await wait_until(lambda: broker.done() or history_in(tmp_path) != followed)
+    await wait_until(lambda: broker.done() or "will be checked again" in caplog.text)
     assert not broker.done()
 
 

@@ -182,8 +182,13 @@ async def test_a_broker_with_an_unknown_epoch_registers_again() -> None:
         await wait_until(lambda: world.session.fenced)
         world.session.on_missing_from_image()
         await wait_until(lambda: world.session.broker_epoch != before)
-        assert world.registrations() == 2
+        first, second = world.controllers[1].registrations
+        assert first.incarnation_id != second.incarnation_id
         world.session.on_applied(Offset(world.session.broker_epoch + 1))
+        heartbeats = world.controllers[1].heartbeats
+        await wait_until(lambda: heartbeats[-1].applied_offset > world.session.broker_epoch)
+        assert heartbeats[-1].want_fence, "its replicas have not been checked again"
+        world.session.ready()
         await world.session.wait_unfenced()
         assert world.standings == [False, True, False]
 

@@ -12,6 +12,7 @@ from tests.unit.broker.api.worlds import ME, TOPIC_ID, TWO, partition_image
 OPEN = Action.OPEN
 CREATE = Action.CREATE
 WAIT = Action.WAIT
+REPORT = Action.REPORT_LOSS
 STRAY = Action.KEEP_AS_STRAY
 DELETE = Action.DELETE
 FORGET = Action.FORGET
@@ -52,9 +53,14 @@ TABLE = [
     (State.LOADED, "behind", OPEN, OPEN),
     (State.LOADED, "unclean", OPEN, STRAY),
     (State.LOADED, "unclean, leading", OPEN, OPEN),
-    (State.LOADED, "unclean, eligible", OPEN, OPEN),
-    (State.LOADED, "unclean, no leader", OPEN, OPEN),
-    (State.LOADED, "unclean, another is eligible", OPEN, STRAY),
+    (State.LOADED, "unclean, eligible", OPEN, REPORT),
+    (State.LOADED, "unclean, no leader", OPEN, WAIT),
+    (State.LOADED, "unclean, another is eligible", OPEN, WAIT),
+    (State.SUSPENDED, "none", DELETE, STRAY),
+    (State.SUSPENDED, "behind", OPEN, OPEN),
+    (State.SUSPENDED, "unclean", OPEN, STRAY),
+    (State.SUSPENDED, "unclean, eligible", OPEN, REPORT),
+    (State.SUSPENDED, "unclean, no leader", OPEN, WAIT),
     (State.IN_USE, "none", DELETE, STRAY),
     (State.IN_USE, "another topic", DELETE, STRAY),
     (State.IN_USE, "in sync", OPEN, OPEN),
@@ -127,3 +133,4 @@ def test_an_assigned_partition_is_set_aside_only_if_it_does_not_count_as_complet
         if action(state, assignment, is_followed=is_followed) is STRAY:
             partition = PARTITIONS[assignment]
             assert ME not in (*partition.isr, *partition.elr, partition.leader)
+            assert partition.leader != NO_NODE, "it could be elected as the last known leader"

@@ -82,7 +82,7 @@ def test_an_unregistered_broker_deletes_nothing(replicas: Replicas) -> None:
     fill(replicas)
     replicas.image = replace(replicas.image, brokers=replicas.image.brokers.delete(ME))
     replicas.remove()
-    assert kept(replicas) == [STRAY]
+    assert kept(replicas) == ["orders-0"]
 
 
 @pytest.mark.parametrize("content", [None, b"", b"\xff" * 40])
@@ -186,6 +186,24 @@ async def test_so_does_a_former_disk_that_has_no_room_to_open_them_at_first() ->
     await node.end([running])
     (segment,) = (path for path, data in files.snapshot().items() if b"precious" in data)
     assert segment.parent.name == STRAY
+
+
+async def test_so_does_one_that_cannot_read_them_until_it_is_repaired() -> None:
+    files = SimFiles()
+    directory = Path("/data")
+    files.make_directory(directory)
+    fill(Replicas(directory, files=files))
+    files.fail("open", errno.EACCES, path=f"orders-0/{0:020d}.log", once=False)
+    image = partition_image(leader=TWO, leader_epoch=5, isr=(TWO,))
+    for _ in range(2):
+        files.kill()
+        again = Replicas(directory, files=files)
+        await again.manager.load()
+        await again.manager.note_registration(RESTORED)
+        set_history(again, RESTORED)
+        again.publish(image._replace(unclean_epoch=Epoch(3)))
+        files.heal()
+    assert STRAY in files.list(directory)
 
 
 async def without_topic_id(replicas: Replicas, content: bytes | None = b"version: 0\n") -> Replicas:
