@@ -16,8 +16,8 @@ from controller.plan.topics import (
 )
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import NodeId
-from klamm.common.metadata.image import TopicImage
+from klamm.common.ids import EPOCH_JUMP, NodeId
+from klamm.common.metadata.image import PartitionImage, TopicImage
 from klamm.common.metadata.records import MetadataRecord, PartitionRecord
 
 OFFSETS_TOPIC = "__consumer_offsets"
@@ -72,10 +72,24 @@ def grow(
             results.append(GrowResult(name=request.name, error=error.code, message=error.message))
             continue
         there = len(topic.partitions)
-        new = (new_partition(active, number, row) for number, row in enumerate(replicas, there))
+        new = (
+            _after_restores(new_partition(active, number, row), topic)
+            for number, row in enumerate(replicas, there)
+        )
         records.append(PartitionRecord(topic_id=topic.topic_id, partitions=tuple(new)))
         results.append(GrowResult(name=request.name))
     return Decision(() if validate_only else tuple(records), tuple(results))
+
+
+def _after_restores(new: PartitionImage, topic: TopicImage) -> PartitionImage:
+    """Let a new partition skip the leader epochs that its topic has skipped in a restore.
+
+    It may have been added once before, after the backup, and brokers may still have that log. With
+    the same epochs, they would take it for the beginning of the new one. The unclean epoch tells
+    them that the partition goes on without those records.
+    """
+    epoch = topic.partitions[0].leader_epoch
+    return new if epoch < EPOCH_JUMP else new._replace(leader_epoch=epoch, unclean_epoch=epoch)
 
 
 def _replicas(

@@ -14,11 +14,7 @@ from dataclasses import dataclass
 from controller.raft.voters import REMOVED_MAX, ReplicaKey, Voter, VoterSet
 from controller.recovery.inspection import Survivor
 from klamm.common.errors import StartError
-from klamm.common.ids import EPOCH_MAX, Epoch, NodeId, Offset
-
-EPOCH_JUMP = 1_000_000
-"""How far the new epoch is above the latest known one. A lost voter may have begun later epochs
-that no survivor knows of, but not this many."""
+from klamm.common.ids import EPOCH_JUMP, EPOCH_MAX, Epoch, NodeId, Offset
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -28,6 +28,9 @@ NO_NODE = NodeId(-1)
 """Kafka's value for "no leader" or "unknown" in messages and records."""
 
 NO_EPOCH = Epoch(-1)
+EPOCH_JUMP = 1_000_000
+"""How far epochs skip ahead in a restore or a recovery, at least. Lost controllers may have begun
+later epochs that nobody knows of, but not this many."""
 
 EPOCH_MAX = Epoch(2**31 - 2)
 """The highest epoch that is accepted from other nodes or from disk, so that the next one still fits

@@ -16,8 +16,8 @@ from typing import Any
 
 import pytest
 
-from controller.recovery.compare import EPOCH_JUMP
 from controller.recovery.epoch_bump import OFFSETS_PER_EPOCH, bump_epochs
+from klamm.common.ids import EPOCH_JUMP
 from klamm.common.log.files import SystemFiles
 from klamm.common.metadata.backup import read
 from klamm.local_cluster.processes.node_process import node_environment

@@ -13,8 +13,7 @@ from controller.plan import brokers
 from controller.plan.brokers import NO_BROKER_EPOCH, Registration
 from controller.plan.partition_leaders import Changes, Update
 from controller.recovery import epoch_bump
-from controller.recovery.compare import EPOCH_JUMP
-from klamm.common.ids import TopicId
+from klamm.common.ids import EPOCH_JUMP, TopicId
 from klamm.common.metadata.image import BrokerImage, MetadataImage, PartitionImage
 from klamm.common.metadata.records import PartitionChange
 from tests.sim.planting import Mutant, Patch

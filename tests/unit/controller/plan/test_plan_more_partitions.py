@@ -1,12 +1,16 @@
 """CreatePartitions: each error code, and that existing partitions do not change."""
 
 from random import Random
+from uuid import UUID
 
 import pytest
 
 from controller.plan.more_partitions import OFFSETS_TOPIC, GrowResult, MorePartitions, grow
+from controller.plan.view import View
+from controller.recovery.epoch_bump import bump_epochs, epoch_jump
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId
+from klamm.common.metadata import snapshot
 from tests.unit.controller.plan.views import TOPIC, cluster, nodes, replayed, with_topic
 
 DRAW = Random(0).randrange
@@ -26,6 +30,21 @@ def test_new_partitions_are_added_after_the_existing_ones() -> None:
     assert [partition.partition for partition in after.partitions] == list(range(more))
     factor = len(before.partitions[0].replicas)
     assert {len(partition.replicas) for partition in after.partitions} == {factor}
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_after_a_restore_a_new_partition_skips_the_epochs_that_it_may_have_had(
+    is_restored: bool,
+) -> None:
+    """It may have been added once before, after the backup. Otherwise it begins as in Kafka."""
+    view = with_topic(cluster(), *PARTITIONS)
+    jump = epoch_jump(now_ms=1_800_000_000_000)
+    if is_restored:
+        image = bump_epochs(view.image, jump, UUID(int=5))
+        view = View().replay(tuple(snapshot.records(image)), image.provenance)
+    decision = grow(view, (MorePartitions(name="orders", num_partitions=3),), DRAW)
+    added = replayed(view, decision.records).image.topics.by_id[TOPIC].partitions[2]
+    assert (added.leader_epoch, added.unclean_epoch) == ((jump, jump) if is_restored else (0, -1))
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,8 @@ from uuid import UUID
 
 import pytest
 
-from controller.recovery.compare import EPOCH_JUMP
 from controller.recovery.epoch_bump import OFFSETS_PER_EPOCH, bump_epochs, epoch_jump
-from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
+from klamm.common.ids import EPOCH_JUMP, Epoch, Offset, OffsetAndEpoch
 from klamm.common.metadata.image import (
     EMPTY,
     MetadataImage,

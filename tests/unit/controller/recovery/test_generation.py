@@ -14,12 +14,12 @@ from controller.quorum.disk.startup_recovery import METADATA_LOG
 from controller.quorum.disk.store import LogStore
 from controller.raft.effects import AppendRecords, AppendVoters, SaveQuorumState
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from controller.recovery.compare import EPOCH_JUMP, common_end, compare
+from controller.recovery.compare import common_end, compare
 from controller.recovery.generation import begin_generation
 from controller.recovery.inspection import Survivor, inspect, records_from
 from klamm.common.directory import META_PROPERTIES, MetaProperties
 from klamm.common.errors import StartError
-from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.ids import EPOCH_JUMP, NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.log.checkpoint import write_atomically
 from klamm.common.log.files import Files
 from klamm.common.log.log import LogConfig

@@ -14,11 +14,18 @@ from controller.quorum.disk.known_voters import no_peers
 from controller.quorum.disk.startup_recovery import METADATA_LOG, RESTORING
 from controller.quorum.disk.store import LogStore
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from controller.recovery.compare import EPOCH_JUMP
 from controller.recovery.restore import restore
 from klamm.common.directory import META_PROPERTIES, MetaProperties
 from klamm.common.errors import StartError
-from klamm.common.ids import EPOCH_MAX, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.ids import (
+    EPOCH_JUMP,
+    EPOCH_MAX,
+    DirectoryId,
+    Epoch,
+    NodeId,
+    Offset,
+    OffsetAndEpoch,
+)
 from klamm.common.log.checkpoint import write_atomically
 from klamm.common.log.log import LogConfig
 from klamm.common.log.record_batch import iter_batches
