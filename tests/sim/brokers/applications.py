@@ -63,6 +63,9 @@ HURRIED = 40
 
 FENCED = frozenset({ErrorCode.PRODUCER_FENCED, ErrorCode.INVALID_PRODUCER_EPOCH})
 
+ENDED = FENCED | {ErrorCode.INVALID_TXN_STATE, ErrorCode.TRANSACTION_ABORTABLE}
+"""The errors with which a producer learns that its transaction was ended by somebody else."""
+
 
 class Transactional(Client):
     """What clients with transactions or consumer groups have in common."""
@@ -160,6 +163,8 @@ class Application(Transactional):
                 await self._work(name)
             except RefusedError as error:
                 self.refusals += 1
+                if error.code not in ENDED:
+                    raise
                 if error.code is ErrorCode.INVALID_TXN_STATE and error.key is not ENDS:
                     raise  # A partition that has come to the transaction was forgotten.
                 if error.code in FENCED and self._scenario.instances[self._index] != number:
@@ -202,12 +207,14 @@ class Application(Transactional):
     async def _copy_into(self, index: int, life: _Life, records: list[Read]) -> None:
         """Write each record in its own batch, so that readers may begin between them."""
         version = 11 if self._version < 2 else 12
-        for record in records:
-            value, sequence = b"%d %s" % (self._index, record.value), life.sequences[index]
-            life.sequences[index] += 1
-            await self.append(
-                index, OUT, [NewRecord(value)], life.producer, sequence, life.name, version
-            )
+        first = life.sequences[index]
+        life.sequences[index] += len(records)
+        values = (b"%d %s" % (self._index, record.value) for record in records)
+        requests = [
+            self.produce_request(index, OUT, [NewRecord(value)], life.producer, sequence, life.name)
+            for sequence, value in enumerate(values, first)
+        ]
+        await self.append_in_order(index, OUT, requests, version)
 
     async def _commit_offset(self, life: _Life, last: Read) -> None:
         """Commit that all records up to this one are copied."""

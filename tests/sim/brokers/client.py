@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -42,6 +43,12 @@ _EPOCHS = ApiKey.OFFSET_FOR_LEADER_EPOCH
 
 REQUEST_S = 1.5
 AGAIN_S = 0.02, 0.2
+
+APART_S_MAX = 0.05
+"""Time between two requests on a connection."""
+
+BEHIND_MS = 0, 0, 0, 500, 3_600_000
+"""By how much a client's clock may be behind when it makes a batch."""
 
 STAYS = 0.9
 """Share of reads after which a client reads from the same follower again. After the others it asks
@@ -122,6 +129,8 @@ class Client:
         self.rack = ""
         """If it is set, the client reads from the follower that leaders name (KIP-392)."""
         self.reads_nearby = 0
+        self.leader_epoch: int = NO_EPOCH
+        """The one in which the last request was sent, as far as the client knew."""
         self._server = NO_NODE
         """The broker to which the last request went."""
         self._nearest: dict[tuple[str, int], NodeId] = {}
@@ -156,6 +165,7 @@ class Client:
             if fenced is not None:
                 fenced.current_leader_epoch = epoch
             self.attempts += 1
+            self.leader_epoch = epoch
             near = self._nearest.pop((topic, index), None) if key is ApiKey.FETCH else None
             server = self._server = leader if near is None else near
             try:
@@ -171,13 +181,6 @@ class Client:
             if code not in self.passing and near is None:
                 raise RefusedError(key, code)
             await asyncio.sleep(world.rng.uniform(*AGAIN_S))
-
-    async def ask_on(
-        self, connection: Connection, key: ApiKey, version: int, message: object
-    ) -> Any:
-        """Send a request once. Raises: ConnectionError: There was no response."""
-        network = self.world.network
-        return await network.ask_on(CLIENTS, connection, key, version, message, REQUEST_S)
 
     def _leader(self, topic: str, index: int) -> tuple[int, NodeId]:
         """The leader epoch of the partition and its leader, or -1, according to the metadata of a
@@ -211,6 +214,47 @@ class Client:
         answer = await self.settle(topic, index, ApiKey.PRODUCE, version, request, _of_produce)
         return int(answer.responses[0].partition_responses[0].base_offset)
 
+    async def append_in_order(
+        self, index: int, topic: str, requests: Sequence[ProduceRequest], version: int = 11
+    ) -> list[int | None]:
+        """Produce batches of an idempotent producer as librdkafka does: send them all on one
+        connection, wait for the responses, and repeat those after the last that was acknowledged.
+
+        Returns:
+            The offset of each. None if only a later one was acknowledged.
+
+        Raises:
+            RefusedError: A batch failed with an error after which clients do not retry.
+        """
+        rng = self.world.rng
+        offsets: dict[int, int] = {}
+
+        async def send(connection: Connection, at: int) -> None:
+            with suppress(ConnectionError):
+                response = await self.world.network.ask_on(
+                    CLIENTS, connection, ApiKey.PRODUCE, version, requests[at], REQUEST_S
+                )
+                row = response.responses[0].partition_responses[0]
+                if row.error_code == ErrorCode.NONE:
+                    offsets[at] = row.base_offset
+                elif row.error_code not in {*self.passing, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER}:
+                    refusals.append(ErrorCode(row.error_code))
+
+        refusals: list[ErrorCode] = []
+        while True:
+            _, leader = self._leader(topic, index)
+            if leader in self.world.brokers:
+                connection, sending = Connection(leader), []
+                for at in range(max(offsets, default=-1) + 1, len(requests)):
+                    sending.append(asyncio.create_task(send(connection, at)))
+                    await asyncio.sleep(rng.choice((0, rng.uniform(0, APART_S_MAX))))
+                await asyncio.gather(*sending)
+            if refusals:
+                raise RefusedError(ApiKey.PRODUCE, refusals[0])
+            if len(requests) - 1 in offsets:
+                return [offsets.get(at) for at in range(len(requests))]
+            await asyncio.sleep(rng.uniform(*AGAIN_S))
+
     def produce_request(
         self,
         index: int,
@@ -225,7 +269,7 @@ class Client:
             records,
             base_offset=Offset(0),
             leader_epoch=Epoch(0),
-            timestamp_ms=self.world.clock.wall_ms(),
+            timestamp_ms=self.world.clock.wall_ms() - self.world.rng.choice(BEHIND_MS),
             transactional=transactional_id is not None,
             producer_id=producer.producer_id,
             producer_epoch=producer.epoch,
@@ -259,7 +303,8 @@ class Client:
         while True:
             answer = await self.settle(topic, index, ApiKey.FETCH, 11, request, _of_fetch, row)
             # No checksum lets a client notice a damaged leader epoch.
-            trusts_epochs = not self.world.brokers[self._server].is_damaged
+            server = self._server
+            trusts_epochs = not self.world.brokers[server].is_damaged
             await self._validate(topic, index, offset, row.current_leader_epoch)
             data = answer.responses[0].partitions[0]
             if data.preferred_read_replica != NO_NODE:
@@ -280,6 +325,7 @@ class Client:
                 if not trusts_epochs:
                     found = [replace(record, leader_epoch=NO_EPOCH) for record in found]
                 return found, end
+            assert not trusts_epochs, f"broker {server} has sent damaged records"
             # A bit has flipped since they were read first. Brokers find it later.
             await asyncio.sleep(self.world.rng.uniform(*AGAIN_S))
 

@@ -199,6 +199,20 @@ class Controllers:
             isr=result.isr,
         )
 
+    def elections_outside_isr(self, topic: str, index: int) -> list[Epoch]:
+        """The leader epochs of a partition whose leader was not in the ISR before."""
+        view, epochs = View(), []
+        for first, records in self.history:
+            before = view.image.topics.named(topic)
+            end = OffsetAndEpoch(Epoch(1), Offset(first + len(records)))
+            view = view.replay(records, end)
+            after = view.image.topics.named(topic)
+            if before is not None and after is not None:
+                row = after.partitions[index]
+                if row.leader >= 0 and row.leader not in before.partitions[index].isr:
+                    epochs.append(row.leader_epoch)
+        return epochs
+
     def _write(self, *records: MetadataRecord) -> None:
         if self.end_leases(self._view.deposed(records)):
             raise LeaseHeldError

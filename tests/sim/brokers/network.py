@@ -1,5 +1,5 @@
-"""The network of a simulated world: it delivers requests and responses after a random delay, or
-never."""
+"""The network of a simulated world: it delivers requests and responses after a random delay, long
+after their sender has given up, or never."""
 
 import asyncio
 import contextvars
@@ -7,7 +7,7 @@ import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from hashlib import blake2b
-from math import ceil
+from math import ceil, inf
 from typing import Any, Protocol
 
 from klamm.common.ids import NodeId
@@ -23,6 +23,16 @@ CONTROLLERS = NodeId(-11), NodeId(-12), NodeId(-13)
 
 RETRANSMIT_S = 0.2
 """TCP sends a lost packet again after this time, which doubles with each attempt."""
+RETRANSMIT_S_MAX = 13.0
+"""It gives a request up instead of waiting for longer."""
+
+STRAGGLES = 0.3
+"""Share of the lost requests that TCP still delivers when the link works again, even if their
+sender has given up and sent others since."""
+
+UNFENCED_UNTIL = {ApiKey.END_TXN: 5, ApiKey.TXN_OFFSET_COMMIT: 5, ApiKey.OFFSET_COMMIT: inf}
+"""Before these versions, nothing tells a broker that a request is older than the client's latest,
+so these never straggle: they would end the next transaction, or set an offset back."""
 
 BUNCH_S = 0.001
 BUNCHED = 0.5
@@ -101,8 +111,11 @@ class Network:
     def send(self, sender: NodeId, receiver: NodeId, deliver: Callable[[], None]) -> None:
         self._send_on(sender, Connection(receiver), deliver)
 
+    def _is_lost(self, sender: NodeId, receiver: NodeId) -> bool:
+        return (sender, receiver) in self.cuts or self._rng.random() < self.loss
+
     def _send_on(self, sender: NodeId, connection: Connection, deliver: Callable[[], None]) -> None:
-        if (sender, connection.receiver) in self.cuts or self._rng.random() < self.loss:
+        if self._is_lost(sender, connection.receiver):
             connection.is_broken = True
         if not connection.is_broken:
             at_s = self.loop.time() + self.delay_s()
@@ -110,6 +123,20 @@ class Network:
                 at_s = ceil(at_s / BUNCH_S) * BUNCH_S
             connection.arrives_s = max(connection.arrives_s, at_s)
             self.loop.call_at(connection.arrives_s, deliver, context=self._context)
+
+    def _retransmit(
+        self, sender: NodeId, connection: Connection, deliver: Callable[[], None], pause_s: float
+    ) -> None:
+        """Send a lost request again after a pause, which doubles until it gets through."""
+
+        def send_again() -> None:
+            if not self._is_lost(sender, connection.receiver):
+                deliver()
+            elif 2 * pause_s <= RETRANSMIT_S_MAX:
+                self._retransmit(sender, connection, deliver, 2 * pause_s)
+
+        at_s = max(connection.arrives_s, self.loop.time() + pause_s)
+        self.loop.call_at(at_s, send_again, context=self._context)
 
     # Any: the message's class depends on the key, see the codec.
     async def ask(
@@ -153,7 +180,12 @@ class Network:
             else:
                 self.loop.spawn(server.incarnation, _served(server, frame, reply))
 
+        was_broken = connection.is_broken
         self._send_on(sender, connection, deliver)
+        is_lost = connection.is_broken and not was_broken
+        if is_lost and version >= UNFENCED_UNTIL.get(key, 0) and self._rng.random() < STRAGGLES:
+            connection.reaches(server.incarnation)
+            self._retransmit(sender, connection, deliver, RETRANSMIT_S)
         try:
             async with asyncio.timeout(s):
                 data = await answer

@@ -15,9 +15,7 @@ from typing import TYPE_CHECKING
 from broker.replica.producer_state import REMEMBERED_BATCHES_MAX, ProducerEpoch
 from klamm.common.errors import ErrorCode
 from klamm.common.log.records import NewRecord
-from klamm.common.protocol.api import ApiKey
-from tests.sim.brokers.client import AGAIN_S, PASSING, Client, RefusedError
-from tests.sim.brokers.network import Connection
+from tests.sim.brokers.client import AGAIN_S, Client, RefusedError
 
 if TYPE_CHECKING:
     from tests.sim.brokers.world import BrokersWorld
@@ -28,8 +26,6 @@ REPLACED = 0.5
 """Probability that the next batches are the first ones of a new producer."""
 ON_ONE_CONNECTION = 0.7
 """Share of the producers that send their first batches on one connection."""
-APART_S_MAX = 0.05
-"""Time between two requests on a connection."""
 KEY_BYTES = 0, 0, 300
 """A disk that is nearly full refuses a large batch, and takes a small one."""
 
@@ -92,32 +88,9 @@ class Producer(Client):
                 return
 
     async def _send_in_order(self, batches: dict[int, list[NewRecord]]) -> None:
-        """Send all batches on a connection, wait for the responses, and repeat what is left."""
-        rng = self.world.rng
-        while left := [number for number in batches if number not in self.acked]:
-            _, leader = self._leader(self._topic, self.index)
-            if leader in self.world.brokers:
-                connection, sending = Connection(leader), []
-                for number in left:
-                    once = self._send_once(connection, number, batches[number])
-                    sending.append(asyncio.create_task(once))
-                    await asyncio.sleep(rng.uniform(0, APART_S_MAX))
-                await asyncio.gather(*sending)
-            await asyncio.sleep(rng.uniform(*AGAIN_S))
-
-    async def _send_once(
-        self, connection: Connection, number: int, records: Sequence[NewRecord]
-    ) -> None:
-        sequence = number - self._first
-        request = self.produce_request(self.index, self._topic, records, self._producer, sequence)
-        try:
-            response = await self.ask_on(connection, ApiKey.PRODUCE, 11, request)
-        except ConnectionError:
-            return
-        row = response.responses[0].partition_responses[0]
-        if row.error_code == ErrorCode.NONE:
-            self.acked[number] = row.base_offset
-            for earlier in range(self._first, number):
-                self.acked.setdefault(earlier, None)
-        elif row.error_code not in PASSING | {OUT_OF_ORDER}:
-            raise RefusedError(ApiKey.PRODUCE, ErrorCode(row.error_code))
+        requests = [
+            self.produce_request(self.index, self._topic, records, self._producer, sequence)
+            for sequence, records in enumerate(batches.values())
+        ]
+        offsets = await self.append_in_order(self.index, self._topic, requests)
+        self.acked.update(zip(batches, offsets, strict=True))

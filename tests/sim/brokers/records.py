@@ -56,12 +56,14 @@ class ProducerWithAcks1(Client):
     def __init__(self, world: "BrokersWorld", index: int) -> None:
         super().__init__(world)
         self.index = index
-        self.acked: dict[int, int] = {}
+        self.acked: dict[int, tuple[int, int]] = {}
+        """For each number, the acknowledged offset, and the leader epoch for which it was sent."""
 
     async def run(self) -> None:
         for number in range(NUMBERS):
             records = [NewRecord(b"one %d" % number)]
-            self.acked[number] = await self.append(self.index, LOG, records, acks=1)
+            offset = await self.append(self.index, LOG, records, acks=1)
+            self.acked[number] = offset, self.leader_epoch
             await asyncio.sleep(self.world.rng.uniform(0, PAUSE_S_MAX / 2))
 
 
@@ -317,9 +319,20 @@ class Records(Scenario):
         for number, offset in acked.items():
             is_there = offset is None or values[offset] == b"all %d" % number
             assert is_there, f"{number} was acknowledged at {offset}"
-        for number, offset in self.loose[index].acked.items() if self.keeps_all else ():
-            is_there = offset < len(values) and values[offset] == b"one %d" % number
-            assert is_there, f"{number} was acknowledged at {offset} with acks=1"
+        if self.keeps_all:
+            self._judge_acks_1(index, found)
+
+    def _judge_acks_1(self, index: int, found: list[Read]) -> None:
+        """Only an election from outside the ISR may lose records, and only of earlier leaders."""
+        elections = self.world.controllers.elections_outside_isr(LOG, index)
+        for number, (offset, epoch) in self.loose[index].acked.items():
+            record = found[offset] if offset < len(found) else None
+            is_there = record is not None and record.value == b"one %d" % number
+            is_excused = any(
+                epoch < elected and (record is None or elected <= record.leader_epoch)
+                for elected in elections
+            )
+            assert is_there or is_excused, f"{number} was acknowledged at {offset} with acks=1"
 
     def _judge_latest(self, broker: SimBroker, index: int) -> None:
         """Check the last value of each key on one broker: every replica is compacted by itself."""
@@ -328,7 +341,8 @@ class Records(Scenario):
         try:
             values = last_values(partition)
         except (ApiError, StorageError):
-            return  # A bit has flipped, and it is known.
+            assert broker.is_damaged, f"broker {broker.id} cannot read a log that is intact"
+            return
         expected = self.keepers[index].values
         for key in (b"%d" % key for key in range(KEYS)):
             now, last = values.get(key, b""), expected.get(key, b"")
