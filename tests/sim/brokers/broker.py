@@ -101,6 +101,8 @@ class SimClock:
 def new_disk(rng: Random, owner: NodeId, directory_id: UUID | None = None) -> SimFiles:
     """A formatted disk. By default, all disks of a broker have the same directory id."""
     files = SimFiles(rng)
+    files.scatters = rng.random() < 0.5
+    files.forgets_moves = True
     files.make_directory(DATA)
     identify(files, DATA, CLUSTER_ID, owner, directory_id or UUID(int=owner))
     return files

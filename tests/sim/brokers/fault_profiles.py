@@ -10,18 +10,23 @@ import errno
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from itertools import pairwise
+from itertools import takewhile
+from pathlib import Path
 
+from broker.replica.checkpoints import PERHAPS_LOST
+from broker.replica.storage import HIGH_WATERMARKS
+from klamm.common.directory import META_PROPERTIES
 from klamm.common.ids import NodeId
+from klamm.common.log import checkpoint
 from klamm.common.log.record_batch import iter_batches
 from klamm.common.log.records import CorruptBatchError
-from tests.sim.brokers.broker import SimBroker
+from tests.sim.brokers.broker import DATA, SimBroker
 from tests.sim.brokers.copies import Copies
 from tests.sim.brokers.groups import GroupScenario
 from tests.sim.brokers.network import CLIENTS, CONTROLLERS
 from tests.sim.brokers.records import Records
 from tests.sim.brokers.world import BROKERS, PARTITIONS, FaultProfile, Scenario
-from tests.sim.disk import OPERATIONS
+from tests.sim.disk import OPERATIONS, SimFiles
 
 HOUR_MS = 3_600_000
 
@@ -42,6 +47,15 @@ def _batches(data: bytes) -> list[range]:
             found.append(range(end, end + header.size_bytes))
             end += header.size_bytes
     return found
+
+
+def _size_below(data: bytes, offset: int) -> int:
+    """The size of a segment's intact first batches that end at or before this offset."""
+    size = 0
+    with suppress(CorruptBatchError):
+        for header, _ in takewhile(lambda it: it[0].next_offset <= offset, iter_batches(data)):
+            size += header.size_bytes
+    return size
 
 
 def exchange_disks(one: SimBroker, other: SimBroker) -> None:
@@ -353,22 +367,68 @@ class Decay(Disks):
 
 
 class Truncation(Decay):
-    """Bits flip on one disk, and files lose their ends."""
+    """Bits flip on one disk, sectors become zeros, files lose their ends, and files or whole
+    directories disappear."""
 
-    KINDS = (*Decay.KINDS, "shorten", "shorten")
+    KINDS = (
+        *("damage", "damage", "kill", "start", "start", "move"),
+        *("shorten", "shorten", "shorten", "zero", "remove", "remove"),
+    )
+
+    def _harmed(self) -> SimBroker | None:
+        """Kill the broker whose disk is to be harmed. None if the last harm is not known yet: the
+        file that shows it might be next."""
+        broker = self.world.brokers[self._damaged]
+        if broker.has_lost or not self._may_lose(broker):
+            return None
+        broker.end()
+        broker.is_damaged = broker.has_lost = True
+        return broker
+
+    def _missed(self, disk: SimFiles) -> list[tuple[Path, int]]:
+        """The segments whose loss can be noticed, each with the size below which it must be cut for
+        that. Of a log's last one, records must go that are below the saved high watermark: if the
+        last seconds disappear without a trace, nobody can tell."""
+        saved = checkpoint.read_offsets(disk, DATA / HIGH_WATERMARKS)
+        ends = {str(name): end % PERHAPS_LOST for name, end in saved.items()}
+        logs = {path: data for path, data in disk.snapshot().items() if path.suffix == ".log"}
+        last = {path.parent: path for path in logs}
+        sizes = [
+            (path, len(data))
+            if path != last[path.parent]
+            else (path, _size_below(data, ends.get(path.parent.name, 0)))
+            for path, data in logs.items()
+        ]
+        return [(path, size) for path, size in sizes if size]
 
     def _shorten(self) -> None:
-        """The end of a segment is missing, or all of it. Not of a log's last one: if the last
-        seconds disappear without a trace, nobody can tell."""
-        broker, rng = self.world.brokers[self._damaged], self.world.rng
-        files = broker.own_disk.snapshot()
-        logs = [file for file in files if file.suffix == ".log"]
-        older = [one for one, other in pairwise(logs) if one.parent == other.parent]
-        if older and not broker.is_up and self._may_lose(broker):
-            broker.is_damaged = True
-            path = rng.choice(older)
-            kept = rng.choice((0, rng.randint(0, len(files[path]))))
-            broker.own_disk.replace_content(path, files[path][:kept])
+        """The end of a segment is missing, or all of it."""
+        rng = self.world.rng
+        if (broker := self._harmed()) and (missed := self._missed(broker.own_disk)):
+            path, size = rng.choice(missed)
+            kept = rng.choice((0, rng.randrange(size)))
+            broker.own_disk.replace_content(path, broker.own_disk.content(path)[:kept])
+
+    def _zero(self) -> None:
+        if (broker := self._harmed()) and (missed := self._missed(broker.own_disk)):
+            path, size = self.world.rng.choice(missed)
+            broker.own_disk.lose_sector(path, self.world.rng.randrange(size))
+
+    def _remove(self) -> None:
+        """A segment, any other file, or a partition's directory is gone."""
+        rng, broker = self.world.rng, self._harmed()
+        if broker is None:
+            return
+        disk = broker.own_disk
+        paths = [path for path in disk.snapshot() if path.name != META_PROPERTIES]
+        others = [path for path in paths if path.suffix != ".log"]
+        path = rng.choice(rng.choice((others, [path for path, _ in self._missed(disk)])) or others)
+        is_whole = path.suffix == ".log" and rng.random() < 0.4
+        for gone in [it for it in paths if it.parent == path.parent] if is_whole else [path]:
+            disk.remove(gone)
+        disk.sync_directory(path.parent)
+        if is_whole:
+            disk.remove_directory(path.parent)
 
 
 class DiskErrors(Disks):

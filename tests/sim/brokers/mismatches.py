@@ -260,6 +260,12 @@ class Mismatches(Scenario):
         self.world.controllers.delete_topic(topic.name)
         self.written = [record for record in self.written if record.topic_id != topic.topic_id]
 
+    def _forgive(self, place: Place) -> None:
+        """Leaders of this partition may lack what was written so far."""
+        for record in self.written:
+            if record.is_in(place):
+                record.is_owed = False
+
     async def _move_to(self, name: TopicPartition, replicas: tuple[NodeId, ...]) -> None:
         self.world.controllers.move(*name, replicas)
         await self._until(

@@ -58,12 +58,19 @@ class NewDisks(Mismatches):
         await self._swap(broker, self.disks[-1])
 
     async def _former_disk(self) -> None:
-        """Only while all replicas are in sync: the last known leader may lead with an old disk."""
-        await self._settle()
-        if self._former_disks:
-            node_id = self.world.rng.choice(list(self._former_disks))
-            await self._swap(self.world.brokers[node_id], self._former_disks[node_id])
+        """Where the broker was the last complete replica, it may lead with its former disk. The
+        later records then stay only on the disk that it had meanwhile."""
+        if self.world.rng.random() < 0.5:
             await self._settle()
+        if not self._former_disks:
+            return
+        broker = self.world.brokers[self.world.rng.choice(list(self._former_disks))]
+        await self._end(broker)
+        for place in self._places():
+            row = place.row
+            if len(row.replicas) > 1 and {*row.isr, *row.elr} <= {broker.id}:
+                self._forgive(place)
+        await self._swap(broker, self._former_disks[broker.id])
 
     async def _swap(self, broker: SimBroker, disk: SimFiles) -> None:
         await self._end(broker)
@@ -170,10 +177,9 @@ class Replacements(Mismatches):
     def _put_in_place(self, broker: SimBroker) -> None:
         """Partitions with no other replica go on with what this broker's disk has."""
         self.world.brokers[broker.id] = self.world.network.servers[broker.id] = broker
-        alone = [place for place in self._places() if place.row.replicas == (broker.id,)]
-        for record in self.written:
-            if any(map(record.is_in, alone)):
-                record.is_owed = False
+        for place in self._places():
+            if place.row.replicas == (broker.id,):
+                self._forgive(place)
 
     async def _wake_beside_successor(self, frozen: SimBroker) -> None:
         await self._wake(frozen)
