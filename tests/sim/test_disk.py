@@ -159,3 +159,23 @@ def test_the_same_seed_loses_the_same_data() -> None:
 
     assert run(7) == run(7)
     assert run(7) != run(8)
+
+
+@pytest.mark.parametrize(("is_synced", "names"), [(False, {"old", "new"}), (True, {"new"})])
+def test_a_directory_may_have_its_former_name_until_that_is_synced(
+    is_synced: bool, names: set[str]
+) -> None:
+    found: set[str] = set()
+    for seed in range(20):
+        files = disk()
+        files.forgets_moves = True
+        files.make_directory(DIRECTORY / "old")
+        files.replace_content(DIRECTORY / "old" / "file", b"kept")
+        files.rename(DIRECTORY / "old", DIRECTORY / "new")
+        if is_synced:
+            files.sync_directory(DIRECTORY)
+        files.crash(Random(seed))
+        (name,) = files.list(DIRECTORY)
+        assert files.content(DIRECTORY / name / "file") == b"kept"
+        found.add(name)
+    assert found == names

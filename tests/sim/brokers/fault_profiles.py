@@ -72,7 +72,7 @@ class Faults(FaultProfile):
         *("end", "end", "end_soon", "stop", "restart", "restart", "fail_start"),
         *("cut", "mend", "mend", "lose", "move", "move", "pause", "resume"),
         *("wipe", "put_back", "exchange", "fill", "damage", "slow_down"),
-        *("fail_over", "step_clock"),
+        *("fail_over", "lose_controller", "step_clock"),
     )
     """Names of methods. The probability of each is in proportion to how often it occurs here."""
     WRONG_MS = 0, 0, -20_000, -500, 500, 20_000
@@ -89,6 +89,7 @@ class Faults(FaultProfile):
 
     def heal(self) -> None:
         self._resume()
+        self._restart_controllers()
         super().heal()
 
     def _victim(self) -> NodeId:
@@ -225,6 +226,21 @@ class Faults(FaultProfile):
         quorum = self.world.quorum
         quorum.is_away = not quorum.is_away and self.world.rng.random() < 0.7
         quorum.elect()
+
+    def _lose_controller(self) -> None:
+        """One controller is killed, loses power or is paused. Those that were down start."""
+        self._restart_controllers()
+        rng, quorum = self.world.rng, self.world.quorum
+        victim = rng.choice([quorum.active, *quorum.all])
+        if rng.random() < 0.3:
+            self._pause_this(victim.process)
+        else:
+            victim.end(power_lost=rng.random() < 0.5)
+
+    def _restart_controllers(self) -> None:
+        for controller in self.world.quorum.all:
+            if not controller.is_up:
+                controller.start()
 
     def _step_clock(self) -> None:
         """The clock of one machine jumps."""
