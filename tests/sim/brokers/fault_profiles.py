@@ -336,7 +336,7 @@ class PowerCuts(Disks):
             case 2 if third.is_up:
                 third.end()
             case 3 if not second.is_up:
-                second.start()
+                self.world.go_on(self._bring_back(second))
             case 4:
                 self._restart()
                 self.world.rng.shuffle(self._order)

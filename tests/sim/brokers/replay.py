@@ -22,6 +22,7 @@ from tests.sim.brokers import (
     new_disks,
     outages,
     records,
+    recreations,
     restores,
     shares,
 )
@@ -59,6 +60,8 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "lonely": (records.Records, fault_profiles.Lonely),
     "restores": (restores.Restores, FaultProfile),
     "new disks": (new_disks.NewDisks, FaultProfile),
+    "replacements": (new_disks.Replacements, FaultProfile),
+    "recreations": (recreations.Recreations, FaultProfile),
     "false alarms": (outages.FalseAlarms, FaultProfile),
     "lost machines": (outages.LostMachines, FaultProfile),
     "lasting cuts": (outages.LastingCuts, FaultProfile),

@@ -22,8 +22,8 @@ KEEPS_RUNNING = 0.2
 class Restores(Mismatches):
     STEPS = 12
     KINDS = (
-        *("create", "create", "delete", "move", "move", "back_up", "restore", "restore"),
-        *("restore_twice", "kill", "start_all", "unregister"),
+        *("create", "create", "delete", "move", "move", "grow", "back_up", "restore", "restore"),
+        *("restore_twice", "grow_twice", "old_copy", "kill", "start_all", "unregister"),
     )
     NAMES = "first", "second", "third", "fourth"
 
