@@ -144,7 +144,8 @@ class Checkpoints:
 
         Replicas in an ISR or ELR matter, since these count as complete. Others matter if there is
         no leader: an unclean election prefers those that have lost nothing. So do those without a
-        readable topic id, which are only replaced once the controllers know.
+        readable topic id, which are only replaced once the controllers know. A missing log does not
+        matter if its loss was accepted: a report would keep the partition offline.
 
         A loss is certain if a log cannot be opened, or ends below its last checkpointed high
         watermark. It is only possible if the log does not exist, because the partition may be new;
@@ -192,7 +193,8 @@ class Checkpoints:
         state = directory.state
         is_complete = me in (*image.isr, *image.elr)
         matters = is_complete or image.leader == NO_NODE or state is State.UNIDENTIFIED
-        if not matters:
+        is_accepted = image.awaits_unclean_election and state in NOT_CREATED
+        if not matters or is_accepted:
             return
         is_of_another = directory.topic_id not in (None, topic_id)
         end = directory.end_offset

@@ -194,3 +194,15 @@ async def test_an_epoch_that_cannot_be_read_stops_the_start_and_stays() -> None:
     with pytest.raises(StartError, match=f"{BROKER_EPOCH}.* Check the disk"):
         await start(files)
     assert files.snapshot() == before
+
+
+async def test_a_loss_that_was_accepted_is_not_reported_for_a_directory_that_is_gone() -> None:
+    """The broker was refused, and a person has moved its partitions away, but not the checkpoint.
+    A report would keep the partition offline, although it has no other replica."""
+    files, replicas = await serving()
+    await replicas.manager.stop()
+    files.rename(SEGMENT.parent, DATA / "moved-stray")
+    again = await start(files)
+    accepted = partition_image(replicas=(ME,), leader=NO_NODE, leader_epoch=2, isr=())
+    again.publish(accepted._replace(unclean_epoch=accepted.leader_epoch))
+    assert not again.losses.reported
