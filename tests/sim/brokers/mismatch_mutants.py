@@ -1,15 +1,19 @@
 """Planted bugs in what happens when disks and metadata do not match: strays, restored controllers,
-new disks, and files that cannot be read."""
+new disks, starts that fail, late threads, and files that cannot be read."""
 
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 from uuid import UUID
 
+from broker.control import session
 from broker.replica import directory_state
+from broker.replica.directory_files import DirectoryFiles
+from broker.replica.directory_state import State
+from broker.replica.last_use import BROKER_EPOCH, LastUse
 from broker.replica.storage import PartitionStorage
 from broker.replica.strays import FollowedHistory
-from controller.plan import brokers
+from controller.plan import brokers, more_partitions
 from controller.plan.brokers import NO_BROKER_EPOCH, Registration
 from controller.plan.partition_leaders import Changes, Update
 from controller.recovery import epoch_bump
@@ -19,6 +23,8 @@ from klamm.common.metadata.records import PartitionChange
 from tests.sim.planting import Mutant, Patch
 
 _add = Changes.add
+_end_clean_shutdown = LastUse.end_clean_shutdown
+_load = LastUse.load
 _history_id = brokers._history_id
 _bump_epochs = epoch_bump.bump_epochs
 
@@ -47,6 +53,24 @@ def _also_of_several_replicas(
     return _add(self, topic_id, partition, update, *more)
 
 
+def _deleting_the_epoch(self: LastUse) -> None:
+    _end_clean_shutdown(self)
+    if self._files.exists(self._directory / BROKER_EPOCH):
+        self._files.remove(self._directory / BROKER_EPOCH)
+
+
+def _trusting_without_epoch(self: LastUse, *args: Any, **more: Any) -> None:
+    _load(self, *args, **more)
+    self.is_epoch_unknown = False
+
+
+def _start_deletes_the_epoch() -> list[Patch]:
+    return [
+        (LastUse, "end_clean_shutdown", _deleting_the_epoch),
+        (LastUse, "load", _trusting_without_epoch),
+    ]
+
+
 def _returning(value: Any) -> Callable[..., Any]:
     return lambda *_: value
 
@@ -56,6 +80,8 @@ def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
 
 
 RESTORES, NEW_DISKS = "restores", "new disks"
+REPLACEMENTS = "replacements"
+RECREATIONS = "recreations"
 
 MUTANTS = (
     Mutant(
@@ -108,5 +134,47 @@ MUTANTS = (
         "the loss is also accepted if there are other replicas, which are behind",
         _patch(Changes, "add", _also_of_several_replicas),
         NEW_DISKS,
+    ),
+    Mutant(
+        "added partition begins with epoch 0",
+        "a partition that is added again after a restore continues the log of the former one",
+        _patch(more_partitions, "_after_restores", lambda new, _topic: new),
+        RESTORES,
+    ),
+    Mutant(
+        "failed start hides old controllers",
+        "a start deletes the broker epoch, so the next one deletes what the controllers lack",
+        _start_deletes_the_epoch,
+        RESTORES,
+    ),
+    Mutant(
+        "failed start hides an old disk",
+        "a start deletes the broker epoch, so the next one leads with an old copy of its disk",
+        _start_deletes_the_epoch,
+        "old disks",
+    ),
+    Mutant(
+        "registers again as the same incarnation",
+        "a replaced broker that wakes up gets its former history id, and deletes the only copy",
+        _patch(session, "replace", lambda registration, **_: registration),
+        REPLACEMENTS,
+    ),
+    Mutant(
+        "open logs are not checked again",
+        "a replaced broker that wakes up truncates the only copy as a follower",
+        _patch(directory_state, "UNCHECKED", frozenset({State.LOADED})),
+        REPLACEMENTS,
+    ),
+    Mutant(
+        "threads keep the path of a deleted topic",
+        "retention removes the segment of a later topic with the same name",
+        _patch(DirectoryFiles, "revoke", _returning(None)),
+        RECREATIONS,
+    ),
+    Mutant(
+        "name is used again during a call",
+        "one slow file operation for a deleted topic reaches a later one with the same name",
+        _patch(DirectoryFiles, "is_idle", True),
+        RECREATIONS,
     ),
 )
