@@ -159,9 +159,12 @@ class LocalPartitions:
 
     def decide(self, name: TopicPartition, image: MetadataImage) -> Verdict:
         """What `image` requires of the directory with this name. Changes nothing."""
+        return self._decide(name, self.assignment(name, image))
+
+    def _decide(self, name: TopicPartition, assignment: Assignment | None) -> Verdict:
         return directory_state.decide(
             self.directory(name),
-            self.assignment(name, image),
+            assignment,
             self._context.me,
             is_history_followed=self._storage.history.is_followed,
             are_losses_reported=self._checkpoints.losses_reported.is_set(),
@@ -260,32 +263,33 @@ class LocalPartitions:
             self._rename(name, verdict, log)
 
     def obtain(
-        self, name: TopicPartition, image: MetadataImage, config_of: Callable[[str], TopicConfig]
+        self, name: TopicPartition, assignment: Assignment, config_of: Callable[[str], TopicConfig]
     ) -> Partition | None:
-        """The replica with this name, which gets the log on the disk or a new one if necessary.
-        `image` must assign it to this broker, and the caller must give it a role. None if its
-        directory cannot be used yet."""
-        action = self.decide(name, image).action
-        if action in RELEASING:
-            self.release(name, image)
-            action = self.decide(name, image).action
-        if action is Action.OPEN:
-            return self._open(name, config_of)
-        topic_id = image.topics.by_name[name.topic]
-        if action is Action.CREATE:
-            return self._create(name, topic_id, config_of(name.topic))
-        if action is Action.REPORT_LOSS:
-            self._context.losses.report(topic_id, name.partition, perhaps=True)
+        """The replica for an assignment, which gets the log on the disk or a new one if necessary.
+        The caller must give it a role. None if its directory cannot be used yet."""
+        partition = self._in_use.get(name)
+        if partition and partition.has_role and partition.topic_id == assignment.topic_id:
+            return partition  # As `decide` would say, which takes longer than a change of leader.
+        verdict = self._decide(name, assignment)
+        if verdict.action in RELEASING:
+            self._rename(name, verdict, _log.info)
+            verdict = self._decide(name, assignment)
+        match verdict.action:
+            case Action.OPEN:
+                return self._open(name, config_of(name.topic))
+            case Action.CREATE:
+                return self._create(name, assignment.topic_id, config_of(name.topic))
+            case Action.REPORT_LOSS:
+                self._context.losses.report(assignment.topic_id, name.partition, perhaps=True)
         return None
 
-    def _open(self, name: TopicPartition, config_of: Callable[[str], TopicConfig]) -> Partition:
+    def _open(self, name: TopicPartition, config: TopicConfig) -> Partition:
         partition = self._in_use.get(name)
         if partition is None:
             stored = self._unused[name].stored
             assert stored is not None, "the directory is LOADED"
-            return self._use(name, stored, config_of(name.topic))
-        if not partition.has_role:
-            partition.reconfigure(config_of(name.topic))
+            return self._use(name, stored, config)
+        partition.reconfigure(config)  # It was SUSPENDED.
         return partition
 
     async def reopen(self, name: TopicPartition, config: TopicConfig) -> None:
