@@ -24,7 +24,7 @@ still uses its path. If the renaming fails, they lead to NO_ROOM_TO_OPEN or UNRE
     (1) WAIT until the controllers know what is missing: an empty log would hide that.
     (2) Unless the history is not the followed one, and a follower may truncate the log. Then WAIT
         for a leader; if that is another broker, REPORT_LOSS while this replica counts as complete,
-        and then KEEP_AS_STRAY.
+        and then KEEP_AS_STRAY. Also WAIT while the log has used the partition's leader epoch.
     (3) KEEP_AS_STRAY if the history is not the followed one, so that it proves no deletion.
     (4) KEEP_AS_STRAY once the controllers know of the loss, and another broker leads.
 
@@ -127,7 +127,7 @@ class Assignment(NamedTuple):
 class Verdict(NamedTuple):
     action: Action
     reason: str = ""
-    """Why the directory is kept as a stray, for the log."""
+    """For the log: why the directory is kept as a stray, or waits for a person."""
 
 
 def decide(
@@ -160,8 +160,24 @@ def decide(
         return Verdict(Action.KEEP_AS_STRAY, reason)
     if directory.state in NOT_OPENED:
         return Verdict(Action.WAIT)
-    is_from_before = NO_EPOCH < directory.last_epoch < partition.unclean_epoch
-    if directory.state in UNCHECKED and not is_history_followed and is_from_before:
+    if directory.state in UNCHECKED:
+        return _check(directory.last_epoch, partition, me, is_history_followed)
+    return Verdict(Action.OPEN)
+
+
+def _check(
+    last_epoch: Epoch, partition: PartitionImage, me: NodeId, is_history_followed: bool
+) -> Verdict:
+    """Compare the epoch of a log's last record with the metadata."""
+    would_continue = last_epoch == partition.leader_epoch and partition.leader == me
+    if last_epoch > partition.leader_epoch or (would_continue and not is_history_followed):
+        # Replicas compare their logs by epochs, and recovery takes a lower one for damage.
+        reason = (
+            f"its log has leader epoch {last_epoch}, but the controllers have only reached "
+            f"{partition.leader_epoch}: they seem to run on an old copy of their disks"
+        )
+        return Verdict(Action.WAIT, reason)
+    if NO_EPOCH < last_epoch < partition.unclean_epoch and not is_history_followed:
         return _decide_before_truncation(partition, me)
     return Verdict(Action.OPEN)
 

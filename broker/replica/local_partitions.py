@@ -51,6 +51,8 @@ LogLine = Callable[..., None]
 
 _UNKNOWN_TOPIC_ID = TopicId(UUID(int=0))
 
+_RESTORE = "'Controllers on an old copy of their disks' in docs/how-to/back-up-and-recover.md"
+
 
 @dataclass(slots=True)
 class _Unused:
@@ -281,6 +283,8 @@ class LocalPartitions:
                 return self._create(name, assignment.topic_id, config_of(name.topic))
             case Action.REPORT_LOSS:
                 self._context.losses.report(assignment.topic_id, name.partition, perhaps=True)
+            case Action.WAIT if verdict.reason:
+                _log.error("partition offline", partition=name, error=verdict.reason, help=_RESTORE)
         return None
 
     def _open(self, name: TopicPartition, config: TopicConfig) -> Partition:

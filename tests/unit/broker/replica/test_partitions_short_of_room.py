@@ -239,7 +239,7 @@ async def test_a_broker_does_not_start_without_its_logs(
         with pytest.raises(StartError, match="ulimit"):
             await started(before)
     again = await started(before)
-    again.publish(partition_image(replicas=(ME,)))
+    again.publish(partition_image(replicas=(ME,), leader_epoch=2))
     append(again, b"2")
 
 
@@ -254,7 +254,7 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     files.fail("open", errno.ENOSPC, path=f"{TOPIC}-0/{0:020d}.log", once=False)
     again = replicas_on(tmp_path, files)
     await again.manager.load()
-    again.publish(*images)
+    again.publish(*(image._replace(leader_epoch=Epoch(2)) for image in images))
     name = TopicPartition(TOPIC, 0)
     assert again.manager.absence(name).code is ErrorCode.KAFKA_STORAGE_ERROR
     await again.manager._reopen(name)

@@ -16,7 +16,7 @@ from broker.replica.strays import HISTORY_ID
 from klamm.cli.partition_files import PartitionFiles
 from klamm.common import node
 from klamm.common.errors import StartError
-from klamm.common.ids import NO_NODE, Epoch, Offset
+from klamm.common.ids import EPOCH_JUMP, NO_NODE, Epoch, Offset
 from klamm.common.metadata.records import FIRST_HISTORY
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
@@ -71,7 +71,7 @@ async def test_a_new_history_takes_the_place_of_the_former_one(
 ) -> None:
     fill(replicas)
     set_history(replicas, RESTORED)
-    replicas.publish(HERE)
+    replicas.publish(partition_image(leader_epoch=EPOCH_JUMP))
     again = await restarted(replicas)
     set_history(again, history_id)
     again.publish(ELSEWHERE)
