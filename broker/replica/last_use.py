@@ -75,8 +75,9 @@ class LastUse:
         """
         self._boot_id = boot_id
         self._written_boot_id = self._read(BOOT_ID).decode(errors="replace").strip()
-        self.clean_shutdown_epoch = parse_epoch(self._read(CLEAN_SHUTDOWN))
-        self.broker_epoch = max(self._read_broker_epoch(), self.clean_shutdown_epoch)
+        self.clean_shutdown_epoch = self._read_epoch(CLEAN_SHUTDOWN, if_damaged=NO_BROKER_EPOCH)
+        written_epoch = self._read_epoch(BROKER_EPOCH, if_damaged=DAMAGED_EPOCH)
+        self.broker_epoch = max(written_epoch, self.clean_shutdown_epoch)
         self._incarnation_ids = self._read_incarnation_ids(entries)
         is_clean = self.clean_shutdown_epoch != NO_BROKER_EPOCH
         self.may_lack_writes = has_logs and not is_clean and boot_id != self._written_boot_id
@@ -138,15 +139,15 @@ class LastUse:
         """Raises: OSError."""
         self._write(CLEAN_SHUTDOWN, _epoch_file(epoch))
 
-    def _read_broker_epoch(self) -> int:
-        path = self._directory / BROKER_EPOCH
-        if not self._files.exists(path):
+    def _read_epoch(self, name: str, *, if_damaged: int) -> int:
+        path = self._directory / name
+        if self._files.stat(path) is None:
             return NO_BROKER_EPOCH
-        epoch = parse_epoch(self._read(BROKER_EPOCH))
+        epoch = parse_epoch(self._read(name))
         if epoch != NO_BROKER_EPOCH:
             return epoch
         _log.warning("a file is damaged and will be replaced. Check the disk", file=path)
-        return DAMAGED_EPOCH
+        return if_damaged
 
     def _read_incarnation_ids(self, entries: Iterable[str]) -> list[UUID]:
         found: list[tuple[int, UUID]] = []

@@ -90,7 +90,9 @@ _DAMAGED_CHECKPOINT = (
 
 _UNREADABLE = "'A partition whose files cannot be read' in docs/how-to/manage-partitions.md"
 
-_PARTITION_DIRECTORY = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249})-(?P<partition>\d{1,10})")
+_PARTITION_DIRECTORY = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249})-(?P<number>0|[1-9][0-9]{0,8})")
+_DELETED_DIRECTORY = re.compile(rf".+-[0-9]+\.[0-9a-f]{{32}}{DELETE_SUFFIX}")
+"""Names that match neither are not the broker's, and are left alone."""
 
 
 Offsets = dict[TopicPartition, Offset]
@@ -176,7 +178,9 @@ class PartitionStorage:
         cancelled periodic task may still be writing."""
         self._flushed: dict[str, bytes] = {}
         """The lines of `flushed-logs`, by directory."""
-        self._flushed_written: tuple[bytes, ...] | None = None
+        self._flushed_written: tuple[bytes, ...] | None = ()
+        """The lines on the disk; None if they are not known. A start that fails before it has read
+        the file has nothing to write."""
         self.progress = ""
         """How far `load` has come, as a phrase for people."""
         self._checked_bytes = 0
@@ -214,17 +218,18 @@ class PartitionStorage:
         found: dict[TopicPartition, Stored] = {}
         self.strays.load(entries)
         flushed, data_config = self._read_flushed(), log_config(config)
+        self._flushed_written = None
         for at, entry in enumerate(entries):
             self.progress = f"{at} of {len(entries)} directories opened, "
             self._on_checked(0)
             path = self._directory / entry
-            if entry.endswith(DELETE_SUFFIX):
+            if _DELETED_DIRECTORY.fullmatch(entry):
                 self._remove_left(path)
                 continue
             match = _PARTITION_DIRECTORY.fullmatch(entry)
             if match is None:
                 continue
-            name = TopicPartition(match["topic"], int(match["partition"]))
+            name = TopicPartition(match["topic"], int(match["number"]))
             absent.pop(name, None)
             if entry in flushed:
                 known, line = flushed[entry]
@@ -339,7 +344,7 @@ class PartitionStorage:
         try:
             data = self._read(self._directory, FLUSHED_LOGS)
             return {} if data is None else flushed_logs.decode(data)
-        except (ValueError, checkpoint.CorruptCheckpointError) as error:
+        except ValueError as error:
             _report_damaged_checkpoint(file=FLUSHED_LOGS, error=error)
             return {}
 
@@ -479,7 +484,7 @@ class PartitionStorage:
     def read_high_watermarks(self) -> dict[TopicPartition, Offset] | None:
         """The high watermarks of the last checkpoint; None if there is none. A damaged file counts
         as empty: followers learn high watermarks from the leaders."""
-        if not self._files.exists(self._directory / HIGH_WATERMARKS):
+        if self._files.stat(self._directory / HIGH_WATERMARKS) is None:
             return None
         try:
             return checkpoint.read_offsets(self._files, self._directory / HIGH_WATERMARKS)
@@ -700,7 +705,13 @@ class PartitionStorage:
         return self._directory / str(name)
 
     def _read(self, directory: Path, name: str) -> bytes | None:
-        return checkpoint.read_whole(self._files, directory / name)
+        """The content of a small file; None if it is missing, or far too large."""
+        try:
+            return checkpoint.read_whole(self._files, directory / name)
+        except checkpoint.CorruptCheckpointError as error:
+            metrics.BROKER_LOG_DAMAGE.inc()
+            _log.warning("a file is damaged. Check the disk", error=error)
+            return None
 
     def _write(self, directory: Path, name: str, data: bytes) -> None:
         checkpoint.write_atomically(self._files, directory / name, data)

@@ -88,7 +88,7 @@ def read_whole(files: Files, path: Path) -> bytes | None:
         CorruptCheckpointError: It is too large for a checkpoint.
         OSError: The disk failed.
     """
-    if not files.exists(path):
+    if files.stat(path) is None:  # `exists` is also False if the disk fails.
         return None
     file = files.open(path)
     try:
