@@ -406,6 +406,7 @@ class Flip(Scenario):
 
     def _flip(self) -> None:
         files, (_, _, place, bit) = self.victim.files, self.case
+        self.victim.is_damaged = self.victim.is_up  # After a start, it verifies what it sends.
         for path, pattern in FILES.items():
             if path.name == place:
                 data = files.content(path)
