@@ -198,6 +198,16 @@ class TestDamage:
         row = FetchRow(fetch_offset=Offset(offset), max_bytes=1, replica_id=by)
         return bytes(replicas.partition().read(row, at_least_one_batch=True).records)
 
+    async def test_consumers_do_not_skip_what_an_eligible_replica_has(
+        self, replicas: Replicas
+    ) -> None:
+        again = await self.damaged(replicas, ME)
+        again.publish(partition_image(isr=(ME,), partition_epoch=2)._replace(elr=(TWO,)))
+        with pytest.raises(ApiError, match="checksum") as raised:
+            self.read(again, 1)
+        assert raised.value.code is ErrorCode.NOT_LEADER_OR_FOLLOWER
+        assert again.losses.reported == [(0, None, False)]
+
     async def test_the_only_replica_in_sync_serves_its_undamaged_records(
         self, replicas: Replicas
     ) -> None:
@@ -207,11 +217,11 @@ class TestDamage:
             self.read(again, 1)
         assert raised.value.code is ErrorCode.CORRUPT_MESSAGE
         assert self.read(again, 2)
-        assert again.losses.reported == [(0, None, False)]
         again.partition().on_time_passed(0)
-        assert again.losses.reported == [(0, None, False)] * 2, (
-            "the loss must be reported again, because other replicas may be back"
-        )
+        assert again.losses.reported == [], "if it stopped meanwhile, it would not be elected again"
+        again.publish(partition_image(isr=(ME, TWO), partition_epoch=2))
+        again.partition().on_time_passed(0)
+        assert again.losses.reported == [(0, None, False)], "another replica is back"
 
     @pytest.mark.parametrize("index", [0, 1, 2])
     @pytest.mark.parametrize("byte", [0, LENGTH_END - 1, MAGIC_AT, DELTA_AT])
@@ -229,6 +239,7 @@ class TestDamage:
         path.write_bytes(data)
         again.publish(partition_image(isr=(ME,)))
         assert [self.read(again, number) for number in range(3)] == whole
+        again.publish(partition_image(isr=(ME, TWO), partition_epoch=2))
         again.partition().on_time_passed(0)
         assert set(again.losses.reported) == {(0, None, False)}
 
