@@ -306,7 +306,7 @@ class TestDamage:
         held.on_time_passed(again.clock.monotonic_ms())
         assert held.log.damaged_from == 0
         assert again.losses.reported == []
-        again.publish(partition_image(isr=(ME,), leader_epoch=2))
+        again.publish(partition_image(isr=(ME, TWO), leader_epoch=2))
         held.on_time_passed(again.clock.monotonic_ms())
         assert again.losses.reported == [(0, None, False)]
 
