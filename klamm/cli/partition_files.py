@@ -252,9 +252,11 @@ def _list(directory: Path) -> list[str]:
 
 
 def _log_start_offset(directory: Path) -> Offset:
-    """The offset before which DeleteRecords has deleted all records. A stray has it in a file of
-    its own or in its name, and any other partition in the broker's file beside it."""
+    """The offset before which DeleteRecords or retention has deleted all records. A stray has that
+    of DeleteRecords in a file of its own or in its name, and any other partition in the broker's
+    file beside it."""
     starts = list(_read_log_starts(directory).values())
+    starts.append(_first_segment_kept(directory, default=LOG_START))
     absolute = Path(os.path.abspath(directory))  # Not resolved: the name of a link counts.
     if labelled := _LABELLED_STRAY.fullmatch(absolute.name):
         starts.append(Offset(int(labelled["start"])))
@@ -284,7 +286,7 @@ def _read_log_starts(directory: Path) -> dict[TopicPartition, Offset]:
 
 def _first_segment_kept(directory: Path, default: Offset) -> Offset:
     """Where the log began after the broker had last deleted segments, or `default` if that is not
-    known. It only serves to name missing segments."""
+    known. The broker writes it before it removes their files."""
     with suppress(OSError, checkpoint.CorruptCheckpointError):
         data = (directory / epoch_checkpoint.LEADER_EPOCH_CHECKPOINT).read_bytes()
         return epoch_checkpoint.decode(data).log_start_offset
