@@ -90,9 +90,16 @@ class SimClock:
         self.ahead_ms = 0
         """How much this machine's wall clock is ahead."""
         self._loop = loop
+        self._rate = 1.0
+        self._offset_s = 0.0
+
+    def set_rate(self, rate: float) -> None:
+        """Let both clocks run this many times as fast as they should, from now on."""
+        self._offset_s += self._loop.time() * (self._rate - rate)
+        self._rate = rate
 
     def monotonic_ms(self) -> int:
-        return round(self._loop.time() * 1_000)
+        return round((self._loop.time() * self._rate + self._offset_s) * 1_000)
 
     def wall_ms(self) -> int:
         return 1_700_000_000_000 + self.monotonic_ms() + self.ahead_ms

@@ -342,6 +342,13 @@ class Falters(Outages):
 
 class Leases(Outages):
     KINDS = ("one_sided_reset", "depose", "move_unheard", "freeze", "alone_in_isr")
+    CLOCK_RATES = 0.81, 1.0, 1.2
+    """Those of the brokers' clocks, which may differ from the controllers' by up to a fifth."""
+
+    def start(self) -> None:
+        for broker in self.world.brokers.values():
+            broker.clock.set_rate(self.world.rng.choice(self.CLOCK_RATES))
+        super().start()
 
     async def _one_sided_reset(self) -> None:
         """The controllers see the broker's connections reset, and the broker sees nothing."""
