@@ -344,7 +344,8 @@ class PowerCuts(Disks):
 
     async def _bring_back(self, broker: SimBroker) -> None:
         """Its first start may fail."""
-        if not broker.is_up and self.world.rng.random() < 0.5:
+        was_down = not broker.is_up
+        if was_down and self.world.rng.random() < 0.5:
             broker.start_in_vain(lambda: False)
             process = broker.process
             await asyncio.sleep(self.world.rng.uniform(0, 0.2))
