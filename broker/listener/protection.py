@@ -19,7 +19,7 @@ from klamm.common.clock import Clock
 from klamm.common.config.security import ListenerSecurity, SaslConfig
 from klamm.common.errors import StartError
 from klamm.common.metadata.access import ScramCredential, ScramUser
-from klamm.common.security import tls
+from klamm.common.security import certificates
 from klamm.common.security.principals import PrincipalRules
 
 
@@ -42,15 +42,15 @@ class Protection:
         """The settings of a listener. Raises: StartError: Certificates cannot be used."""
         context, identify, renewal = None, None, None
         if (config := security.tls) is not None:
-            material = await asyncio.to_thread(tls.load, config)
-            made = tls.server_context(config, material, ListenerContext)
+            own = await asyncio.to_thread(certificates.of, config)
+            made = await asyncio.to_thread(own.server_context, ListenerContext)
             assert isinstance(made, ListenerContext), "the class that was asked for"
             context = made
-            renewal = tls.keep(context, config)
             try:
                 identify = partial(_by_certificate, PrincipalRules(config.principal_rules))
             except ValueError as error:
                 raise StartError(f"ssl.principal.mapping.rules {error}.") from None
+            renewal = own.keep_renewing()
         if security.sasl is not None:
             authenticator = Authenticator(security, clock, users, cluster_id)
             identify = partial(_by_sasl, authenticator, security.sasl)

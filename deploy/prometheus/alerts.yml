@@ -101,6 +101,13 @@ groups:
         annotations:
           summary: "The slowest 1% of the fsyncs of {{ $labels.instance }} take {{ $value | humanizeDuration }}."
 
+      - alert: CertificateExpiring
+        expr: klamm_certificate_expiry_seconds < 7 * 24 * 60 * 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.listener }} on {{ $labels.instance }} expires within a week."
+
   - name: klamm-partitions
     rules:
       - alert: OfflinePartitions

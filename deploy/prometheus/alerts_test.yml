@@ -36,6 +36,7 @@ tests:
       - {series: 'broker_under_replicated_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_stray_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'kafka_consumergroup_lag{job="klamm", instance="b1", consumergroup="g", topic="t"}', values: 500x60}
+      - {series: 'klamm_certificate_expiry_seconds{job="klamm", instance="b1", listener="SSL"}', values: 2592000-60x60}
       # Not a node of Klamm.
       - {series: 'up{job="postgres", instance="db"}', values: 0x60}
       - {series: 'process_start_time_seconds{job="postgres", instance="db"}', values: 0+60x60}
@@ -317,6 +318,16 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="RecordsLost", alertstate="firing"})
         eval_time: 70m
         exp_samples: []
+
+  - name: a certificate is not renewed
+    interval: 1m
+    input_series:
+      - {series: 'klamm_certificate_expiry_seconds{job="klamm", instance="b1", listener="SSL"}', values: 604800-60x10}
+    promql_expr_test:
+      - expr: count by (listener) (ALERTS{alertname="CertificateExpiring", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{listener="SSL"}', value: 1}
 
   - name: a broker keeps a stray partition
     interval: 1m

@@ -19,7 +19,7 @@ from klamm.common.protocol.errors import MalformedFrameError
 from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from klamm.common.protocol.schema import Buffer
-from klamm.common.security import scram, tls
+from klamm.common.security import certificates, scram
 
 FRAME_BYTES_MAX = 128 * 1024 * 1024
 """More than the largest response with one batch beyond its limit."""
@@ -66,7 +66,6 @@ class KafkaLink(asyncio.BufferedProtocol):
         try:
             async with asyncio.timeout(timeout_ms / 1_000):
                 if security.tls is not None:
-                    # Loaded for each connection, because certificates may have been renewed.
                     context = await asyncio.to_thread(_context, security.tls)
                 _, link = await names.connect(
                     host,
@@ -209,6 +208,6 @@ class KafkaLink(asyncio.BufferedProtocol):
 def _context(config: TlsConfig) -> ssl.SSLContext:
     """Raises: OSError: The certificates cannot be used."""
     try:
-        return tls.client_context(config, tls.load(config))
+        return certificates.of(config).client_context()
     except StartError as error:
         raise ConnectionError(str(error)) from error

@@ -14,7 +14,7 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 import grpc
 import grpc.aio
@@ -22,7 +22,7 @@ import grpc.aio
 from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.config.security import TlsConfig
 from klamm.common.rpc import channel, liveness
-from klamm.common.security import handshake, tls
+from klamm.common.security import certificates, handshake, tls
 from klamm.common.telemetry import logs
 from klamm.v1.controller_pb2 import LocateRequest, LocateResponse
 from klamm.v1.controller_pb2_grpc import LivenessServiceStub
@@ -53,18 +53,22 @@ class Transport:
         """
         self._config = config
         self.cluster_id = cluster_id
-        self._material = None if config is None else tls.load(config)
-        self._newest: WeakSet[grpc.aio.Channel] = WeakSet()
-        """Channels that were opened with the current certificates."""
+        self._certificates = None if config is None else certificates.of(config)
+        self._opened_with = WeakKeyDictionary[grpc.aio.Channel, tls.Material | None]()
         self._failed_pings = Counter[str]()
+
+    @property
+    def _material(self) -> tls.Material | None:
+        return None if self._certificates is None else self._certificates.material
 
     def open_channel(self, address: str) -> grpc.aio.Channel:
         """Open a channel to `host:port`. It connects at its first call, and the caller has to close
         it."""
         agent = channel.broker_agent(self.cluster_id)
         options = [("grpc.primary_user_agent", agent)] if self.cluster_id else []
-        opened = channel.open_channel(address, _channel_credentials(self._material), options)
-        self._newest.add(opened)
+        material = self._material
+        opened = channel.open_channel(address, _channel_credentials(material), options)
+        self._opened_with[opened] = material
         return opened
 
     @asynccontextmanager
@@ -149,15 +153,14 @@ class Transport:
 
         Existing connections remain, because TLS checks certificates only in the handshake.
         """
-        return (
-            opened not in self._newest and opened.get_state() is not grpc.ChannelConnectivity.READY
-        )
+        is_newest = self._opened_with.get(opened) is self._material
+        return not is_newest and opened.get_state() is not grpc.ChannelConnectivity.READY
 
     def server_credentials(self) -> grpc.ServerCredentials | None:
         """The credentials for a server's port; None stands for plain text."""
-        if self._config is None or self._material is None:
-            return None
         in_use = self._material
+        if self._config is None or in_use is None:
+            return None
 
         def renewed() -> grpc.ServerCertificateConfiguration | None:
             """Called by a thread of grpcio before each handshake. None keeps the certificates."""
@@ -169,23 +172,20 @@ class Transport:
             return _server_certificates(newest)
 
         return grpc.dynamic_ssl_server_credentials(
-            _server_certificates(self._material),
+            _server_certificates(in_use),
             renewed,  # type: ignore[arg-type]  # it may give None, says grpcio
             require_client_authentication=self._config.client_auth == "required",
         )
 
     async def renew(self) -> None:
         """Reload certificates when their files change, until cancelled."""
-        if self._config is not None:
-            await tls.renew(self._config, self._renew)
+        if self._certificates is not None:
+            await self._certificates.keep_renewing()
         await asyncio.get_running_loop().create_future()  # Without TLS there are no files.
 
     async def explain(self, address: str) -> str:
         """Why TLS or its absence prevents a connection to `host:port`; empty if it does not."""
         return await handshake.explain(address, self._config, self._material)
-
-    def _renew(self, material: tls.Material) -> None:
-        self._material, self._newest = material, WeakSet()
 
 
 async def _locate(opened: grpc.aio.Channel, *, wait_for_ready: bool) -> LocateResponse:

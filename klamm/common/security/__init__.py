@@ -1,7 +1,8 @@
 """Authentication and authorization, shared by controllers, brokers and clients.
 
 acls        decides by ACLs whether a user may do something
-tls         certificates and keys for TLS, reloaded when their files change
+tls         loads and checks certificates and keys for TLS
+certificates  those that a process uses, reloaded when their files change
 jks         Java's key stores of type JKS
 handshake   explains why a TLS connection to a gRPC server fails
 scram       SCRAM: passwords that are never sent

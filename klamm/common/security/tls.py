@@ -3,14 +3,13 @@
     keystore, truststore ──▶ load ──▶ Material ──▶ server_context, client_context   asyncio
     (files, or in the configs)                └──▶ klamm/common/rpc                        gRPC
 
-Files are PEM or PKCS#12. They are reloaded when they change: new connections use the new
-certificate, existing ones are not affected. If a changed file cannot be used, an error is logged,
-and the last certificate stays in use.
+Files are PEM, PKCS#12 or JKS. Nodes get them through `certificates`, which reloads them.
 """
 
-import asyncio
+import math
 import ssl
-from collections.abc import Callable
+import time
+from collections.abc import Sequence
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -21,12 +20,12 @@ from klamm.common.security import jks
 from klamm.common.telemetry.logs import logger
 
 if TYPE_CHECKING:
+    from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
 _log = logger(__name__)
 
-CHECK_INTERVAL_S = 2.0
-"""Seconds between two checks whether files have changed."""
+NEVER_S = math.inf
 
 FILE_BYTES_MAX = 8 * 1024 * 1024
 """Size limit for a file. All public certificate authorities together take 250 KB."""
@@ -48,6 +47,10 @@ class Material(NamedTuple):
     """The node's own certificate first, then those of its issuers; empty if it has none."""
     authorities: bytes
     """Certificate authorities that are trusted; empty: those of the operating system."""
+    expires_at_s: float
+    """The Unix time at which the node's certificate, or one of its issuers, expires."""
+    reload_at_s: float
+    """The Unix time at which an authority's certificate becomes valid, and may supersede one."""
 
 
 class ServerContext(ssl.SSLContext):
@@ -66,13 +69,37 @@ def load(config: TlsConfig) -> Material:
     event loop.
 
     Raises:
-        StartError: Something is missing or is not a certificate or key. The message names the
-            config key.
+        StartError: Something is missing or is not a certificate or key, or the key does not belong
+            to the certificate. The message names the config key.
     """
-    key, certificates = b"", b""
+    from cryptography import x509
+    from cryptography.exceptions import UnsupportedAlgorithm
+
+    key = b""
+    chain: list[x509.Certificate] = []
     if config.has_identity:
-        key, certificates = _identity(config)
-    return Material(key, certificates, _authorities(config))
+        try:
+            key, pem = _identity(config)
+            chain = x509.load_pem_x509_certificates(pem)
+            _check_key(config, key, chain[0])
+        except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+            what = "a private key and its certificates"
+            raise _unusable(config, "keystore", what, error) from error
+    now_s = time.time()
+    try:
+        pem = _authorities(config)
+        authorities = x509.load_pem_x509_certificates(pem) if pem else []
+        trusted = _without_superseded(authorities, now_s)
+    except (ValueError, UnsupportedAlgorithm) as error:
+        raise _unusable(config, "truststore", "certificates", error) from error
+    later_s = (at_s for at_s in map(_begins_at_s, authorities) if at_s > now_s)
+    return Material(
+        key=key,
+        certificates=_as_pem(chain),
+        authorities=_as_pem(trusted),
+        expires_at_s=_expires_at_s(chain, authorities),
+        reload_at_s=min(later_s, default=NEVER_S),
+    )
 
 
 def server_context(
@@ -110,6 +137,8 @@ def _use(context: ssl.SSLContext, config: TlsConfig, material: Material) -> None
                 _load_chain(context, config, file.name)
         if material.authorities:
             context.load_verify_locations(cadata=material.authorities.decode("ascii"))
+            # As in Java and gRPC, an intermediate authority can be trusted without its root.
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     except (ssl.SSLError, ValueError) as error:
         raise _unusable(config, "keystore", "the key and the certificates", error) from error
     except OSError as error:
@@ -138,84 +167,88 @@ def _load_chain(context: ssl.SSLContext, config: TlsConfig, path: str) -> None:
         context.load_cert_chain(path)
 
 
-async def keep(context: ServerContext, config: TlsConfig) -> None:
-    """Reload the listener's files whenever they change, until cancelled."""
+def _check_key(config: TlsConfig, key: bytes, own: "x509.Certificate") -> None:
+    """gRPC would notice a wrong key only in each handshake. Raises: StartError."""
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-    def take(material: Material) -> None:
-        context.newest = server_context(config, material, type(context))
-
-    await renew(config, take)
-    await asyncio.get_running_loop().create_future()  # Without files there is nothing to reload.
-
-
-def files(config: TlsConfig) -> tuple[Path, ...]:
-    """The files to check for changes."""
-    named = (config.keystore_location, config.truststore_location)
-    return tuple(Path(name) for name in named if name)
+    # The key was validated when its file was read, which is slow for RSA.
+    private_key = load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True)
+    if private_key.public_key() != own.public_key():
+        raise StartError(
+            f"ssl.keystore of {config.listener}: the private key in "
+            f"{config.keystore_location or 'the configuration'} does not belong to the first "
+            f"certificate, {own.subject.rfc4514_string()}."
+        )
 
 
-async def renew(config: TlsConfig, take: Callable[[Material], None]) -> None:
-    """Check the files periodically, and call `take` with their contents when they have changed.
-    Returns at once if no files are configured; otherwise it runs until cancelled."""
-    seen = await asyncio.to_thread(_stamps, config)
-    while files(config):
-        await asyncio.sleep(CHECK_INTERVAL_S)
-        now = await asyncio.to_thread(_stamps, config)
-        if now == seen:
-            continue
-        seen = now
-        try:
-            take(await asyncio.to_thread(load, config))
-        except StartError as error:
-            _log.error(
-                "failed to load the new certificate; keeping the old one",
-                listener=config.listener,
-                reason=str(error),
-            )
-        else:
-            _log.info("certificates renewed", listener=config.listener)
+def _without_superseded(
+    authorities: Sequence["x509.Certificate"], now_s: float
+) -> list["x509.Certificate"]:
+    """Of the certificates with the same subject and key, the one that has begun and ends last. gRPC
+    tries only the first of them, even if that has expired."""
+
+    def rank(certificate: "x509.Certificate") -> tuple[bool, float]:
+        return _begins_at_s(certificate) <= now_s, _ends_at_s(certificate)
+
+    kept: list[x509.Certificate] = []
+    by_subject: dict[bytes, list[x509.Certificate]] = {}
+    for authority in sorted(authorities, key=rank, reverse=True):
+        namesakes = by_subject.setdefault(authority.subject.public_bytes(), [])
+        if not any(other.public_key() == authority.public_key() for other in namesakes):
+            namesakes.append(authority)
+            kept.append(authority)
+    return kept
 
 
-def _stamps(config: TlsConfig) -> list[tuple[int, int, int] | None]:
-    stamps: list[tuple[int, int, int] | None] = []
-    for file in files(config):
-        try:
-            found = file.stat()
-            stamps.append((found.st_ino, found.st_mtime_ns, found.st_size))
-        except OSError:
-            stamps.append(None)
-    return stamps
+def _expires_at_s(
+    chain: Sequence["x509.Certificate"], authorities: Sequence["x509.Certificate"]
+) -> float:
+    """When the first certificate of `chain` expires, or one of its issuers up to a trusted one."""
+    expires_at_s = NEVER_S
+    for certificate in chain:
+        expires_at_s = min(expires_at_s, _ends_at_s(certificate))
+        issuers = [
+            authority for authority in authorities if authority.subject == certificate.issuer
+        ]
+        if issuers:
+            return min(expires_at_s, max(map(_ends_at_s, issuers)))
+    return expires_at_s
+
+
+def _begins_at_s(certificate: "x509.Certificate") -> float:
+    return certificate.not_valid_before_utc.timestamp()
+
+
+def _ends_at_s(certificate: "x509.Certificate") -> float:
+    return certificate.not_valid_after_utc.timestamp()
 
 
 def _identity(config: TlsConfig) -> tuple[bytes, bytes]:
+    """The private key, and PEM with its certificates."""
     from cryptography.hazmat.primitives import serialization
 
-    try:
-        if config.keystore_key:
-            pem = f"{config.keystore_key}\n{config.keystore_certificates}".encode()
-        else:
-            pem = _read(config, "keystore", config.keystore_location)
-        if not _is_pem(pem):
-            return _from_store(config, pem)
-        password = config.key_password.encode() or None
-        key = serialization.load_pem_private_key(pem, password)
-        return _key_pem(key), _certificates_pem(pem)
-    except (ValueError, TypeError) as error:
-        raise _unusable(config, "keystore", "a private key and its certificates", error) from error
+    if config.keystore_key:
+        pem = f"{config.keystore_key}\n{config.keystore_certificates}".encode()
+    else:
+        pem = _read(config, "keystore", config.keystore_location)
+    if not _is_pem(pem):
+        return _from_store(config, pem)
+    password = config.key_password.encode() or None
+    return _key_pem(serialization.load_pem_private_key(pem, password)), pem
 
 
 def _authorities(config: TlsConfig) -> bytes:
-    try:
-        if config.truststore_certificates:
-            return _certificates_pem(config.truststore_certificates.encode())
-        if not config.truststore_location:
-            return b""
-        data = _read(config, "truststore", config.truststore_location)
-        if _is_pem(data):
-            return _certificates_pem(data)
-        return _store(config, "truststore", config.truststore_password, data)[1]
-    except ValueError as error:
-        raise _unusable(config, "truststore", "certificates", error) from error
+    """PEM with the trusted certificates; empty if there is no truststore."""
+    if config.truststore_certificates:
+        return config.truststore_certificates.encode()
+    if not config.truststore_location:
+        return b""
+    data = _read(config, "truststore", config.truststore_location)
+    if not _is_pem(data):
+        data = _store(config, "truststore", config.truststore_password, data)[1]
+    if not data:
+        raise ValueError("it has no certificate")
+    return data
 
 
 def _from_store(config: TlsConfig, data: bytes) -> tuple[bytes, bytes]:
@@ -267,14 +300,10 @@ def _key_pem(key: "PrivateKeyTypes") -> bytes:
     )
 
 
-def _certificates_pem(pem: bytes) -> bytes:
-    from cryptography import x509
+def _as_pem(certificates: Sequence["x509.Certificate"]) -> bytes:
     from cryptography.hazmat.primitives.serialization import Encoding
 
-    return b"".join(
-        certificate.public_bytes(Encoding.PEM)
-        for certificate in x509.load_pem_x509_certificates(pem)
-    )
+    return b"".join(certificate.public_bytes(Encoding.PEM) for certificate in certificates)
 
 
 def _is_pem(data: bytes) -> bool:

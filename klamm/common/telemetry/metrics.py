@@ -461,6 +461,13 @@ DISK_FREE_BYTES = _gauge(
 DISK_SIZE_BYTES = _gauge(
     _BOTH, "klamm_disk_size_bytes", "", "Size of the file system with the data directory."
 )
+CERTIFICATE_EXPIRY = _gauge(
+    _BOTH,
+    "klamm_certificate_expiry_seconds",
+    "",
+    "Time until the certificate in use, or an authority that has issued it, expires.",
+    "listener",
+)
 EVENT_LOOP_LAG = _gauge(
     _BOTH,
     "klamm_event_loop_lag_seconds",

@@ -12,7 +12,7 @@ from klamm.common.config.security import TlsConfig
 from klamm.common.errors import UnreachableError
 from klamm.common.rpc.status import from_call
 from klamm.common.rpc.transport import Transport
-from klamm.common.security import tls
+from klamm.common.security import certificates
 from klamm.local_cluster.processes.certificate_authority import Authority, Certificate
 from tests.deadline import DEADLINE_S
 from tests.unit.klamm.common.rpc.echo import Echo, path, serving
@@ -108,7 +108,7 @@ async def test_renewed_certificates_of_servers_and_clients(
 ) -> None:
     """They have a new authority. Existing connections stay open, and new ones need the new
     certificates."""
-    monkeypatch.setattr(tls, "CHECK_INTERVAL_S", 0.001)
+    monkeypatch.setattr(certificates, "CHECK_INTERVAL_S", 0.001)
     after = Authority.new("the next")
     server_config = config(tmp_path / "server", authority, authority.issue("CN=one", HERE))
     client_config = config(tmp_path / "client", authority, authority.issue("CN=alice"))

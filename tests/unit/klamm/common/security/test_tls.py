@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.security import TlsConfig
 from klamm.common.errors import StartError
-from klamm.common.security import tls
+from klamm.common.security import certificates, tls
 from klamm.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import DEADLINE_S, wait_until
 
@@ -191,7 +191,7 @@ async def test_renewed_certificates_are_used(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    monkeypatch.setattr(tls, "CHECK_INTERVAL_S", 0.001)
+    monkeypatch.setattr(certificates, "CHECK_INTERVAL_S", 0.001)
     store = tmp_path / "store"
 
     def put(subject: str) -> None:
@@ -200,8 +200,8 @@ async def test_renewed_certificates_are_used(
 
     put("CN=first")
     made = config(keystore_location=store)
-    server = tls.server_context(made, tls.load(made))
-    renewing = asyncio.create_task(tls.keep(server, made))
+    server = certificates.of(made).server_context()
+    renewing = asyncio.create_task(certificates.of(made).keep_renewing())
     assert await shown(server, authority) == "CN=first"
     written(tmp_path / "new", b"broken").rename(store)
     await wait_until(
@@ -219,7 +219,7 @@ async def test_certificates_of_a_removed_authority_are_refused(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without a restart."""
-    monkeypatch.setattr(tls, "CHECK_INTERVAL_S", 0.001)
+    monkeypatch.setattr(certificates, "CHECK_INTERVAL_S", 0.001)
     stolen = Authority.new("stolen")
     store, trusted = tmp_path / "store", tmp_path / "trusted"
     issued = authority.issue("CN=broker", ["localhost"])
@@ -231,8 +231,8 @@ async def test_certificates_of_a_removed_authority_are_refused(
         client_auth="required",
         enabled_protocols="TLSv1.2",  # The handshake fails.
     )
-    server = tls.server_context(made, tls.load(made))
-    keeping = asyncio.create_task(tls.keep(server, made))
+    server = certificates.of(made).server_context()
+    keeping = asyncio.create_task(certificates.of(made).keep_renewing())
 
     def client(signed_by: Authority) -> ssl.SSLContext:
         own = signed_by.issue("CN=client")
