@@ -269,11 +269,13 @@ class Checkpoints:
         """
         if not (self.losses_reported.is_set() and self._losses.are_all_received):
             return False
+        begun = self._begin(high_watermarks, starts)
         try:
-            self._storage.write_checkpoint(self._begin(high_watermarks, starts))
+            self._storage.write_checkpoint(begun)
         except OSError as error:
             _log.error("checkpoint failed; the next start will run log recovery", error=error)
             return False
+        self._storage.end_checkpoint(begun)
         return True
 
     def _begin(self, high_watermarks: Offsets, starts: Offsets) -> Checkpoint:

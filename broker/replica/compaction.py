@@ -180,6 +180,8 @@ class Compaction:
         )
         before_bytes = log.size_bytes
         old = [segment for segment in closed if segment.base_offset < latest.end]
+        # Records are removed durably, so the later ones that supersede them must be durable first.
+        await asyncio.to_thread(log.flush)
         while old:
             count = await _rewrite(partition, old, cleaner)
             if not count:

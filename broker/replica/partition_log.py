@@ -60,7 +60,6 @@ class PartitionLog:
         self.flushing = Flushing(data)
         self._name = name
         self._clock = clock
-        self._truncations = 0
         self._preparing: Offset | None = None
         self._prepared: ProducerStateManager | None = None
         """The producer state at `_preparing`, where the log will be truncated, once it is known."""
@@ -120,7 +119,7 @@ class PartitionLog:
         batch, and batches are sent whole."""
         header, end = peek_header(records), self.log.end_offset
         if header.base_offset < end < header.next_offset:
-            self._begin_log_at(Offset(header.base_offset))
+            self.log.truncate_fully_and_start_at(Offset(header.base_offset))
 
     # Reads.
 
@@ -198,13 +197,13 @@ class PartitionLog:
         return self._replay_up_to(offset)
 
     def _replay_up_to(self, offset: Offset) -> Iterator[None]:
-        truncations = self._truncations
+        truncations = self.log.truncations
         made, start = self.producers.before(offset, self.log)
         now_ms = self._clock.monotonic_ms()
         try:
             for _ in made.replay_in_pieces(self.log, start, now_ms, up_to=offset):
                 yield
-                if (self._preparing, self._truncations) != (offset, truncations):
+                if (self._preparing, self.log.truncations) != (offset, truncations):
                     return
         except BaseException:
             self._preparing = None
@@ -214,8 +213,8 @@ class PartitionLog:
     def truncate_to(self, offset: Offset) -> None:
         """Raises: StorageError."""
         _log.info("log truncated", partition=self._name, end_offset=self.log.end_offset, to=offset)
-        self._truncations += 1
         self.log.truncate_to(offset)
+        self.retention.on_truncated()
         if self._prepared is not None and self._preparing == offset:
             self.producers = self._prepared
         else:
@@ -225,9 +224,8 @@ class PartitionLog:
     def start_at(self, offset: Offset) -> None:
         """Delete everything, and begin at `offset`. Raises: StorageError."""
         _log.info("log reset to a new start offset", partition=self._name, at=offset)
-        self._truncations += 1
         self._preparing = self._prepared = None
-        self._begin_log_at(offset)
+        self.log.truncate_fully_and_start_at(offset)
         self.retention.begin_at(offset)
         self.producers = ProducerStateManager()
 
@@ -241,10 +239,6 @@ class PartitionLog:
             self.truncate_to(offset)
         except CorruptLogError:  # There is more damage before it.
             self.start_at(self.log.log_start_offset)
-
-    def _begin_log_at(self, offset: Offset) -> None:
-        self.log.truncate_fully_and_start_at(offset)
-        self.log.checkpoint()  # Otherwise the next start would look for earlier segments.
 
 
 def _from_within(records: memoryview, at: Offset) -> memoryview:

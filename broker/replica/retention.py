@@ -95,7 +95,9 @@ class Retention:
         """`start` is the log start offset before the restart: segments on the disk may begin
         earlier."""
         self._log = log
-        self._start = start
+        self._start = min(start, log.end_offset)
+        self._is_removing = False
+        """Whether segments have left the log, but a crash may still bring their files back."""
         self._of_followers: dict[NodeId, Offset] = {}
         self.follower_moved = asyncio.Event()
         """Set, and replaced by a new event, whenever a follower reports another log start
@@ -110,7 +112,7 @@ class Retention:
     @property
     def is_raised(self) -> bool:
         """Whether earlier records may still be on the disk."""
-        return self._start > self._log.log_start_offset
+        return self._is_removing or self._start > self._log.log_start_offset
 
     def raise_to(self, start: Offset) -> None:
         """Raise the log start offset. Readers no longer see earlier records; segments are deleted
@@ -137,10 +139,19 @@ class Retention:
         """The log was emptied, and begins at this offset."""
         self._start = start
 
+    def on_truncated(self) -> None:
+        """The log may now end before its start offset. New records must not count as deleted."""
+        self._start = min(self._start, self._log.end_offset)
+
+    def on_removed(self) -> None:
+        """The files of the segments that `expire` has returned are durably gone."""
+        self._is_removing = False
+
     def expire(
         self, config: TopicConfig, high_watermark: Offset, now_ms: int
     ) -> tuple[Segment, ...]:
-        """Take expired segments out of the log. The caller deletes their files in a thread.
+        """Take expired segments out of the log. The caller deletes their files in a thread, and
+        then calls `on_removed`.
 
         Raises:
             StorageError: The disk failed.
@@ -160,4 +171,6 @@ class Retention:
                 self._log.roll()
             except NoSpaceError:
                 pass  # The last segment is deleted once there is disk space for a new one.
-        return self._log.detach_before(self.start)
+        expired = self._log.detach_before(self.start)
+        self._is_removing |= bool(expired)
+        return expired

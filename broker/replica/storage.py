@@ -4,7 +4,8 @@
       orders-3/                        the log of one partition
         partition.metadata             the topic's id, and the number of the partition
         <topic id>.younger             marks a partition that was created after the last checkpoint;
-                                       entries there for its name belong to a deleted topic
+                                       entries there for its name belong to a deleted topic, and
+                                       partition.metadata may not be on the disk yet
         <topic id>.lost                marks a log that has lost records, or `.perhaps-lost`, until
                                        the controllers know
         producers.snapshot             the producer state, and the log end offset that it belongs to
@@ -20,7 +21,8 @@
       boot-id, broker-epoch and others the last use of the directory; see `last_use`
 
 All methods are synchronous; `load` and removals have to be called in a thread. Long because the
-order in which these files are written decides what a crash leaves.
+order in which these files are written decides what a crash leaves; see
+docs/decisions/057-nothing-durable-depends-on-memory.md.
 
 Source: Kafka's LogManager.
 """
@@ -35,18 +37,21 @@ from enum import Enum
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
+from uuid import UUID
 
 from broker.replica import flushed_logs
 from broker.replica.directory_files import DirectoryFiles
 from broker.replica.flushed_logs import FlushedPartition
 from broker.replica.last_use import LastUse
+from broker.replica.offset_file import OffsetFile
+from broker.replica.offset_file import Offsets as Offsets
 from broker.replica.partition_log import log_config
 from broker.replica.producer_state_manager import ProducerStateManager
 from broker.replica.strays import FollowedHistory, Strays
 from klamm.common.clock import Clock
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
-from klamm.common.errors import CorruptLogError, StorageError, lacks_descriptor
+from klamm.common.errors import CorruptLogError, NoSpaceError, StorageError, lacks_descriptor
 from klamm.common.ids import (
     LOG_START,
     Offset,
@@ -58,8 +63,8 @@ from klamm.common.ids import (
 )
 from klamm.common.log import checkpoint
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
-from klamm.common.log.files import Files
-from klamm.common.log.log import Log, LogConfig
+from klamm.common.log.files import NO_ROOM, Files, unless_disk_is_full
+from klamm.common.log.log import Log, LogConfig, Truncation
 from klamm.common.log.recovery import Cut
 from klamm.common.telemetry import metrics
 from klamm.common.telemetry.logs import logger
@@ -94,8 +99,12 @@ _PARTITION_DIRECTORY = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249})-(?P<number>
 _DELETED_DIRECTORY = re.compile(rf".+-[0-9]+\.[0-9a-f]{{32}}{DELETE_SUFFIX}")
 """Names that match neither are not the broker's, and are left alone."""
 
-
-Offsets = dict[TopicPartition, Offset]
+_YOUNGER_MARK = re.compile(rf"(?P<id>[0-9a-f]{{32}}){re.escape(checkpoint.RECREATED_SUFFIX)}")
+_OWN_FILE = re.compile(
+    r"([0-9]{20}\.(log|index|timeindex)|[0-9a-f]{32}\.[a-z-]+|[a-z-]+-checkpoint"
+    r"|partition\.metadata|producers\.snapshot)(\.tmp)?"
+)
+"""The names of the files that a broker writes into a partition's directory."""
 
 
 class Mark(Enum):
@@ -104,7 +113,9 @@ class Mark(Enum):
     the directory."""
 
     YOUNGER = checkpoint.RECREATED_SUFFIX
-    """The checkpoints' entries for the partition's name belong to a former directory."""
+    """The checkpoints' entries for the partition's name belong to a former directory. The mark also
+    stands in for `partition.metadata` until that is synced: it is the first name in the directory,
+    so no segment reaches the disk without it."""
     LOST = ".lost"
     """Durable records are missing. Once recovery has truncated the log, nothing else shows that."""
     PERHAPS_LOST = ".perhaps-lost"
@@ -149,7 +160,6 @@ class Checkpoint(NamedTuple):
     number: int
     """Later checkpoints have higher ones."""
     high_watermarks: Offsets
-    log_starts: Offsets
     marks: dict[TopicPartition, _Marks]
 
 
@@ -166,13 +176,8 @@ class PartitionStorage:
         """Those of renamed directories, while a call may be under way."""
         self._unsynced: list[Path] = []
         self._marks: dict[TopicPartition, _Marks] = {}
-        self._gone: dict[TopicPartition, int] = {}
-        """The names whose entries in the checkpoints on the disk may belong to a directory that is
-        gone, with the number of the first checkpoint that lacks these entries."""
         self._next_checkpoint = 1
         self._written_checkpoint = 0
-        self._written: dict[str, Offsets] = {}
-        """The contents of the files with offsets, by their names, as far as they are known."""
         self._writing = threading.Lock()
         """Held while checkpoint files are written. When the broker stops, the thread of the
         cancelled periodic task may still be writing."""
@@ -184,7 +189,9 @@ class PartitionStorage:
         self.progress = ""
         """How far `load` has come, as a phrase for people."""
         self._checked_bytes = 0
-        self._recovery_points: Offsets = {}
+        self._high_watermarks = OffsetFile(files, directory / HIGH_WATERMARKS)
+        self._log_starts = OffsetFile(files, directory / LOG_STARTS)
+        self._recovery_points = OffsetFile(files, directory / RECOVERY_POINTS)
         """The offsets up to which logs are flushed. After a crash, only what follows is checked."""
         self.last_use = LastUse(files, directory)
         self.history = FollowedHistory(files, directory)
@@ -213,8 +220,9 @@ class PartitionStorage:
         """
         entries = self._files.list(self._directory)
         self._load_last_use(boot_id, entries)
-        self._recovery_points = self._read_offsets(RECOVERY_POINTS)
-        absent = dict.fromkeys(self._recovery_points)
+        _read_offsets(self._log_starts)
+        _read_offsets(self._recovery_points)
+        absent = dict.fromkeys(self._recovery_points.offsets)
         found: dict[TopicPartition, Stored] = {}
         self.strays.load(entries)
         flushed, data_config = self._read_flushed(), log_config(config)
@@ -285,7 +293,7 @@ class PartitionStorage:
             UnknownTopicIdError, OSError.
         """
         path = self._path(name)
-        topic_id = self._topic_id(name)
+        topic_id = self._topic_id(name) or self._restore_topic_id(name)
         if topic_id is None and self._has_records(path):
             raise UnknownTopicIdError(
                 f"{path / PARTITION_METADATA} is missing, damaged or in an unknown format, so the "
@@ -293,15 +301,33 @@ class PartitionStorage:
             )
         return topic_id
 
+    def _restore_topic_id(self, name: TopicPartition) -> TopicId | None:
+        """Write `partition.metadata` again if a power failure has lost it before it was synced.
+        Returns the topic id; None if that is not what has happened. Raises: OSError."""
+        if self.last_use.is_all_durable:
+            return None
+        path = self._path(name)
+        matches = map(_YOUNGER_MARK.fullmatch, self._files.list(path))
+        topic_ids = [TopicId(UUID(hex=match["id"])) for match in matches if match is not None]
+        if len(topic_ids) != 1 or _intact_copy(self._read(path, PARTITION_METADATA) or b""):
+            return None
+        self._write(path, PARTITION_METADATA, _metadata(name, topic_ids[0]))
+        return topic_ids[0]
+
     def _load_checked(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Stored:
         path = self._path(name)
         for mark in Mark:
             if self._files.exists(self._mark_path(name, topic_id, mark)):
                 self._note_mark(name, self._mark_path(name, topic_id, mark))
         if self._has_mark(name, topic_id, Mark.YOUNGER):
-            self._recovery_points.pop(name, None)
+            self.on_gone(name)
         self._unsynced.append(path)  # The last process may have ended before it synced it.
         stored = self._open(name, topic_id, config)
+        try:
+            self._accept_end(name, stored)
+        except OSError:
+            stored.log.abandon()
+            raise
         marks = {mark for mark in Mark if self._has_mark(name, topic_id, mark)}
         if (loss := _loss_of(stored.log)) is not None:
             marks.add(loss)
@@ -309,6 +335,33 @@ class PartitionStorage:
                 self._mark(name, topic_id, loss)
         stored.marks = frozenset(marks)
         return stored
+
+    def _accept_end(self, name: TopicPartition, stored: Stored) -> None:
+        """Lower the offsets on the disk that are beyond the end of a log that was just opened: they
+        must not apply to the records that will take these offsets. Raises: OSError."""
+        end_offset = stored.log.end_offset
+        if end_offset < self.recovery_point(name):  # No crash explains that.
+            self._mark(name, stored.topic_id, Mark.LOST)
+            with unless_disk_is_full():  # Then the next start finds the same loss.
+                self._recovery_points.lower(name, end_offset)
+        if end_offset < self._log_starts.offsets.get(name, LOG_START):
+            with unless_disk_is_full():
+                self._log_starts.lower(name, end_offset)
+
+    def _before_truncation(self, name: TopicPartition, truncation: Truncation) -> None:
+        """Lower the offsets on the disk that the truncation would leave beyond the log's end.
+
+        Raises:
+            OSError: The disk failed.
+            NoSpaceError: The disk is full, or too many files are open.
+        """
+        try:
+            self._recovery_points.lower(name, truncation.kept_up_to)
+            self._log_starts.lower(name, truncation.end_offset)
+        except OSError as error:
+            if error.errno in NO_ROOM:
+                raise NoSpaceError(str(self._directory), 0, error) from error
+            raise
 
     def _mark_cut(self, name: TopicPartition, topic_id: TopicId, cut: Cut) -> None:
         """Recovery is about to remove data, and with it the only sign that it was there."""
@@ -358,6 +411,7 @@ class PartitionStorage:
             data = Log.reopen(self._files_in(name), path, config, flushed.log)
             if data is None:
                 return None
+            data.before_truncation = partial(self._before_truncation, name)
             producers = ProducerStateManager()
             if flushed.has_producers:
                 producers = self._producers(path, data)
@@ -371,9 +425,8 @@ class PartitionStorage:
         """Create an empty partition.
 
         Nothing is flushed here, because syncing some hundred partitions would block the event loop
-        for seconds; `sync_new` does that later, in a thread. The exception are topics with
-        `flush.messages`: without the topic id on the disk, their flushed records could not be found
-        after a crash.
+        for seconds; `sync_new` does that later, in a thread. Until then, `Mark.YOUNGER` has the
+        topic id.
 
         Raises:
             OSError, StorageError: The disk failed or is full. What was created is removed if
@@ -386,19 +439,19 @@ class PartitionStorage:
                     f"{self._directory} is case-insensitive, and another topic's name differs "
                     "only in case"
                 )
-            self.strays.add(path, _short_name(name), "a new partition requires a name")
+            if self._is_leftover(name):
+                self._remove_tree(path)
+            else:
+                self.strays.add(path, _short_name(name), "a new partition requires a name")
         try:
             self._files.make_directory(path)
-            if name in self._gone:  # First: a power failure must not leave the topic id without it.
-                self._mark(name, topic_id, Mark.YOUNGER)
+            self._mark(name, topic_id, Mark.YOUNGER)  # First: nothing may survive without it.
             file = self._files.open(path / PARTITION_METADATA)
             try:
                 file.append(_metadata(name, topic_id))
             finally:
                 file.close()
             made = self._open(name, topic_id, config)
-            if config.flush_messages < LONG_MAX:
-                self._sync_new(path)
         except (OSError, StorageError):
             self._revoke(name)
             with suppress(OSError):
@@ -406,6 +459,15 @@ class PartitionStorage:
             raise
         self._unsynced.append(path)
         return made
+
+    def _is_leftover(self, name: TopicPartition) -> bool:
+        """Whether a directory has only what a crash leaves of a creation or a removal: neither a
+        topic id nor records, nor anybody else's files. Not if it cannot be read."""
+        try:
+            is_own = all(map(_OWN_FILE.fullmatch, self._files.list(self._path(name))))
+            return is_own and self._identify(name) is None
+        except (OSError, StorageError):
+            return False
 
     def sync_new(self) -> None:
         """Flush the directories and topic ids of new partitions. Raises: OSError: The next call
@@ -455,9 +517,8 @@ class PartitionStorage:
         self.on_gone(name)
 
     def on_gone(self, name: TopicPartition) -> None:
-        """The directory with this name is gone, but the checkpoints may have entries for it."""
-        self._gone[name] = self._next_checkpoint
-        self._recovery_points.pop(name, None)
+        """The directory to which the recovery point with this name belongs is gone."""
+        self._recovery_points.offsets.pop(name, None)
 
     def is_name_free(self, name: TopicPartition) -> bool:
         """Whether no thread can reach a new directory with the name of one that was renamed."""
@@ -493,8 +554,8 @@ class PartitionStorage:
             return {}
 
     def read_log_starts(self) -> Offsets:
-        """Log start offsets that are larger than the first offset on the disk."""
-        return self._read_offsets(LOG_STARTS)
+        """Log start offsets that are larger than the first offset on the disk, after `load`."""
+        return self._log_starts.offsets.copy()
 
     def begin_checkpoint(
         self, high_watermarks: Offsets, log_starts: Offsets, in_use: Container[TopicPartition]
@@ -505,7 +566,8 @@ class PartitionStorage:
         """
         marks = {name: marks for name, marks in list(self._marks.items()) if name in in_use}
         self._next_checkpoint += 1
-        return Checkpoint(self._next_checkpoint - 1, high_watermarks, log_starts, marks)
+        self._log_starts.offsets = log_starts  # A truncation may lower one before they are written.
+        return Checkpoint(self._next_checkpoint - 1, high_watermarks, marks)
 
     def write_checkpoint(self, begun: Checkpoint) -> None:
         """Write all offsets that have changed, and then remove the marks. Raises: OSError."""
@@ -514,36 +576,28 @@ class PartitionStorage:
             if begun.number < self._written_checkpoint:
                 return  # The shutdown has overtaken this thread.
             self._written_checkpoint = begun.number
-            self._write_offsets(HIGH_WATERMARKS, begun.high_watermarks)
-            self._write_offsets(LOG_STARTS, begun.log_starts)
-            self._write_offsets(RECOVERY_POINTS, self._recovery_points.copy())
+            self._high_watermarks.offsets = begun.high_watermarks
+            self._high_watermarks.write()
+            self._log_starts.write()
+            self._recovery_points.write()
             _side_by_side(_remove_marks, begun.marks.values())
 
     def end_checkpoint(self, written: Checkpoint) -> None:
         """The checkpoint is on the disk."""
-        self._gone = {name: first for name, first in self._gone.items() if first > written.number}
         for name, marks in written.marks.items():
             if self._marks.get(name) is marks:
                 del self._marks[name]
 
     def recovery_point(self, name: TopicPartition) -> Offset:
-        return self._recovery_points.get(name, LOG_START)
+        return self._recovery_points.offsets.get(name, LOG_START)
 
     def note_recovery_point(self, name: TopicPartition, offset: Offset) -> None:
         """The log is flushed up to this offset."""
-        self._recovery_points[name] = offset
+        self._recovery_points.offsets[name] = offset
 
     def write_recovery_points(self) -> None:
         """Raises: OSError."""
-        with self._writing:
-            self._write_offsets(RECOVERY_POINTS, self._recovery_points.copy())
-
-    def _write_offsets(self, name: str, offsets: Offsets) -> None:
-        """Write a file with offsets, unless it has these. The caller holds `_writing`."""
-        if self._written.get(name) != offsets:
-            self._written.pop(name, None)  # After an error, it may have either.
-            checkpoint.write_offsets(self._files, self._directory / name, offsets)
-            self._written[name] = offsets
+        self._recovery_points.write()
 
     def is_noted(self, name: TopicPartition, data: Log) -> bool:
         """Whether everything is on the disk, and `write_flushed_logs` includes that."""
@@ -568,16 +622,6 @@ class PartitionStorage:
             if lines != self._flushed_written:
                 self._write(self._directory, FLUSHED_LOGS, flushed_logs.encode(lines))
                 self._flushed_written = lines
-
-    def _read_offsets(self, name: str) -> Offsets:
-        """The offsets in a checkpoint file; a damaged one counts as empty."""
-        try:
-            offsets = checkpoint.read_offsets(self._files, self._directory / name)
-        except checkpoint.CorruptCheckpointError as error:
-            _report_damaged_checkpoint(error=error)
-            return {}
-        self._written[name] = offsets.copy()
-        return offsets
 
     def close(
         self,
@@ -654,7 +698,8 @@ class PartitionStorage:
             on_checked=self._on_checked,
             before_cut=partial(self._mark_cut, name, topic_id),
         )
-        if data.end_offset == self._recovery_points.get(name) and not data.recovery.cuts:
+        data.before_truncation = partial(self._before_truncation, name)
+        if data.end_offset == self._recovery_points.offsets.get(name) and not data.recovery.cuts:
             data.saved_version = data.version
         for cut in data.recovery.cuts:
             _log.warning(
@@ -747,6 +792,14 @@ def _loss_of(log: Log) -> Mark | None:
     if log.recovery.lost_something:
         return Mark.LOST
     return None if log.damaged_from is None else Mark.PERHAPS_LOST
+
+
+def _read_offsets(file: OffsetFile) -> None:
+    """Read a checkpoint file; a damaged one counts as empty. Raises: OSError."""
+    try:
+        file.read()
+    except checkpoint.CorruptCheckpointError as error:
+        _report_damaged_checkpoint(error=error)
 
 
 def _remove_marks(marks: _Marks) -> None:

@@ -121,8 +121,13 @@ def read_cleaned(files: Files, directory: Path) -> OffsetAndEpoch | None:
 
 def write_offsets(files: Files, path: Path, offsets: Mapping[TopicPartition, Offset]) -> None:
     """Write a checkpoint with an offset for each partition."""
+    write_atomically(files, path, encode_offsets(offsets))
+
+
+def encode_offsets(offsets: Mapping[TopicPartition, Offset]) -> bytes:
+    """The content of the file that `write_offsets` writes."""
     lines = [f"{at.topic} {at.partition} {offset}" for at, offset in sorted(offsets.items())]
-    write_atomically(files, path, _encode(lines))
+    return _encode(lines)
 
 
 def read_offsets(files: Files, path: Path) -> dict[TopicPartition, Offset]:

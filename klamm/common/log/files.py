@@ -13,8 +13,9 @@ All methods may raise OSError. A failed `append` may have written a part of the 
 import errno
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
 
@@ -31,6 +32,17 @@ long if no name server responds."""
 
 REWRITE_BYTES = 1024 * 1024
 """Bytes that `rewrite` holds in memory at a time."""
+
+
+@contextmanager
+def unless_disk_is_full() -> Iterator[None]:
+    """Do without a file that can be written later: only an open log can delete segments to get
+    space."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in NO_ROOM - NO_DESCRIPTOR:
+            raise
 
 
 def _ignore() -> None:

@@ -22,6 +22,7 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from klamm.common.errors import (
     NO_DESCRIPTOR,
@@ -34,7 +35,7 @@ from klamm.common.errors import (
 from klamm.common.ids import LOG_START, NO_EPOCH, Epoch, Offset, OffsetAndEpoch
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.failure import Failure
-from klamm.common.log.files import NO_ROOM, Buffer, Files, FileSlice
+from klamm.common.log.files import NO_ROOM, Buffer, Files, FileSlice, unless_disk_is_full
 from klamm.common.log.flushed import FlushedLog, describe, reopen
 from klamm.common.log.log_config import LogConfig as LogConfig
 from klamm.common.log.log_config import OnCorruption
@@ -48,6 +49,15 @@ Version = tuple[int, Offset]
 
 SLICE_BYTES_MIN = 64 * 1024
 """Smaller slices are read into memory: that is faster than sending them from the file."""
+
+
+class Truncation(NamedTuple):
+    """A truncation that is about to begin."""
+
+    kept_up_to: Offset
+    """If a crash interrupts it, the log ends at or after this offset."""
+    end_offset: Offset
+    """Where the log ends afterwards."""
 
 
 class Log:
@@ -76,6 +86,11 @@ class Log:
         self.saved_version: Version | None = None
         """The last version for which everything is on the disk, including the owner's files, so
         that it does not have to be written again. The owner sets it."""
+        self.before_truncation: Callable[[Truncation], None] = lambda _: None
+        """Lets the owner durably withdraw what its files say about the records that are about to be
+        deleted. If it raises, the log is not truncated."""
+        self.truncations = 0
+        """Counts truncations: one makes the result of an earlier `flush` obsolete."""
 
     @classmethod
     def open(
@@ -465,6 +480,7 @@ class Log:
                 for _, header in segment.walk(position):
                     offset = Offset(header.base_offset)
                     break
+            self.before_truncation(Truncation(kept_up_to=offset, end_offset=offset))
             self._segments.remove_replaced()
             self._segments.remove_after(segment)
             segment.truncate(position, offset)
@@ -482,8 +498,13 @@ class Log:
         """
         self._check()
         with self._disk, self._failure.writing("truncate"):
+            self.before_truncation(Truncation(kept_up_to=LOG_START, end_offset=offset))
             self._segments.remove_replaced()
             self._segments.remove_after(None)
+            if self._checkpoint is not None:  # First, or recovery would miss earlier segments.
+                with unless_disk_is_full():
+                    self._checkpoint.note_log_start(offset)
+                self._checkpoint.sync()
             self._segments.begin(offset, self.config.index_interval_bytes)
             self.files.sync_directory(self.directory)
             self._missing_from = None
@@ -493,6 +514,7 @@ class Log:
         self.epochs = epochs
         self._segments.durable_end = min(self._segments.durable_end, epochs.end_offset)
         self._changes += 1
+        self.truncations += 1
 
     def delete_before(self, offset: Offset) -> None:
         """Delete the segments whose records are all before `offset`, except for the active one."""
@@ -505,8 +527,8 @@ class Log:
         """As `delete_before`, but only removes the segments from the log. The caller deletes their
         files, in any thread.
 
-        The oldest has to be deleted first, so that a crash leaves the newer ones. No sync is
-        needed: a segment that exists again after a crash does no harm.
+        The oldest has to be deleted first, so that a crash leaves the newer ones. Until then,
+        `flush` includes them: recovery would cut the log at the end of one that is incomplete.
         """
         self._check()
         expired = self._segments.before(offset)

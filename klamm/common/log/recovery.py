@@ -28,13 +28,13 @@ Recovery can be interrupted at any time, and repeated with the same result.
 Long because what counts as damage depends on everything that was found before.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from klamm.common.errors import NO_DESCRIPTOR, CorruptLogError
+from klamm.common.errors import CorruptLogError
 from klamm.common.ids import LOG_START, NO_EPOCH, Epoch, Offset
 from klamm.common.log import checkpoint
 from klamm.common.log.checkpoint import EpochStart
@@ -42,7 +42,7 @@ from klamm.common.log.damage import append_damaged, find_extent, let_readers_ski
 from klamm.common.log.damaged_batch import missing_batch, whole_batch_in
 from klamm.common.log.epoch_checkpoint import Contents, EpochCheckpoint
 from klamm.common.log.epochs import EpochChain
-from klamm.common.log.files import NO_ROOM, Files
+from klamm.common.log.files import Files, unless_disk_is_full
 from klamm.common.log.index import RELATIVE_OFFSET_MAX
 from klamm.common.log.log_config import LogConfig, OnCorruption
 from klamm.common.log.lost_sectors import was_not_written
@@ -197,7 +197,7 @@ class Recoverer:
         is_usable = old is not None and (self._known is not None or not epochs.epochs)
         is_long = old is not None and old.lines > len(epochs.epochs) + OBSOLETE_LINES_MAX
         if self._checkpoint is not None and (is_long or not is_usable):
-            with _unless_disk_is_full():
+            with unless_disk_is_full():
                 self._checkpoint.replace(start, epochs.entries)
 
     def _find_bases(self) -> list[Offset]:
@@ -256,7 +256,7 @@ class Recoverer:
                 self._cut(at, damage)
                 return
             if at < len(self._segments) - 1:
-                with _unless_disk_is_full():
+                with unless_disk_is_full():
                     segment.write_indexes()
 
     def _resume(self, segment: Segment) -> int:
@@ -421,14 +421,3 @@ class Recoverer:
             segment.remove()
         del self._segments[first:]
         self._files.sync_directory(self._directory)
-
-
-@contextmanager
-def _unless_disk_is_full() -> Iterator[None]:
-    """Do without a file that can be written later: only an open log can delete segments to get
-    space."""
-    try:
-        yield
-    except OSError as error:
-        if error.errno not in NO_ROOM - NO_DESCRIPTOR:
-            raise

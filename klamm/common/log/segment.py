@@ -112,6 +112,7 @@ class Segment:
         self.end_unsynced = False
         """This process has changed the file, and has not synced that."""
         self.open_segments = open_segments
+        self.is_closed = False
         self._is_sealed = False
         self._files = files
         self._file = (
@@ -535,6 +536,7 @@ class Segment:
                 file.close()
 
     def close(self) -> None:
+        self.is_closed = True
         self._is_sealed = False  # So that `release` does not open the file again.
         self._file.close()
 

@@ -32,6 +32,8 @@ class Segments:
         self._names_unsynced = True
         self._replaced: list[Segment] = []
         """Compacted segments whose files still exist; see `replace`."""
+        self._detached: list[Segment] = []
+        """Expired segments that were not synced, and whose files may still exist."""
         self.seal_closed()
         self.active.unload_indexes()
 
@@ -91,6 +93,7 @@ class Segments:
     def detach(self, expired: Sequence[Segment]) -> None:
         """Take the oldest segments out of the log. The caller deletes their files."""
         del self._all[: len(expired)], self._bases[: len(expired)]
+        self._detached += [segment for segment in expired if segment.end_offset > self.durable_end]
 
     def replace(self, old: Sequence[Segment], new: Segment) -> bool:
         """Replace consecutive segments by a durable one with the same offsets, and keep the files
@@ -133,6 +136,10 @@ class Segments:
             except OSError:
                 self._names_unsynced = True
                 raise
+        for segment in self._detached:
+            if not segment.is_closed:
+                segment.sync()
+        self._detached.clear()
         for segment in self:
             if segment.end_offset > self.durable_end or segment.end_unsynced:
                 segment.sync()

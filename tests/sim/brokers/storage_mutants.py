@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 from uuid import UUID
 
-from broker.replica import compaction, storage
+from broker.replica import compaction
 from broker.replica.flushing import Flushing
 from broker.replica.partition_log import PartitionLog
 from broker.replica.storage import PartitionStorage
@@ -192,8 +192,8 @@ MUTANTS = (
     ),
     Mutant(
         "topic ids are synced late",
-        "the id of a new topic is synced seconds after its first records",
-        _patch(storage, "LONG_MAX", -1),
+        "the id of a new topic reaches the disk seconds after its first records",
+        _patch(PartitionStorage, "_restore_topic_id", _nothing),
         BLACKOUTS,
     ),
 )

@@ -44,11 +44,20 @@ def append(log: Log, producer_id: int = -1) -> Offset:
     return log.append(data)
 
 
+def create(storage: PartitionStorage, config: TopicConfig) -> Stored:
+    """A new partition, after its first checkpoint."""
+    stored = storage.create(NAME, TOPIC_ID, config)
+    begun = storage.begin_checkpoint({}, {}, in_use=[NAME])
+    storage.write_checkpoint(begun)
+    storage.end_checkpoint(begun)
+    return stored
+
+
 def stop(directory: Path, records: int, producer_id: int = -1, epoch: int = EPOCH) -> None:
     """Append some records, and shut down cleanly."""
     storage = PartitionStorage(SystemFiles(), directory, SystemClock())
     config = TopicConfig.effective({})
-    stored = storage.load(config).get(NAME) or storage.create(NAME, TOPIC_ID, config)
+    stored = storage.load(config).get(NAME) or create(storage, config)
     for _ in range(records):
         append(stored.log, producer_id)
     stored.producers.replay(stored.log, Offset(0), 0)
@@ -59,7 +68,7 @@ def crash(directory: Path, records: int, unflushed: int = 0) -> None:
     """Append and flush some records, append others, and end without a shutdown."""
     storage = PartitionStorage(SystemFiles(), directory, SystemClock())
     config = TopicConfig.effective({})
-    stored = storage.load(config).get(NAME) or storage.create(NAME, TOPIC_ID, config)
+    stored = storage.load(config).get(NAME) or create(storage, config)
     for _ in range(records):
         append(stored.log)
     stored.log.write_indexes()

@@ -126,6 +126,7 @@ async def former_topic(directory: Path) -> Replicas:
     replicas.publish(ALONE)
     append(replicas, b"1", b"2")
     replicas.partition().delete_before(Offset(1))
+    await checkpoint(replicas)
     running = asyncio.create_task(replicas.manager.run())
     await wait_until(lambda: all(read_offsets(SystemFiles(), directory / name) for name in OFFSETS))
     await node.end([running])

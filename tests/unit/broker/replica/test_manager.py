@@ -117,6 +117,7 @@ class TestRoles:
         replicas.remove(topic)
         assert [directory[-7:] for directory in directories(replicas)] == ["-delete"]
         (replicas.directory / f"{topic}-0").mkdir()
+        (replicas.directory / f"{topic}-0" / "notes.txt").touch()
         replicas.publish(partition_image(), topic=topic, topic_id=OTHER_ID)
         endings = sorted(directory[-7:] for directory in directories(replicas))
         assert endings == ["-delete", "0-stray", "aaaaa-0"]

@@ -248,6 +248,7 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     before = replicas_on(tmp_path, files)
     images = [partition_image(index, replicas=(ME, TWO)) for index in range(2)]
     before.publish(*images)
+    await before.manager.save_log_starts()
     append(before, b"1", b"2")
     write_offsets(files, tmp_path / HIGH_WATERMARKS, {TopicPartition(TOPIC, 0): Offset(2)})
     files.kill()

@@ -131,6 +131,7 @@ async def test_deleted_records_do_not_come_back_from_a_stray(
     files.make_directory(directory)
     replicas = Replicas(directory, files=files)
     replicas.publish(partition_image(replicas=(ME,), isr=(ME,)))
+    await replicas.manager.save_log_starts()
     append(replicas, b"deleted")
     append(replicas, b"precious")
     replicas.partition().delete_before(Offset(1))
@@ -209,6 +210,7 @@ async def test_so_does_one_that_cannot_read_them_until_it_is_repaired() -> None:
 async def without_topic_id(replicas: Replicas, content: bytes | None = b"version: 0\n") -> Replicas:
     """Kill the broker, damage the topic id of its partition, and start it again."""
     fill(replicas)
+    await replicas.manager.save_log_starts()  # Until a checkpoint, a mark has the topic id, too.
     path = replicas.directory / "orders-0" / PARTITION_METADATA
     path.unlink()
     if content is not None:
@@ -256,14 +258,14 @@ async def test_records_without_a_topic_id_do_not_block_the_next_topic_of_that_na
 
 
 async def test_a_directory_without_topic_id_and_records_is_no_loss(replicas: Replicas) -> None:
-    """A power failure leaves that of a new partition."""
     replicas.publish(HERE)
+    await replicas.manager.save_log_starts()
     (replicas.directory / HIGH_WATERMARKS).write_bytes(b"")
     (replicas.directory / "orders-0" / PARTITION_METADATA).write_bytes(b"")
     again = await started(replicas)
     again.publish(HERE)
     assert again.losses.reported == [(0, None, True)]
-    assert directories(again) == ["orders-0", STRAY]
+    assert directories(again) == ["orders-0"]
 
 
 async def test_the_only_replica_on_a_new_disk_reports_no_loss(replicas: Replicas) -> None:

@@ -1,0 +1,57 @@
+"""A checkpoint file with an offset for each partition, and the offsets that it is to get next."""
+
+import threading
+from pathlib import Path
+
+from klamm.common.ids import LOG_START, Offset, TopicPartition
+from klamm.common.log import checkpoint
+from klamm.common.log.files import Files
+
+Offsets = dict[TopicPartition, Offset]
+
+
+class OffsetFile:
+    """One such file. The methods may be called in any thread."""
+
+    def __init__(self, files: Files, path: Path) -> None:
+        self.offsets: Offsets = {}
+        """What the next `write` writes."""
+        self._files = files
+        self._path = path
+        self._written: Offsets | None = None
+        """The contents of the file; None if they are not known."""
+        self._writing = threading.Lock()
+
+    def read(self) -> None:
+        """Take `offsets` from the file. Raises: CorruptCheckpointError, OSError."""
+        self.offsets = checkpoint.read_offsets(self._files, self._path)
+        self._written = self.offsets.copy()
+
+    def write(self) -> None:
+        """Write `offsets` durably, unless the file has them. Raises: OSError."""
+        with self._writing:
+            self._write()
+
+    def lower(self, name: TopicPartition, limit: Offset) -> None:
+        """Make sure that no later start reads a larger offset than `limit` for this partition.
+
+        Raises:
+            OSError: The file may still have a larger one.
+        """
+        with self._writing:
+            if self.offsets.get(name, LOG_START) > limit:
+                self.offsets[name] = limit
+            if self._written is None:
+                may_be_larger = self._files.stat(self._path) is not None
+            else:
+                may_be_larger = self._written.get(name, LOG_START) > limit
+            if may_be_larger:
+                self._write()
+
+    def _write(self) -> None:
+        offsets = self.offsets.copy()  # At once: the event loop may change them.
+        if offsets != self._written:
+            checkpoint.write_beside(self._files, self._path, checkpoint.encode_offsets(offsets))
+            self._written = None  # After an error, the file may have the old or the new ones.
+            checkpoint.put_in_place(self._files, self._path)
+            self._written = offsets

@@ -1,0 +1,373 @@
+"""Nothing durable depends on something that is not: the power is cut before each operation on the
+disk, and the broker loses at most the end of its log. See decision 57."""
+
+import asyncio
+import errno
+from collections.abc import Awaitable, Callable
+from copy import deepcopy
+from dataclasses import dataclass, field
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from broker.replica import maintenance
+from broker.replica.follower import FetchAnswer
+from broker.replica.partition import Partition
+from broker.replica.storage import PARTITION_METADATA, PRODUCERS_SNAPSHOT, RECOVERY_POINTS, Mark
+from klamm.common.errors import ErrorCode
+from klamm.common.ids import LOG_START, Epoch, Offset, OffsetAndEpoch, TopicPartition
+from klamm.common.log.checkpoint import read_offsets
+from klamm.common.log.record_batch import BatchHeader, build_batch, iter_batches, read_records
+from klamm.common.log.records import NewRecord
+from klamm.common.turns import Turns
+from tests.clock import FakeClock
+from tests.sim.disk import SimFiles
+from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, partition_image
+
+DATA = Path("/data")
+NAME = TopicPartition(TOPIC, 0)
+DIRECTORY = DATA / str(NAME)
+SMALL_SEGMENTS = {"internal.segment.bytes": "300", "index.interval.bytes": "100"}
+COMPACTED = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0"}
+CUTS_PER_STEP = 3
+
+
+@dataclass
+class Promises:
+    """What must hold after a crash."""
+
+    flushed: dict[bytes, int] = field(default_factory=dict)
+    """Each key has this value, or a later one. Values are numbers that ascend."""
+    deleted_before: Offset = LOG_START
+    """No earlier record can be read."""
+
+
+class Broker:
+    """A broker with one partition, and a copy of its disk from before each operation."""
+
+    def __init__(self) -> None:
+        self.files = SimFiles()
+        self.files.make_directory(DATA)
+        self.replicas = Replicas(DATA, "monday", self.files)
+        self.promises = Promises()
+        self.moments: list[tuple[SimFiles, Promises]] = []
+        self._written: dict[bytes, int] = {}
+        self._count = 0
+
+    @property
+    def partition(self) -> Partition:
+        return self.replicas.partition()
+
+    def record_moments(self) -> None:
+        self.files.before_operation = lambda: self.note_moment()  # A method would be copied, too.
+
+    def note_moment(self) -> None:
+        self.moments.append(deepcopy((self.files, self.promises)))
+
+    def lead(self, epoch: int = 1, configs: dict[str, str] | None = None) -> None:
+        image = partition_image(isr=(ME,), leader_epoch=epoch)
+        self.replicas.publish(image, configs=SMALL_SEGMENTS | (configs or {}))
+
+    def produce(self, count: int, keys: int = 1_000) -> None:
+        for _ in range(count):
+            self._count += 1
+            key = b"%d" % (self._count % keys)
+            self._written[key] = self._count
+            self.partition.append_as_leader(batch_of(key, self._count), needs_in_sync=False)
+
+    def flush(self) -> None:
+        self.partition.log.flush()
+        self.promises.flushed = self._written.copy()
+
+    async def checkpoint(self) -> None:
+        """Do all periodic work on checkpoints once."""
+        manager = self.replicas.manager
+        await manager.save_log_starts()
+        await maintenance._checkpoint_each(iter([self.partition]), Turns(), manager._storage)
+        self.promises.flushed = self._written.copy()
+        manager._storage.write_recovery_points()
+        manager._storage.write_flushed_logs()
+
+    def give_up(self, start: int, end: int) -> None:
+        """The records in this range of offsets may be deleted from now on."""
+        for header, batch in batches_of(self.partition):
+            for record in read_records(batch) if start <= header.base_offset < end else ():
+                self._written.pop(record.key or b"", None)
+                self.promises.flushed.pop(record.key or b"", None)
+
+    async def delete_before(self, offset: int) -> None:
+        self.give_up(0, offset)
+        self.partition.delete_before(Offset(offset))
+        await self.replicas.manager.save_log_starts()
+        self.promises.deleted_before = Offset(offset)
+
+    def follow_after_unclean_election(self, error: ErrorCode, offset: int) -> None:
+        """The new leader's log ends at `offset`; with OFFSET_OUT_OF_RANGE, it begins there."""
+        image = partition_image(leader=TWO, leader_epoch=2)._replace(unclean_epoch=Epoch(2))
+        self.replicas.publish(image)
+        position = self.partition.fetch_position()
+        assert position is not None
+        if error is ErrorCode.NONE:
+            self.give_up(offset, self.partition.log.end_offset)
+            diverging = OffsetAndEpoch(epoch=Epoch(1), offset=Offset(offset))
+            answer = FetchAnswer(position=position, diverging=diverging)
+        else:
+            self.give_up(0, self.partition.log.end_offset)
+            answer = FetchAnswer(position=position, error=error, log_start_offset=Offset(offset))
+        self.promises.deleted_before = min(self.promises.deleted_before, Offset(offset))
+        self.partition.on_fetch_answered(answer, b"")
+
+
+def batch_of(key: bytes, value: int) -> memoryview:
+    records = [NewRecord(key=key, value=b"%d" % value)]
+    now_ms = FakeClock().wall_ms()
+    batch = build_batch(records, base_offset=Offset(0), leader_epoch=Epoch(0), timestamp_ms=now_ms)
+    return memoryview(bytearray(batch))
+
+
+def batches_of(partition: Partition) -> list[tuple[BatchHeader, memoryview]]:
+    """All that a consumer can read."""
+    batches: list[tuple[BatchHeader, memoryview]] = []
+    offset = partition.log_start_offset
+    while offset < partition.log.end_offset:
+        batches += iter_batches(partition.log.read_verified(offset, 10_000))
+        offset = batches[-1][0].next_offset
+    return batches
+
+
+def values_of(partition: Partition) -> dict[bytes | None, int]:
+    records = (record for _, batch in batches_of(partition) for record in read_records(batch))
+    return {record.key: int(record.value or 0) for record in records}
+
+
+async def create_a_topic(broker: Broker) -> None:
+    broker.record_moments()
+    broker.lead()
+    broker.produce(5)
+    broker.flush()
+    broker.produce(2)
+    await broker.checkpoint()
+
+
+async def roll_segments_in_two_epochs(broker: Broker) -> None:
+    broker.lead()
+    broker.produce(5)
+    await broker.checkpoint()
+    broker.record_moments()
+    broker.produce(6)
+    broker.lead(epoch=2)
+    broker.produce(6)
+    broker.flush()
+
+
+async def compact_unflushed_records(broker: Broker) -> None:
+    broker.lead(configs=COMPACTED)
+    broker.produce(8, keys=8)
+    await broker.checkpoint()
+    broker.produce(13, keys=8)
+    broker.record_moments()
+    await broker.replicas.manager._compaction.compact(broker.partition)
+
+
+async def truncate_flushed_records(broker: Broker) -> None:
+    broker.lead()
+    broker.produce(14)
+    await broker.checkpoint()
+    broker.record_moments()
+    broker.follow_after_unclean_election(ErrorCode.NONE, 5)
+    broker.lead(epoch=3)
+    broker.produce(6)
+
+
+async def truncate_during_a_checkpoint(broker: Broker) -> None:
+    broker.lead()
+    broker.produce(14)
+    await broker.replicas.manager.save_log_starts()
+    storage = broker.replicas.manager._storage
+    flushing = asyncio.create_task(
+        maintenance._checkpoint_each(iter([broker.partition]), Turns(), storage)
+    )
+    while not broker.files.exists(DIRECTORY / PRODUCERS_SNAPSHOT):
+        await asyncio.sleep(0)
+    broker.follow_after_unclean_election(ErrorCode.NONE, 5)
+    await flushing
+    broker.record_moments()
+    storage.write_recovery_points()
+
+
+async def truncate_deleted_records(broker: Broker) -> None:
+    broker.lead()
+    broker.produce(14)
+    await broker.delete_before(10)
+    broker.record_moments()
+    broker.follow_after_unclean_election(ErrorCode.NONE, 5)
+    broker.lead(epoch=3)
+    broker.produce(2)
+    broker.flush()
+
+
+async def start_again_at_the_leaders_start(broker: Broker) -> None:
+    broker.lead()
+    broker.produce(10)
+    await broker.checkpoint()
+    broker.record_moments()
+    broker.follow_after_unclean_election(ErrorCode.OFFSET_OUT_OF_RANGE, 100)
+
+
+async def delete_unflushed_records(broker: Broker) -> None:
+    """Up to the end of a segment. A checkpoint is written, and the log is flushed, while the
+    segments have left the log but not the disk."""
+    broker.lead()
+    broker.produce(14)
+    await broker.delete_before(broker.partition.log.readers()[2].segment.base_offset)
+    broker.record_moments()
+    expired = broker.partition.expire()
+    assert len(expired) == 2
+    await broker.replicas.manager.save_log_starts()
+    broker.flush()
+    maintenance._remove(broker.partition, expired)
+    broker.partition.retention.on_removed()
+    await broker.replicas.manager.save_log_starts()
+
+
+async def expire_all_records(broker: Broker) -> None:
+    broker.lead(configs={"retention.bytes": "0"})
+    broker.produce(5)
+    await broker.checkpoint()
+    broker.produce(5)
+    broker.give_up(0, 10)
+    broker.record_moments()
+    await maintenance._expire(broker.partition)
+    broker.promises.deleted_before = Offset(10)
+    broker.produce(1)
+    await broker.checkpoint()
+
+
+async def shut_down(broker: Broker) -> None:
+    broker.lead()
+    broker.produce(3)
+    broker.flush()
+    broker.produce(5)
+    broker.record_moments()
+    await broker.replicas.manager.stop()
+
+
+@pytest.mark.parametrize(
+    "work",
+    [
+        create_a_topic,
+        roll_segments_in_two_epochs,
+        compact_unflushed_records,
+        truncate_flushed_records,
+        truncate_during_a_checkpoint,
+        truncate_deleted_records,
+        start_again_at_the_leaders_start,
+        delete_unflushed_records,
+        expire_all_records,
+        shut_down,
+    ],
+)
+async def test_a_power_cut_loses_at_most_the_unflushed_end_of_the_log(
+    work: Callable[[Broker], Awaitable[None]],
+) -> None:
+    broker = Broker()
+    await broker.replicas.manager.load()
+    await work(broker)
+    broker.note_moment()
+    for step, (disk, promises) in enumerate(broker.moments):
+        for cut in range(CUTS_PER_STEP):
+            files = deepcopy(disk)
+            files.before_operation = lambda: None
+            files.scatters = cut == 1
+            files.crash(Random(f"{step} {cut}"))
+            await check(files, promises)
+
+
+async def check(files: SimFiles, promises: Promises) -> None:
+    recovery_point = read_offsets(files, DATA / RECOVERY_POINTS).get(NAME, LOG_START)
+    partition = await restarted(files)
+    assert partition.log.damaged_from is None
+    assert partition.log.end_offset >= recovery_point
+    assert not [name for name in files.list(DIRECTORY) if name.endswith(Mark.LOST.value)]
+    assert not [name for name in files.list(DATA) if name.endswith("-stray")]
+    assert partition.log_start_offset >= min(promises.deleted_before, partition.log.end_offset)
+    values = values_of(partition)
+    assert {key for key, value in promises.flushed.items() if values.get(key, 0) < value} == set()
+
+    partition.append_as_leader(batch_of(b"afterwards", 1), needs_in_sync=False)
+    assert b"afterwards" in values_of(partition)
+    files.kill()
+    assert b"afterwards" in values_of(await restarted(files, leader_epoch=10))
+
+
+async def restarted(files: SimFiles, leader_epoch: int = 9) -> Partition:
+    replicas = Replicas(DATA, "tuesday", files)
+    await replicas.manager.load()
+    replicas.publish(partition_image(isr=(ME,), leader_epoch=leader_epoch))
+    return replicas.partition()
+
+
+async def flushed_broker(records: int) -> Broker:
+    broker = Broker()
+    await broker.replicas.manager.load()
+    broker.lead()
+    broker.produce(records)
+    await broker.checkpoint()
+    return broker
+
+
+async def test_a_log_that_ends_below_its_recovery_point_is_damaged() -> None:
+    """Whole segments are missing at its end, so nothing else shows it. The mark takes the place of
+    the recovery point, which must not apply to new records."""
+    broker = await flushed_broker(14)
+    broker.partition.log.readers()[-1].segment.remove()
+    broker.files.kill()
+    partition = await restarted(broker.files)
+    durable = broker.files.durable()
+    assert [path for path in durable if path.suffix == Mark.LOST.value]
+    assert read_offsets(broker.files, DATA / RECOVERY_POINTS) == {NAME: partition.log.end_offset}
+
+
+async def test_a_truncation_waits_until_the_recovery_point_can_be_lowered() -> None:
+    broker = await flushed_broker(14)
+    broker.files.fail("append", errno.ENOSPC, path=RECOVERY_POINTS)
+    for end_offset in (14, 5):
+        broker.follow_after_unclean_election(ErrorCode.NONE, 5)
+        assert (broker.partition.usable, broker.partition.log.end_offset) == (True, end_offset)
+        assert read_offsets(broker.files, DATA / RECOVERY_POINTS) == {NAME: end_offset}
+
+
+async def test_a_follower_behind_the_leaders_start_makes_room_on_a_full_disk() -> None:
+    broker = await flushed_broker(14)
+    broker.files.fill(0)
+    broker.follow_after_unclean_election(ErrorCode.OFFSET_OUT_OF_RANGE, 100)
+    assert broker.partition.high_watermark == broker.partition.log.end_offset == 14
+    await maintenance._expire(broker.partition)
+    broker.follow_after_unclean_election(ErrorCode.OFFSET_OUT_OF_RANGE, 100)
+    assert broker.partition.log.end_offset == 100
+
+
+@pytest.mark.parametrize(
+    ("contents", "unreadable", "is_stray"),
+    [
+        ({}, None, False),
+        ({PARTITION_METADATA: b"", f"{0:020d}.log": b""}, None, False),
+        ({PARTITION_METADATA: b"", f"{0:020d}.log": b"records"}, None, True),
+        ({PARTITION_METADATA: b"a topic id?"}, PARTITION_METADATA, True),
+        ({"notes.txt": b"somebody else's"}, None, True),
+    ],
+)
+async def test_a_directory_with_neither_records_nor_a_topic_id_is_no_stray(
+    contents: dict[str, bytes], unreadable: str | None, is_stray: bool
+) -> None:
+    broker = Broker()
+    await broker.replicas.manager.load()
+    broker.files.make_directory(DIRECTORY)
+    for name, content in contents.items():
+        broker.files.replace_content(DIRECTORY / name, content)
+    if unreadable is not None:
+        broker.files.fail("read", path=unreadable)
+    broker.lead()
+    assert broker.partition.usable
+    assert broker.files.exists(DATA / f"{NAME}.0-stray") == is_stray
