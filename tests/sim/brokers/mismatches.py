@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from broker.replica.partition import Partition
 from broker.replica.storage import DELETE_SUFFIX, PARTITION_METADATA
-from broker.replica.strays import STRAY_SUFFIX
+from broker.replica.strays import HISTORY_ID, STRAY_SUFFIX
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, TopicId, TopicPartition
 from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import NewRecord
@@ -143,18 +143,26 @@ class Mismatches(Scenario):
         return record.is_owed and record.is_in(place)
 
     async def _check_deletion(self) -> None:
-        """Whatever has happened, a broker deletes the topics that are deleted while it is down."""
+        """Whatever has happened, a broker deletes the topics that are deleted while it is down.
+
+        It keeps them as strays only if it has a directory that it cannot compare with a new
+        history of the metadata, so that it does not follow that history yet.
+        """
         broker = self._victim()
         before = self._directories(broker)
-        unreadable = [name for name in before if self._is_unreadable(broker, name)]
+        strays = [name for name in before if name.endswith(STRAY_SUFFIX)]
+        kept = [name for name in before if self._is_unreadable(broker, name)]
+        used = [str(partition.name) for partition in broker.replicas or () if partition.has_role]
+        unused = set(before).difference(strays, used)
+        if unused and DATA / HISTORY_ID not in broker.files.snapshot():
+            kept = [name for name in before if name not in strays]
         await self._end(broker)
         for topic in self._topics():
             self._delete_topic(topic)
         await self._start(broker, may_fail=False)
         after = self._directories(broker)
-        strays = [name for name in before if name.endswith(STRAY_SUFFIX)]
         assert set(strays) <= set(after), f"a stray was deleted: {before} became {after}"
-        assert len(after) == len(strays) + len(unreadable), f"{before} became {after}"
+        assert len(after) == len(strays) + len(kept), f"{before} became {after}"
 
     # Steps.
 
