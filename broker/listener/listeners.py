@@ -21,6 +21,7 @@ from broker.listener.frames import FrameReader, Scratch
 from broker.listener.protection import Protection
 from broker.listener.queued import QueuedRequests
 from broker.listener.turns import ConnectionTurns
+from broker.peers import sending_broker
 from broker.quotas.connections import ConnectionQuotas
 from klamm.common.clock import Clock, SystemClock
 from klamm.common.config.broker import BrokerConfig
@@ -105,6 +106,15 @@ class Listeners:
     def count(self) -> int:
         """The number of open connections."""
         return len(self._connections)
+
+    @property
+    def has_clients(self) -> bool:
+        """Whether somebody other than a broker is connected, and has sent a request."""
+        return any(
+            sending_broker(client_id) is None
+            for connection in self._connections
+            for client_id in connection.client_ids
+        )
 
     async def serve(
         self,

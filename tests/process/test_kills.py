@@ -5,10 +5,14 @@ Topics have three replicas and min.insync.replicas=2, and the producer uses acks
 """
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
+from klamm.common.errors import ErrorCode
 from tests.deadline import PROCESSES_S
+from tests.process.raw_broker import RawBroker, batch_of
 from tests.process.running import Running, running
 from tests.process.workload import Report, Workload, check, read_back
 
@@ -126,6 +130,46 @@ def test_stopping_brokers_transfer_their_partitions_first(cluster: Running) -> N
             cluster.start_node(name)
             cluster.wait_in_sync()
     assert_clean(load.report())
+
+
+def test_a_stopping_broker_tells_connected_clients_that_it_no_longer_leads(
+    cluster: Running,
+) -> None:
+    """It once closed their connections at once, and librdkafka's transactions hung."""
+    cluster.fresh_topic("told", 1)
+    cluster.wait_in_sync()
+    name = cluster.leader("told", 0)
+    log = cluster.directory / "logs" / f"{name}.log"
+    begin = len(log.read_text())
+
+    async def has_moved() -> bool:
+        return "leadership moved" in log.read_text()[begin:]
+
+    with RawBroker(cluster.address(name)) as client, ThreadPoolExecutor() as threads:
+        client.produce("told", batch_of(b"before"))
+        stopped = threads.submit(cluster.stop, name)
+        cluster.wait_for(has_moved, "the controlled shutdown", PROCESSES_S)
+        assert client.produce("told", batch_of(b"after")) == ErrorCode.NOT_LEADER_OR_FOLLOWER
+        stopped.result()
+        assert client.is_closed()
+    cluster.start_node(name)
+    cluster.wait_in_sync()
+
+
+def test_a_stopping_broker_does_not_wait_without_clients_or_without_other_brokers(
+    tmp_path: Path,
+) -> None:
+    with running(tmp_path / "dir", controllers=1) as own:
+        own.fresh_topic("followed", 3)  # So brokers are connected to each other.
+        own.wait_in_sync()
+        own.stop("broker-3")
+        with RawBroker(own.address("broker-1")) as client:
+            client.produce("followed", batch_of(b"record"))
+            own.do(own.cluster.stop())
+        for name in own.brokers:
+            log = (own.directory / "logs" / f"{name}.log").read_text()
+            assert "leadership moved" in log
+            assert "closing the connections of clients" not in log
 
 
 def test_the_whole_cluster_is_stopped_and_started_again(cluster: Running) -> None:
