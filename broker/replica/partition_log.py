@@ -176,10 +176,11 @@ class PartitionLog:
             segment.added_ms += added_since(segment.max_timestamp_ms)
         self.producers.make_older(added_since(self._clock.wall_ms()))
 
-    def expire(self, high_watermark: Offset) -> tuple[Segment, ...]:
+    def expire(self, high_watermark: Offset, *, by_time: bool) -> tuple[Segment, ...]:
         """Remove expired segments from the log; returns their files, to be deleted in a thread.
         Raises: StorageError."""
-        return self.retention.expire(self.config, high_watermark, self._clock.wall_ms())
+        now_ms = self._clock.wall_ms()
+        return self.retention.expire(self.config, high_watermark, now_ms, by_time=by_time)
 
     def knows_producers_at(self, offset: Offset) -> bool:
         """Whether the producer state at `offset` is known, or soon computed: if not, `prepare` has

@@ -4,7 +4,10 @@
     ├─ deleted ─┼──── retained, and readable ─────────────────────┼───────────┤
                 └ raised by DeleteRecords, by the leader's log start offset, and by retention
 
-Source: Kafka's UnifiedLog.deleteOldSegments.
+Only a leader expires records by time, and its followers adopt its log start offset. A follower with
+a wrong clock would delete its copy while it is in sync, and later, as the leader, all others.
+
+Source: Kafka's UnifiedLog.deleteOldSegments, which every replica runs with its own clock.
 """
 
 import asyncio
@@ -148,10 +151,10 @@ class Retention:
         self._is_removing = False
 
     def expire(
-        self, config: TopicConfig, high_watermark: Offset, now_ms: int
+        self, config: TopicConfig, high_watermark: Offset, now_ms: int, *, by_time: bool
     ) -> tuple[Segment, ...]:
         """Take expired segments out of the log. The caller deletes their files in a thread, and
-        then calls `on_removed`.
+        then calls `on_removed`. Without `by_time`, `retention.ms` does not apply.
 
         Raises:
             StorageError: The disk failed.
@@ -162,7 +165,7 @@ class Retention:
                 size_bytes=self._log.size_bytes,
                 high_watermark=high_watermark,
                 now_ms=now_ms,
-                retention_ms=config.retention_ms,
+                retention_ms=config.retention_ms if by_time else -1,
                 retention_bytes=config.retention_bytes,
             )
             self.raise_to(start if start is not None else self.start)

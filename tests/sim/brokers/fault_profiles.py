@@ -20,6 +20,7 @@ from klamm.common.ids import NodeId
 from klamm.common.log import checkpoint
 from klamm.common.log.record_batch import iter_batches
 from klamm.common.log.records import CorruptBatchError
+from klamm.common.metadata.image import MetadataImage
 from tests.sim.brokers.broker import DATA, SimBroker
 from tests.sim.brokers.copies import Copies
 from tests.sim.brokers.groups import GroupScenario
@@ -29,6 +30,7 @@ from tests.sim.brokers.world import BROKERS, PARTITIONS, FaultProfile, Scenario
 from tests.sim.disk import OPERATIONS, SimFiles
 
 HOUR_MS = 3_600_000
+YEAR_MS = 365 * 24 * HOUR_MS
 
 MIN_INSYNC = 2
 """`min.insync.replicas` of all topics."""
@@ -56,6 +58,12 @@ def _size_below(data: bytes, offset: int) -> int:
         for header, _ in takewhile(lambda it: it[0].next_offset <= offset, iter_batches(data)):
             size += header.size_bytes
     return size
+
+
+def _leaders(image: MetadataImage) -> list[NodeId]:
+    """The brokers that lead some partition."""
+    leaders = {row.leader for topic in image.topics.by_id.values() for row in topic.partitions}
+    return [broker for broker in BROKERS if broker in leaders]
 
 
 def exchange_disks(one: SimBroker, other: SimBroker) -> None:
@@ -509,6 +517,33 @@ class OldLeaders(Disks):
 
     def _isolate(self) -> None:
         self._cut_from(self._victim(), CONTROLLERS, both_ways=1)
+
+
+class WrongYears(Disks):
+    """The clock of a broker that leads nothing is wrong by years. It is right again when the broker
+    is elected, so no record may expire."""
+
+    KINDS = ("kill", "start", "start", "move", "step_clock", "step_clock", "step_clock")
+    WRONG_MS = -10 * YEAR_MS, YEAR_MS, YEAR_MS, YEAR_MS, 20 * YEAR_MS, 20 * YEAR_MS
+
+    def __init__(self, scenario: Scenario) -> None:
+        super().__init__(scenario)
+        check = self.world.controllers.on_written
+
+        def on_written() -> None:
+            for leader in _leaders(self.world.controllers.image):
+                self.world.brokers[leader].clock.ahead_ms = 0
+            check()
+
+        self.world.controllers.on_written = on_written
+
+    def _step_clock(self) -> None:
+        leaders = _leaders(self.world.controllers.image)
+        for broker in self.world.brokers.values():
+            # One that has not caught up with the metadata may still act as a leader.
+            is_current = broker.image.topics == self.world.controllers.image.topics
+            if broker.id not in leaders and (is_current or not broker.is_up):
+                broker.clock.ahead_ms = self.world.rng.choice(self.WRONG_MS)
 
 
 class Blackouts(RecordFaults):

@@ -57,6 +57,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "leaders": (records.Records, fault_profiles.Leaders),
     "successors": (records.Records, fault_profiles.Successors),
     "blackouts": (records.Durable, fault_profiles.Blackouts),
+    "wrong years": (records.Records, fault_profiles.WrongYears),
     "lonely": (records.Records, fault_profiles.Lonely),
     "restores": (restores.Restores, FaultProfile),
     "new disks": (new_disks.NewDisks, FaultProfile),

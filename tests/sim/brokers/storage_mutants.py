@@ -28,6 +28,7 @@ from klamm.common.log.segments import Segments
 from tests.sim.planting import Mutant, Patch
 
 _append = PartitionLog.append
+_expire = PartitionLog.expire
 _topic_id = PartitionStorage._topic_id
 _supersede = LatestOffsets.supersede
 _remove = brokers._remove
@@ -57,6 +58,10 @@ def _room_or_not(
         return _append(self, batch, headers)
     except NoSpaceError:
         return None
+
+
+def _by_own_clock(self: PartitionLog, high_watermark: Offset, **_: Any) -> tuple[Segment, ...]:
+    return _expire(self, high_watermark, by_time=True)
 
 
 def _first_is_kept(self: LatestOffsets, record: Record) -> bool:
@@ -165,6 +170,12 @@ MUTANTS = (
         "an epoch stays known although all its records were truncated",
         _patch(EpochChain, "truncate", _with_an_empty_epoch),
         RECORDS,
+    ),
+    Mutant(
+        "followers expire by their own clocks",
+        "a follower deletes records that its leader keeps",
+        _patch(PartitionLog, "expire", _by_own_clock),
+        "wrong years",
     ),
     Mutant(
         "compaction keeps the first value",

@@ -23,6 +23,7 @@ from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_ima
 from tests.unit.broker.replica.test_manager import OTHER_ID, restarted
 
 HOUR_MS = 3_600_000
+YEAR_MS = 365 * 24 * HOUR_MS
 
 
 def segments(*ages_ms: int | None) -> list[SegmentSummary]:
@@ -206,6 +207,41 @@ def test_a_follower_has_the_log_start_offset_of_its_leader(replicas: Replicas) -
     held.on_fetch_answered(answer(2, has_records=True, high_watermark=Offset(3)), three)
     assert (held.log_start_offset, held.log.end_offset, held.high_watermark) == (2, 3, 3)
     held.on_fetch_answered(answer(3, high_watermark=Offset(3)), b"")
+    assert held.log_start_offset == 3
+
+
+def test_a_follower_expires_records_only_as_far_as_its_leader_has(replicas: Replicas) -> None:
+    """Its clock may be wrong."""
+    held = filled(replicas, 0, 0, 0)
+    replicas.publish(partition_image(leader=TWO, leader_epoch=9))
+    replicas.clock.now_ms += YEAR_MS
+    expire(held)
+    assert (held.log_start_offset, files(replicas)) == (0, [0, 1, 2])
+    position = held.fetch_position()
+    assert position is not None
+    response = FetchAnswer(position=position, log_start_offset=Offset(2), high_watermark=Offset(3))
+    held.on_fetch_answered(response, b"")
+    expire(held)
+    assert (held.log_start_offset, files(replicas)) == (2, [2])
+
+
+def test_a_follower_limits_the_size_of_its_log(replicas: Replicas) -> None:
+    held = filled(replicas, 0, 0, 0)
+    replicas.publish(partition_image(leader=TWO, leader_epoch=9), configs={"retention.bytes": "1"})
+    expire(held)
+    assert files(replicas) == [2]
+
+
+def test_a_leader_that_may_have_been_replaced_expires_nothing_by_time(replicas: Replicas) -> None:
+    """A machine that wakes up from a long pause may have any time."""
+    held = filled(replicas, 0, 0, 0)
+    replicas.publish(partition_image(isr=(ME, TWO), partition_epoch=9))
+    held._context.in_session = lambda: False
+    replicas.clock.now_ms += YEAR_MS
+    expire(held)
+    assert held.log_start_offset == 0
+    held._context.in_session = lambda: True
+    expire(held)
     assert held.log_start_offset == 3
 
 
