@@ -94,9 +94,14 @@ class Gauges:
     def __init__(self) -> None:
         self._shown = [0] * len(_COUNTERS)
 
-    def show(self, partitions: Iterable[Partition], *, is_disk_full: bool) -> None:
+    def show(
+        self, partitions: Iterable[Partition], *, is_disk_full: bool, late_before_ms: int
+    ) -> None:
+        """Update the metrics. A transaction is late if it has begun before `late_before_ms`, by the
+        monotonic clock."""
         held = led = under_replicated = under_min_isr = at_min_isr = moving = 0
         damaged = 0
+        late = 0
         sums = [0] * len(_COUNTERS)
         for partition in partitions:
             held += 1
@@ -113,6 +118,8 @@ class Gauges:
                 moving += epoch_state.moves
                 under_min_isr += len(epoch_state.isr) < epoch_state.min_insync
                 at_min_isr += len(epoch_state.isr) == epoch_state.min_insync
+                late += partition.producers.has_transaction_begun_before(late_before_ms)
+        metrics.BROKER_LATE_TRANSACTIONS.set(late)
         metrics.BROKER_DISK_FULL.set(is_disk_full)
         metrics.BROKER_DAMAGED_PARTITIONS.set(damaged)
         metrics.BROKER_PARTITIONS.set(held)

@@ -85,6 +85,8 @@ class ProducerStateManager:
         self._ended: dict[Offset, Offset] = {}
         """For each unstable transaction that has ended: its first offset, and the offset of its
         marker."""
+        self._open_since_ms: dict[Offset, int] = {}
+        """For each open transaction: its first offset, and when this process has learned of it."""
         self._saved_tables: list[tuple[Offset, Producers]] = []
         self._since_saved = 0
 
@@ -97,6 +99,11 @@ class ProducerStateManager:
     def first_unstable(self) -> Offset | None:
         """The first offset of the oldest unstable transaction; None if there is none."""
         return self._unstable[0] if self._unstable else None
+
+    def has_transaction_begun_before(self, time_ms: int) -> bool:
+        """Whether a transaction has been open since before this time of the monotonic clock. One
+        that was found in the log at a start counts from then on."""
+        return any(since_ms < time_ms for since_ms in self._open_since_ms.values())
 
     def on_high_watermark(self, high_watermark: Offset) -> None:
         """Transactions whose markers are below the high watermark are no longer unstable."""
@@ -150,6 +157,7 @@ class ProducerStateManager:
         self.table = appended(self.table, incoming(header), base_offset, now_ms)
         if header.is_transactional and self.table[header.producer_id].began_at == base_offset:
             self._unstable.append(base_offset)
+            self._open_since_ms[base_offset] = now_ms
 
     def on_marker(self, marker: Marker, offset: Offset, now_ms: int) -> None:
         """Update the state with a transaction marker."""
@@ -160,6 +168,7 @@ class ProducerStateManager:
         if began_at == NO_OFFSET:
             return
         self._ended[began_at] = offset
+        self._open_since_ms.pop(began_at, None)
         if not marker.is_commit:
             is_open = (start for start in self._unstable if start not in self._ended)
             open_from = next(is_open, Offset(offset + 1))
@@ -212,10 +221,13 @@ class ProducerStateManager:
 
     def _find_open(self) -> None:
         """Derive the unstable transactions from the table."""
-        open_from = (
-            producer.began_at for producer in self.table.values() if producer.began_at != NO_OFFSET
-        )
-        self._unstable, self._ended = deque(sorted(open_from)), {}
+        self._open_since_ms = {
+            producer.began_at: producer.seen_ms
+            for producer in self.table.values()
+            if producer.began_at != NO_OFFSET
+        }
+        self._unstable = deque(sorted(self._open_since_ms))
+        self._ended = {}
 
     def replay(self, log: Log, start: Offset, now_ms: int) -> None:
         """Update the state with all batches from `start` to the end of the log.

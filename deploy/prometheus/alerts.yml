@@ -158,6 +158,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has elected a leader that may lack acknowledged records."
 
+      # A coordinator aborts a transaction within seconds of its timeout, unless it has forgotten it.
+      - alert: LateTransactions
+        expr: broker_partitions_with_late_transactions > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A transaction hangs in {{ $value }} partitions of {{ $labels.instance }}, and blocks read_committed consumers."
+
       - alert: StrayPartitions
         expr: broker_stray_partitions > 0
         labels: {severity: warning}

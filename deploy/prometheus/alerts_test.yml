@@ -34,6 +34,7 @@ tests:
       - {series: 'broker_damaged_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_under_min_isr_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_under_replicated_partitions{job="klamm", instance="b1"}', values: 0x60}
+      - {series: 'broker_partitions_with_late_transactions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_stray_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'kafka_consumergroup_lag{job="klamm", instance="b1", consumergroup="g", topic="t"}', values: 500x60}
       - {series: 'klamm_certificate_expiry_seconds{job="klamm", instance="b1", listener="SSL"}', values: 2592000-60x60}
@@ -278,6 +279,17 @@ tests:
       - {series: 'broker_damaged_partitions{job="klamm", instance="b2"}', values: 1x10}
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertname="DamagedPartitions", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{instance="b2"}', value: 1}
+
+  - name: a late transaction has just timed out on one broker, and hangs on another
+    interval: 1m
+    input_series:
+      - {series: 'broker_partitions_with_late_transactions{job="klamm", instance="b1"}', values: 0x8 1 1}
+      - {series: 'broker_partitions_with_late_transactions{job="klamm", instance="b2"}', values: 1x10}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="LateTransactions", alertstate="firing"})
         eval_time: 10m
         exp_samples:
           - {labels: '{instance="b2"}', value: 1}

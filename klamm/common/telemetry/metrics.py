@@ -408,6 +408,13 @@ BROKER_DAMAGED_PARTITIONS = _gauge(
     "",
     "Replicas with damaged records that have not been copied again from another broker.",
 )
+BROKER_LATE_TRANSACTIONS = _gauge(
+    _B,
+    "broker_partitions_with_late_transactions",
+    "PartitionsWithLateTransactionsCount",
+    "Partitions that this broker leads in which a transaction has been open for longer than "
+    "transaction.max.timeout.ms. The time counts from the broker's start at the earliest.",
+)
 BROKER_LOG_DAMAGE = _counter(
     _B,
     "broker_log_damage_total",
