@@ -15,6 +15,7 @@
     startup.py          the start of a cluster until its first acknowledged record, and its memory
     create_topics.py, records.py, groups.py, transactions.py, idle_partitions.py
                         running clusters, with the same clients; `nodes.py` starts one
+    flushes.py          the cost of flushing every batch; Klamm and Kafka
     in_tests.py         a cluster within tests, compared with the one of Testcontainers
     security.py         the cost of TLS and ACLs
     yardstick/          which bugs of public projects the sweep finds

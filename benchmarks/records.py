@@ -17,7 +17,7 @@ import statistics
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from uuid import uuid4
 
@@ -53,25 +53,26 @@ the lower rate. With these limits, the queue holds all records of a round."""
 
 
 @contextmanager
-def new_topic(where: str) -> Iterator[str]:
+def new_topic(where: str, configs: Mapping[str, str] | None = None) -> Iterator[str]:
     """A topic that is deleted after the block, so that the rounds do not fill the disk."""
     name = f"bench-{uuid4().hex}"
     admin = AdminClient({"bootstrap.servers": where})
     replicas = min(3, len(admin.list_topics(timeout=TIMEOUT_S).brokers))
     # Kafka would otherwise keep the files of a deleted topic for a minute.
-    topic = NewTopic(name, PARTITIONS, replicas, config={"file.delete.delay.ms": "0"})
+    all_configs = {"file.delete.delay.ms": "0", **(configs or {})}
+    topic = NewTopic(name, PARTITIONS, replicas, config=all_configs)
     admin.create_topics([topic])[name].result(TIMEOUT_S)
     yield name
     admin.delete_topics([name])[name].result(TIMEOUT_S)
 
 
-def produce(where: str, topic: str, size: int, **batches: int) -> float:
+def produce(where: str, topic: str, size: int, megabytes: int = MEGABYTES, **batches: int) -> float:
     """Returns MB a second."""
     settings = {"bootstrap.servers": where, "linger.ms": 5, "queue.buffering.max.messages": 500_000}
     settings |= {key.replace("_", "."): value for key, value in batches.items()}
     producer, value = Producer(settings), b"x" * size
     began = time.monotonic()
-    for _ in range(MEGABYTES * 1_000_000 // size):
+    for _ in range(megabytes * 1_000_000 // size):
         while True:
             try:
                 producer.produce(topic, value)
@@ -80,7 +81,7 @@ def produce(where: str, topic: str, size: int, **batches: int) -> float:
                 producer.poll(0.1)
     if left := producer.flush(TIMEOUT_S):
         raise SystemExit(f"{where}: {left} records were not acknowledged within {TIMEOUT_S} s")
-    return MEGABYTES / (time.monotonic() - began)
+    return megabytes / (time.monotonic() - began)
 
 
 def consume(where: str, topic: str, size: int) -> float:
@@ -143,12 +144,12 @@ async def fetch(where: str, topic: str, size: int) -> float:
     return sum(counts) * size / 1_000_000 / (time.monotonic() - began)
 
 
-def one_by_one(where: str) -> float:
+def one_by_one(where: str, count: int = SINGLE, configs: Mapping[str, str] | None = None) -> float:
     """Returns the median in milliseconds."""
     producer = Producer({"bootstrap.servers": where, "linger.ms": 0})
     took = []
-    with new_topic(where) as topic:
-        for _ in range(SINGLE):
+    with new_topic(where, configs) as topic:
+        for _ in range(count):
             began = time.monotonic()
             producer.produce(topic, b"x" * 100)
             producer.flush(TIMEOUT_S)
