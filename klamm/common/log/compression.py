@@ -40,6 +40,10 @@ class CompressionError(KlammError):
     """The data is damaged, or exceeds the limit when decompressed."""
 
 
+class OverLimitError(CompressionError):
+    """The data exceeds the limit when decompressed. It may be valid."""
+
+
 class Compression(IntEnum):
     NONE = 0
     GZIP = 1
@@ -104,7 +108,7 @@ def _decompress_within(
             if _OUTPUT_IS_FULL not in str(error):
                 raise CompressionError(str(error)) from error
             if len(output) == limit:
-                raise CompressionError(f"decompresses to more than {limit} bytes") from error
+                raise OverLimitError(f"decompresses to more than {limit} bytes") from error
     raise AssertionError("the output exceeds the limit")
 
 
@@ -159,7 +163,7 @@ def _decompress_block(block: bytes | memoryview, limit: int) -> bytes:
     try:
         size = cramjam.snappy.decompress_raw_len(block)
         if size > limit:
-            raise CompressionError(
+            raise OverLimitError(
                 f"decompresses to {size} bytes, which exceeds the limit of {limit}"
             )
         return bytes(cramjam.snappy.decompress_raw(block))

@@ -1,4 +1,4 @@
-"""The timestamps of a batch's records, read without decoding the rest. Pure.
+"""The timestamps of a batch's records, read while the rest is only validated. Pure.
 
 Retention, lookups, new segments and compaction go by the largest timestamp in the header of each
 batch. So the leader corrects it if a producer has stated another one than its records have.
@@ -20,7 +20,8 @@ _MAX_TIMESTAMP_AT = 35
 def timestamps_of(batch: memoryview, limit: int) -> set[int]:
     """The timestamps of all records, in ms since 1970, without those that have none.
 
-    Takes half a microsecond for a record.
+    Checks that the fields of each record fill it exactly, as Kafka does. That is several times as
+    fast as decoding them.
 
     Args:
         batch: One whole batch.
@@ -37,16 +38,44 @@ def timestamps_of(batch: memoryview, limit: int) -> set[int]:
     try:
         for _ in range(header.records_count):
             size_bytes, position = read_varint(data, position)
-            deltas.add(read_varint(data, position + 1)[0])  # After the attributes.
-            position += size_bytes
+            end = position + size_bytes
+            delta, position = read_varint(data, position + 1)  # After the attributes.
+            deltas.add(delta)
+            while data[position] >= 0x80:  # The offset delta.
+                position += 1
+            position = _after_field(data, _after_field(data, position + 1))  # Key and value.
+            position = position + 1 if data[position] == 0 else _after_headers(data, position)
+            if position != end:
+                raise CorruptBatchError(f"a record ends at byte {position}, expected {end}")
     except IndexError as error:
         raise CorruptBatchError("a record is truncated") from error
     if position != len(data):
         raise CorruptBatchError(f"the records end at byte {position} of {len(data)}")
     found = {header.base_timestamp_ms + delta for delta in deltas} - {NO_TIMESTAMP}
-    if found and not 0 <= min(found) <= max(found) <= INT64_MAX:
+    if found and not -INT64_MAX <= min(found) <= max(found) <= INT64_MAX:
         raise CorruptBatchError("a timestamp is out of range")
     return found
+
+
+def _after_field(data: bytes, position: int) -> int:
+    """The position after a length and that many bytes. Raises: As `read_varint`."""
+    byte = data[position]
+    if byte < 0x80:  # An odd one is negative, for null.
+        return position + 1 if byte & 1 else position + 1 + (byte >> 1)
+    length, position = read_varint(data, position)
+    return position + length if length > 0 else position
+
+
+def _after_headers(data: bytes, position: int) -> int:
+    """The position after the headers of a record. Raises: As `read_varint`."""
+    count, position = read_varint(data, position)
+    if count < 0:
+        raise CorruptBatchError(f"{count} headers")
+    for _ in range(count):
+        if data[position] & 1:
+            raise CorruptBatchError("a header has no name")
+        position = _after_field(data, _after_field(data, position))
+    return position
 
 
 def state_timestamp(batch: memoryview, timestamp_ms: int, *, is_append_time: bool) -> None:

@@ -146,12 +146,11 @@ STORED: dict[str, Callable[[], memoryview]] = {
 
 @pytest.mark.parametrize("name", STORED)
 @pytest.mark.parametrize("timestamp", [NOW_MS, list_offsets.MAX_TIMESTAMP])
-@pytest.mark.parametrize("is_exact", [True, False])
 def test_invalid_records_make_searches_fail_but_not_the_partition(
-    replicas: Replicas, name: str, timestamp: int, is_exact: bool
+    replicas: Replicas, name: str, timestamp: int
 ) -> None:
     """Once, the partition was offline until the broker's next start."""
-    assert sent(replicas, STORED[name](), is_exact=is_exact).error_code == 0
+    assert sent(replicas, STORED[name]()).error_code == 0
     assert looked_up(replicas, timestamp).error_code == ErrorCode.CORRUPT_MESSAGE
     partition = replicas.partition()
     assert partition.offline is None
@@ -165,6 +164,45 @@ def test_compacted_topics_refuse_invalid_records(replicas: Replicas, name: str) 
         partition_image(replicas=(ME,), partition_epoch=2), configs={"cleanup.policy": "compact"}
     )
     assert sent(replicas, STORED[name]()).error_code == ErrorCode.INVALID_RECORD
+
+
+MALFORMED: dict[str, Callable[[], memoryview]] = {
+    "more records than stated": lambda: altered(body=record() + record(offset_delta=1)),
+    "fewer records than stated": lambda: altered(
+        (COUNT, "i", 2), (LAST_DELTA, "i", 1), values=(b"x" * 30,)
+    ),
+    "no count of headers": lambda: altered(body=varint(6) + b"\0\0\0\1\2x"),
+    "no count of headers, compressed": lambda: zipped(varint(6) + b"\0\0\0\1\2x"),
+    **{name: made for name, made in STORED.items() if "offset" not in name},
+}
+"""Like Kafka, the broker accepts wrong offsets of records in a topic that is not compacted."""
+
+
+@pytest.mark.parametrize("name", MALFORMED)
+@pytest.mark.parametrize(
+    ("is_exact", "configs"),
+    [
+        (False, {}),
+        (True, {"message.timestamp.before.max.ms": "999999999"}),
+        (True, {"compression.type": "lz4"}),
+        (True, {"cleanup.policy": "compact"}),
+    ],
+)
+def test_records_that_are_read_are_validated(
+    replicas: Replicas, name: str, is_exact: bool, configs: dict[str, str]
+) -> None:
+    replicas.publish(partition_image(replicas=(ME,), partition_epoch=2), configs=configs)
+    response = sent(replicas, MALFORMED[name](), is_exact=is_exact)
+    assert (response.error_code, response.base_offset) == (ErrorCode.INVALID_RECORD, -1)
+    assert replicas.partition().log.end_offset == 0
+
+
+def test_records_that_are_too_large_to_be_read_are_stored(
+    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("broker.replica.admission.OPENED_BYTES_MAX", 1_000)
+    records = batch(b"x" * 2_000, compression=Compression.ZSTD)
+    assert sent(replicas, records, is_exact=False).base_offset == 0
 
 
 def test_records_that_changed_on_the_disk_count_as_damaged(
@@ -194,7 +232,7 @@ async def test_other_requests_are_served_during_a_search(
 ) -> None:
     served = threading.Event()
 
-    def search(_: bytes) -> Iterator[None]:
+    def search(_: bytes, **__: object) -> Iterator[None]:
         served.wait(DEADLINE_S)
         yield from ()
 

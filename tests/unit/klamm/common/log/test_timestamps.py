@@ -44,7 +44,9 @@ def test_all_timestamps_are_found(times_ms: list[int], value: bytes, codec: Comp
         b"\xff" * 16,  # A length of more than 64 bits.
         b"\x0e\0\0\0\1\1\0" + b"\x0c\0\0\0\1\1\0",  # The first one is too long.
         b"\x0c\0\0\0\1\1\0" * 3,
-        b"\x0c\0\1\0\1\1\0" * 2,  # The timestamp -2.
+        b"\x0c\0\0\0\1\2\0" * 2,  # A value of one byte, and no count of headers.
+        b"\x0c\0\0\0\1\1\1" * 2,  # -1 headers.
+        b"\x10\0\0\0\1\1\2\1\1" * 2,  # A header without a name.
     ],
 )
 def test_invalid_records_are_recognised(records: bytes) -> None:
