@@ -9,6 +9,9 @@ replace them (`klamm/common/log`), so a crash leaves either the old ones or the 
 are decoded in a separate thread, which pauses for as long as it has worked, so that the broker
 stays responsive.
 
+A pass also begins when a tombstone or a transaction marker has expired, though nothing is dirty. A
+leader keeps those that one of its followers has yet to fetch (decision 58).
+
 Source: Kafka's LogCleanerManager.
 """
 
@@ -16,21 +19,24 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple, ParamSpec, TypeVar
 
 from broker import records_thread
+from broker.replica import upkeep
 from broker.replica.disk_reserve import Priority
 from broker.replica.partition import Partition
-from broker.replica.storage import read_cleaned, write_cleaned
+from broker.replica.storage import read_cleaned, read_expiry, write_cleaned
 from klamm.common.clock import Clock
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import ApiError, CorruptLogError, NoSpaceError, StorageError
 from klamm.common.ids import Offset, OffsetAndEpoch
-from klamm.common.log.cleaner import KEY_BYTES, Cleaner, LatestOffsets
+from klamm.common.log.cleaner import KEY_BYTES, Cleaner, Expiry, LatestOffsets
 from klamm.common.log.damage import append_damaged
 from klamm.common.log.index import NO_TIMESTAMP, RELATIVE_OFFSET_MAX
+from klamm.common.log.log import Log
 from klamm.common.log.record_batch import headers_in_order
 from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.segment import Segment
@@ -70,21 +76,31 @@ def dirty_part(
     """
     end, clean_bytes, dirty_bytes, is_late = cleaned_up_to, 0, 0, False
     for segment in closed:
-        lag_ms, segment_now_ms = config.min_compaction_lag_ms, now_ms + segment.added_ms
-        if lag_ms and segment.max_timestamp_ms > segment_now_ms - lag_ms:
-            break
         if segment.end_offset <= cleaned_up_to:
             clean_bytes += segment.size_bytes
             continue
-        end, dirty_bytes = segment.end_offset, dirty_bytes + segment.size_bytes
-        if config.max_compaction_lag_ms < LONG_MAX and segment.first_timestamp_ms != NO_TIMESTAMP:
-            is_late |= segment_now_ms - segment.first_timestamp_ms > config.max_compaction_lag_ms
+        lag_ms = config.min_compaction_lag_ms
+        if lag_ms and _age_ms(segment, segment.max_timestamp_ms, now_ms) < lag_ms:
+            break
+        end = segment.end_offset
+        dirty_bytes += segment.size_bytes
+        if config.max_compaction_lag_ms < LONG_MAX:
+            age_ms = _age_ms(segment, segment.first_timestamp_ms, now_ms)
+            is_late |= age_ms > config.max_compaction_lag_ms
     if not dirty_bytes:
         return None
     ratio = dirty_bytes / (clean_bytes + dirty_bytes)
     if ratio <= config.min_cleanable_dirty_ratio and not is_late:
         return None
     return DirtyPart(max(cleaned_up_to, closed[0].base_offset), end)
+
+
+def _age_ms(segment: Segment, timestamp_ms: int, now_ms: int) -> int:
+    """The age of one of the segment's timestamps. If it has none, that of its file, as in Kafka.
+    Without records, it is as old as can be."""
+    if timestamp_ms == NO_TIMESTAMP and segment.has_records:
+        timestamp_ms = segment.modified_ms
+    return now_ms + segment.added_ms - timestamp_ms
 
 
 class Compaction:
@@ -104,6 +120,8 @@ class Compaction:
             for partition in list(self._partitions):
                 if _is_compacted(partition):
                     await self.compact(partition)
+                elif partition.failed_upkeep and partition.usable:
+                    partition.failed_upkeep -= {"compaction"}
 
     async def _pause(self) -> None:
         """Wait for log.cleaner.backoff.ms, which may change meanwhile."""
@@ -127,20 +145,34 @@ class Compaction:
         """Compact the partition, if it is worth it. Errors are logged, and the next round tries
         again. `again`: include what was compacted before."""
         async with self._compacting:
-            await self._compact_if_dirty(partition, again=again)
+            with upkeep.guarded(partition, "compaction"):
+                await self._compact_if_dirty(partition, again=again)
 
     async def _compact_if_dirty(self, partition: Partition, *, again: bool) -> None:
         log = partition.log
         try:
-            closed = log.closed_segments(partition.last_stable_offset)
-            if not closed:
+            if partition.usable and partition.config.max_compaction_lag_ms < LONG_MAX:
+                with upkeep.changing_log():
+                    partition.storage.roll_if_open_for(partition.config.max_compaction_lag_ms)
+            if not log.closed_segments(partition.last_stable_offset):
+                partition.storage.holds_expired = False
                 return
-            last = await asyncio.to_thread(read_cleaned, log)
-            is_known = last is not None and log.epochs.holds(last) and not again
-            start = last.offset if last is not None and is_known else closed[0].base_offset
-            dirty = dirty_part(closed, start, self._clock.wall_ms(), partition.config)
-            if dirty is not None and partition.usable:
-                await self._compact(partition, closed, dirty)
+            truncations = log.truncations
+            cleaned_up_to, expiry = await _read_checkpoint(log)
+            if log.truncations != truncations or not partition.usable:
+                return
+            closed = log.closed_segments(partition.last_stable_offset)
+            now_ms = self._clock.wall_ms()
+            start = log.log_start_offset if again else cleaned_up_to
+            dirty = dirty_part(closed, start, now_ms, partition.config)
+            partition.storage.holds_expired = False
+            if expiry is not None and expiry.horizon_ms <= now_ms:
+                if expiry.end_offset > partition.replicated_offset:
+                    partition.storage.holds_expired = True
+                elif dirty is None and closed and cleaned_up_to <= closed[-1].end_offset:
+                    dirty = DirtyPart(cleaned_up_to, cleaned_up_to)
+            if dirty is not None:
+                await self._compact(partition, closed, dirty, cleaned_up_to)
             self._without_room.succeeded(str(partition.name))
         except NoSpaceError as error:
             self._without_room.failed(str(partition.name), partition=partition.name, error=error)
@@ -153,9 +185,15 @@ class Compaction:
                 _log.warning("failed to compact log", partition=partition.name, error=error)
 
     async def _compact(
-        self, partition: Partition, closed: Sequence[Segment], dirty: DirtyPart
+        self,
+        partition: Partition,
+        closed: Sequence[Segment],
+        dirty: DirtyPart,
+        cleaned_up_to: Offset,
     ) -> None:
-        log, began_s = partition.log, time.monotonic()
+        log = partition.log
+        truncations = log.truncations
+        began_s = time.monotonic()
         buffer_bytes = self._config.dynamic.log_cleaner_dedupe_buffer_size
         is_aborted = partition.producers.aborted_predicate()
         latest = LatestOffsets(dirty.start, max(1, buffer_bytes // KEY_BYTES), is_aborted)
@@ -168,6 +206,8 @@ class Compaction:
             latest,
             now_ms=self._clock.wall_ms(),
             delete_retention_ms=partition.config.delete_retention_ms,
+            # A copied batch may have an expired horizon, although this log was never compacted.
+            purge_before=min(cleaned_up_to, partition.replicated_offset),
             last_of_producers=frozenset(
                 [
                     producer.batches[-1].base_offset
@@ -183,16 +223,16 @@ class Compaction:
         # Records are removed durably, so the later ones that supersede them must be durable first.
         await asyncio.to_thread(log.flush)
         while old:
-            count = await _rewrite(partition, old, cleaner)
+            count = await _rewrite(partition, old, cleaner, truncations)
             if not count:
                 return
             del old[:count]
         if not log.log_start_offset < latest.end <= log.end_offset:
             return  # Truncated or expired, while the old files were removed.
-        partition.producers.forget_aborted(latest.end)
         epoch = log.epochs.epoch_at(Offset(latest.end - 1))
         point = OffsetAndEpoch(epoch=epoch, offset=latest.end)
-        await asyncio.to_thread(write_cleaned, log, point)
+        write = partial(write_cleaned, log, point, cleaner.next_expiry)
+        await asyncio.to_thread(log.unless_truncated, truncations, write)
         _log.info(
             "log compacted",
             partition=partition.name,
@@ -201,6 +241,14 @@ class Compaction:
             bytes_after=log.size_bytes,
             took_ms=round(1_000 * (time.monotonic() - began_s)),
         )
+
+
+async def _read_checkpoint(log: Log) -> tuple[Offset, Expiry | None]:
+    """The offset up to which the log is compacted, and the next expiry before that offset."""
+    cleaned, expiry = await asyncio.to_thread(lambda: (read_cleaned(log), read_expiry(log)))
+    if cleaned is None or not log.epochs.holds(cleaned):
+        return log.log_start_offset, None
+    return cleaned.offset, expiry
 
 
 def _is_compacted(partition: Partition) -> bool:
@@ -228,11 +276,14 @@ async def _run_at_half_speed(
     return answer
 
 
-async def _rewrite(partition: Partition, old: Sequence[Segment], cleaner: Cleaner) -> int:
+async def _rewrite(
+    partition: Partition, old: Sequence[Segment], cleaner: Cleaner, truncations: int
+) -> int:
     """Compact some of the segments, from the first one on, into a single new one, which replaces
     them. As many are taken as fit into one segment, so that no small files are left.
 
-    Returns how many were replaced; 0 if they were deleted meanwhile.
+    Returns how many were replaced; 0 if they were deleted meanwhile, or are still needed, or if
+    `Log.truncations` has changed.
     """
     log, group, replaced = partition.log, [old[0]], False
     new = await asyncio.to_thread(old[0].create_cleaned)
@@ -258,12 +309,22 @@ async def _rewrite(partition: Partition, old: Sequence[Segment], cleaner: Cleane
                 partition.storage.reserve.take(len(data), Priority.UPKEEP)
                 at = await _run_at_half_speed(_append_cleaned, new, cleaner, data)
         await asyncio.to_thread(_finish, new, cleaner)
-        replaced = partition.usable and log.replace(group, new)
+        if new.max_timestamp_ms == NO_TIMESTAMP and new.has_records:
+            await asyncio.to_thread(_inherit_age, new, group)
+        # Meanwhile, a replica may have begun to copy the log.
+        is_safe = not cleaner.purged_end or cleaner.purged_end <= partition.replicated_offset
+        is_current = _is_compacted(partition) and log.truncations == truncations
+        if is_current and is_safe:
+            with upkeep.changing_log():
+                replaced = log.replace(group, new)
+                if replaced:
+                    partition.producers.forget_aborted(cleaner.cleaned_end)
     finally:
         if not replaced:
             with suppress(OSError):
                 await asyncio.to_thread(new.remove)
-    await asyncio.to_thread(log.remove_replaced)
+    with upkeep.changing_log():
+        await asyncio.to_thread(log.remove_replaced)
     return len(group) if replaced else 0
 
 
@@ -296,6 +357,12 @@ def _finish(new: Segment, cleaner: Cleaner) -> None:
     new.write_indexes()
     new.sync()
     new.sync_indexes()
+
+
+def _inherit_age(new: Segment, old: Sequence[Segment]) -> None:
+    """Records without timestamps are as old as their file, which compaction must not renew."""
+    new.set_modified(max(segment.modified_ms for segment in old))
+    new.sync()
 
 
 def _append(new: Segment, batches: bytes) -> None:

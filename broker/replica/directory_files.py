@@ -78,6 +78,9 @@ class DirectoryFiles:
             return self._call(self._files.stat, path)
         return None
 
+    def set_modified(self, path: Path, modified_ns: int) -> None:
+        self._call(self._files.set_modified, path, modified_ns)
+
     def list(self, directory: Path) -> tuple[str, ...]:
         return self._call(self._files.list, directory)
 

@@ -102,9 +102,12 @@ class Gauges:
         held = led = under_replicated = under_min_isr = at_min_isr = moving = 0
         damaged = 0
         late = 0
+        holding = 0
+        failing = 0
         sums = [0] * len(_COUNTERS)
         for partition in partitions:
             held += 1
+            failing += bool(partition.failed_upkeep)
             damaged += partition.log.damaged_from is not None
             sums[0] += partition.counters.bytes_produced
             sums[1] += partition.counters.records_produced
@@ -114,6 +117,8 @@ class Gauges:
             if partition.leader is not None:
                 epoch_state = partition.leader.epoch_state
                 led += 1
+                is_compacted = "compact" in partition.config.cleanup_policy
+                holding += is_compacted and partition.storage.holds_expired
                 under_replicated += len(epoch_state.isr) < epoch_state.replication_factor
                 moving += epoch_state.moves
                 under_min_isr += len(epoch_state.isr) < epoch_state.min_insync
@@ -122,6 +127,8 @@ class Gauges:
         metrics.BROKER_LATE_TRANSACTIONS.set(late)
         metrics.BROKER_DISK_FULL.set(is_disk_full)
         metrics.BROKER_DAMAGED_PARTITIONS.set(damaged)
+        metrics.BROKER_TOMBSTONES_HELD.set(holding)
+        metrics.BROKER_FAILED_UPKEEP.set(failing)
         metrics.BROKER_PARTITIONS.set(held)
         metrics.BROKER_LEADERS.set(led)
         metrics.BROKER_UNDER_REPLICATED.set(under_replicated)

@@ -19,10 +19,10 @@ from broker.replica.producer_state_manager import Aborted, ProducerStateManager
 from broker.replica.retention import Retention
 from klamm.common.clock import Clock
 from klamm.common.config.topic import TopicConfig
-from klamm.common.errors import CorruptLogError, NoSpaceError
+from klamm.common.errors import CorruptLogError, DefiniteError, NoSpaceError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
 from klamm.common.log.damaged_batch import is_lost, lost_batch
-from klamm.common.log.files import FileSlice
+from klamm.common.log.fillers import Filtered, slice_without_fillers
 from klamm.common.log.log import Log, LogConfig
 from klamm.common.log.record_batch import (
     HEADER_BYTES,
@@ -37,6 +37,11 @@ from klamm.common.log.segment import Segment
 from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
+
+
+class MissedPurgeError(DefiniteError):
+    """The leader has purged tombstones or markers that this replica never got, so its log may have
+    records that are deleted or aborted. Nothing was appended."""
 
 
 class PartitionLog:
@@ -58,6 +63,11 @@ class PartitionLog:
         self.reconfigure(config)
         self.retention = Retention(data, log_start_offset)
         self.flushing = Flushing(data)
+        self.is_new_copy = False
+        """Whether all batches have come from the present leader, in its leader epoch and since this
+        process began. Only then has that leader kept every tombstone and marker that they need."""
+        self.holds_expired = False
+        """Whether compaction keeps expired tombstones or markers, since a follower lacks them."""
         self._name = name
         self._clock = clock
         self._preparing: Offset | None = None
@@ -81,7 +91,7 @@ class PartitionLog:
             StorageError: The disk failed.
         """
         self.reserve.take(len(batch), Priority.CLIENTS)
-        self.log.append(batch, headers)
+        self._append(batch, headers)
         (header,), now_ms = headers, self._clock.monotonic_ms()
         if header.is_control:
             self.producers.take(header, batch, now_ms)
@@ -95,6 +105,7 @@ class PartitionLog:
 
         Raises:
             CorruptBatchError: It does not continue the log, or a checksum is wrong.
+            MissedPurgeError: The log has to be copied anew.
             NoSpaceError: Nothing was appended.
             StorageError: The disk failed.
         """
@@ -102,17 +113,42 @@ class PartitionLog:
         view, now_ms = memoryview(records), self._clock.monotonic_ms()
         if self.log.end_offset == self.log.log_start_offset:
             self._begin_with(view)
+            self.is_new_copy |= self.producers.first_unstable is None
         view = _from_within(view, self.log.end_offset)
         if is_lost(view):
             self.log.append_lost(view[:HEADER_BYTES])
             return HEADER_BYTES, None
         size_bytes, batches = _whole_batches(view, self.log.end_offset)
-        self.log.append(view[:size_bytes])
+        if not self.is_new_copy and any(header.is_purged for header, _ in batches):
+            raise MissedPurgeError(f"the log ends at offset {self.log.end_offset}")
+        self._append(view[:size_bytes])
         count = 0
         for header, batch in batches:
             self.producers.take(header, batch, now_ms)
             count += header.records_count
         return size_bytes, self.flushing.on_appended(count, now_ms, self.config)
+
+    def _append(self, batches: memoryview, headers: list[BatchHeader] | None = None) -> None:
+        """The log begins a new segment by the timestamps of batches. But they may have none, or the
+        same one for ever, so the clock counts, too."""
+        self.roll_if_open_for(self.log.config.segment_ms)
+        self.log.append(batches, headers)
+        active = self.log.active_segment
+        if active.opened_ms is None:
+            active.opened_ms = self._clock.wall_ms()
+
+    def roll_if_open_for(self, open_ms: int) -> None:
+        """Begin a new segment if the active one got its first batch more than `open_ms` ago.
+        Raises: As `Log.append`, and OSError."""
+        active = self.log.active_segment
+        if not active.size_bytes:
+            active.opened_ms = None
+            return
+        now_ms = self._clock.wall_ms()
+        if active.opened_ms is None:  # It is from an earlier process.
+            active.opened_ms = min(now_ms, active.modified_ms)
+        if now_ms - active.opened_ms > open_ms:
+            self.log.roll()
 
     def _begin_with(self, records: memoryview) -> None:
         """Begin an empty log at the first batch received: the leader's log start may lie within a
@@ -130,10 +166,27 @@ class PartitionLog:
             return high_watermark
         return min(high_watermark, max(first, self.retention.start))
 
-    def aborted_among(self, start: Offset, records: bytes | FileSlice) -> list[Aborted]:
-        """The aborted transactions with records among these, which `Log.slice` returned for
+    def read(self, row: FetchRow, up_to: Offset, at_least_one_batch: bool) -> Filtered:
+        """The batches for a fetch. Only followers get fillers. Raises: As `Log.read`."""
+        limits = row.max_bytes, up_to, at_least_one_batch, row.slice_bytes_min
+        if row.replica_id >= 0:
+            return Filtered(self.log.slice(row.fetch_offset, *limits), None)
+        return slice_without_fillers(self.log, row.fetch_offset, *limits)
+
+    def aborted_among(self, start: Offset, batches: Filtered) -> list[Aborted]:
+        """The aborted transactions with records among these batches, which `read` returned for
         `start`. Raises: StorageError."""
-        return self.producers.aborted_between(start, self.log.end_of_slice(start, len(records)))
+        end = batches.end_offset
+        if end is None:
+            end = self.log.end_of_slice(start, len(batches.records))
+            return self.producers.aborted_between(start, end)
+        # A snapshot may be older than the compaction that has removed a transaction. Without its
+        # marker, a consumer would take the producer's later records for aborted.
+        return [
+            transaction
+            for transaction in self.producers.aborted_between(start, end)
+            if transaction.marker_offset >= end or transaction.marker_offset in batches.markers
+        ]
 
     def divergence(self, row: FetchRow) -> OffsetAndEpoch | None:
         """Where the follower's log diverges from this one; None if it does not (KIP-595)."""
@@ -251,7 +304,8 @@ def _from_within(records: memoryview, at: Offset) -> memoryview:
         return records
     if header.size_bytes > len(records) or not (verify_checksum(records) or is_lost(records)):
         return records
-    rest = empty_batch(at, header.last_offset, Epoch(header.leader_epoch))
+    epoch = Epoch(header.leader_epoch)
+    rest = empty_batch(at, header.last_offset, epoch, is_purged=header.is_purged)
     return memoryview(rest + records[header.size_bytes :])
 
 
@@ -286,12 +340,13 @@ def _whole_batches(
 
 def log_config(config: TopicConfig) -> LogConfig:
     # segment.jitter.ms avoids that all partitions roll their segments at the same time.
-    segment_ms = config.segment_ms - random.randint(0, config.segment_jitter_ms)
+    jitter_ms = random.randint(0, min(config.segment_jitter_ms, config.segment_ms - 1))
+    segment_ms = config.segment_ms - jitter_ms
     if "compact" in config.cleanup_policy:  # The active segment is never compacted.
         segment_ms = min(segment_ms, config.max_compaction_lag_ms)
     return LogConfig(
         segment_bytes=config.segment_size,
-        segment_ms=max(1, segment_ms),
+        segment_ms=segment_ms,
         index_interval_bytes=config.index_interval_bytes,
         index_bytes_max=config.segment_index_bytes,
     )

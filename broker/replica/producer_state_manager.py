@@ -38,7 +38,7 @@ from broker.replica.producer_state import (
     expired,
 )
 from klamm.common.errors import CorruptLogError, StorageError
-from klamm.common.ids import Offset
+from klamm.common.ids import LOG_START, Offset
 from klamm.common.log.checksummed_text import decode_json, encode_json
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.log import Log
@@ -250,6 +250,8 @@ class ProducerStateManager:
         and the first ones deleted, but the log must not be truncated. With `up_to`, later batches
         are omitted. Damaged batches are skipped."""
         at = start
+        if start < log.log_start_offset and self._is_open_before(start):
+            start = self._begin_again()
         while (at := max(at, log.log_start_offset)) < (end := up_to or log.end_offset):
             before = at
             try:
@@ -259,6 +261,10 @@ class ProducerStateManager:
                 yield
                 continue
             for header, batch in batches:
+                if header.is_purged and self._is_open_before(start):
+                    at = start = self._begin_again()
+                    before = NO_OFFSET
+                    break
                 self.take(header, batch, now_ms)
                 if header.is_control:
                     # Otherwise the list of unstable transactions could grow to millions.
@@ -267,6 +273,19 @@ class ProducerStateManager:
             if at == before:  # The next batch ends after `up_to`.
                 return
             yield
+
+    def _is_open_before(self, offset: Offset) -> bool:
+        return self.first_unstable is not None and self.first_unstable < offset
+
+    def _begin_again(self) -> Offset:
+        """Forget everything, because the marker of a transaction that seems open may no longer be
+        in the log. Returns the offset from which the log must be replayed."""
+        self.table = NO_PRODUCERS
+        self.aborted = []
+        self._saved_tables = []
+        self._since_saved = 0
+        self._find_open()
+        return LOG_START
 
     def make_older(self, by_ms: int) -> None:
         """Let producers have been idle for longer."""

@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from broker.replica import upkeep
 from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import CorruptLogError, NoSpaceError
 from klamm.common.ids import NodeId, Offset
@@ -28,7 +29,7 @@ class SegmentSummary(NamedTuple):
     size_bytes: int
     max_timestamp_ms: int
     """If no record has a timestamp: when the segment was written last, as in Kafka. NO_TIMESTAMP if
-    that is not known either."""
+    that is not known either, or if compaction has left no records."""
 
 
 def summaries(log: Log, now_ms: int) -> Iterator[SegmentSummary]:
@@ -38,11 +39,18 @@ def summaries(log: Log, now_ms: int) -> Iterator[SegmentSummary]:
         segment = reader.segment
         with reading(segment):
             newest_ms = _newest_ms(reader, now_ms)
-            if newest_ms == NO_TIMESTAMP:
+            if newest_ms == NO_TIMESTAMP and _may_have_records(segment):
                 newest_ms = segment.modified_ms
         if newest_ms != NO_TIMESTAMP:
             newest_ms = max(0, newest_ms - segment.added_ms)
         yield SegmentSummary(segment.end_offset, segment.size_bytes, newest_ms)
+
+
+def _may_have_records(segment: Segment) -> bool:
+    try:
+        return segment.is_damaged or segment.has_records
+    except CorruptLogError:
+        return True
 
 
 def _newest_ms(reader: SegmentReader, now_ms: int) -> int:
@@ -169,11 +177,12 @@ class Retention:
                 retention_bytes=config.retention_bytes,
             )
             self.raise_to(start if start is not None else self.start)
-        if self.start == self._log.end_offset > self._log.log_start_offset:
-            try:
-                self._log.roll()
-            except NoSpaceError:
-                pass  # The last segment is deleted once there is disk space for a new one.
-        expired = self._log.detach_before(self.start)
+        with upkeep.changing_log():
+            if self.start == self._log.end_offset > self._log.log_start_offset:
+                try:
+                    self._log.roll()
+                except NoSpaceError:
+                    pass  # The last segment is deleted once there is disk space for a new one.
+            expired = self._log.detach_before(self.start)
         self._is_removing |= bool(expired)
         return expired

@@ -63,6 +63,7 @@ from klamm.common.ids import (
 )
 from klamm.common.log import checkpoint
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
+from klamm.common.log.cleaner import Expiry
 from klamm.common.log.files import NO_ROOM, Files, unless_disk_is_full
 from klamm.common.log.log import Log, LogConfig, Truncation
 from klamm.common.log.recovery import Cut
@@ -347,6 +348,7 @@ class PartitionStorage:
         if end_offset < self._log_starts.offsets.get(name, LOG_START):
             with unless_disk_is_full():
                 self._log_starts.lower(name, end_offset)
+        checkpoint.withdraw_cleaned(self._files_in(name), self._path(name), end_offset)
 
     def _before_truncation(self, name: TopicPartition, truncation: Truncation) -> None:
         """Lower the offsets on the disk that the truncation would leave beyond the log's end.
@@ -358,6 +360,8 @@ class PartitionStorage:
         try:
             self._recovery_points.lower(name, truncation.kept_up_to)
             self._log_starts.lower(name, truncation.end_offset)
+            files = self._files_in(name)
+            checkpoint.withdraw_cleaned(files, self._path(name), truncation.kept_up_to)
         except OSError as error:
             if error.errno in NO_ROOM:
                 raise NoSpaceError(str(self._directory), 0, error) from error
@@ -782,9 +786,17 @@ def read_cleaned(log: Log) -> OffsetAndEpoch | None:
         return None
 
 
-def write_cleaned(log: Log, end: OffsetAndEpoch) -> None:
-    """Write what `read_cleaned` reads."""
-    checkpoint.write_cleaned(log.files, log.directory, end)
+def read_expiry(log: Log) -> Expiry | None:
+    """When the next tombstone or marker of the compacted part expires; None if there is none.
+    Raises: OSError."""
+    with suppress(checkpoint.CorruptCheckpointError):  # `read_cleaned` reports it.
+        return checkpoint.read_expiry(log.files, log.directory)
+    return None
+
+
+def write_cleaned(log: Log, end: OffsetAndEpoch, expiry: Expiry | None = None) -> None:
+    """Write what `read_cleaned` and `read_expiry` read."""
+    checkpoint.write_cleaned(log.files, log.directory, end, expiry)
 
 
 def _loss_of(log: Log) -> Mark | None:

@@ -131,6 +131,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has damaged records in {{ $value }} partitions, and no copy to repair them."
 
+      - alert: UpkeepFailing
+        expr: broker_failed_upkeep_partitions > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Compaction or retention fails for {{ $value }} partitions of {{ $labels.instance }}."
+
       - alert: UnderMinIsrPartitions
         expr: sum by (job) (broker_under_min_isr_partitions) > 0
         for: 1m

@@ -32,6 +32,7 @@ tests:
       - {series: 'broker_log_damage_total{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_unusable_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_damaged_partitions{job="klamm", instance="b1"}', values: 0x60}
+      - {series: 'broker_failed_upkeep_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_under_min_isr_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_under_replicated_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_partitions_with_late_transactions{job="klamm", instance="b1"}', values: 0x60}
@@ -291,6 +292,17 @@ tests:
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertname="LateTransactions", alertstate="firing"})
         eval_time: 10m
+        exp_samples:
+          - {labels: '{instance="b2"}', value: 1}
+
+  - name: compaction works again on one broker, and not on another
+    interval: 1m
+    input_series:
+      - {series: 'broker_failed_upkeep_partitions{job="klamm", instance="b1"}', values: 1 0x4}
+      - {series: 'broker_failed_upkeep_partitions{job="klamm", instance="b2"}', values: 1x5}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="UpkeepFailing", alertstate="firing"})
+        eval_time: 5m
         exp_samples:
           - {labels: '{instance="b2"}', value: 1}
 

@@ -5,7 +5,7 @@ one.
 
 Formats are Kafka's, with a last line that has a checksum (`checksummed_text`).
 
-    cleaner-offset-checkpoint          0 / 1 / "epoch offset"
+    cleaner-offset-checkpoint          0 / 1 or 2 / "epoch offset" / "horizon offset"
     replication-offset-checkpoint,     0 / count / "topic partition offset"…
     recovery-point-offset-checkpoint,
     log-start-offset-checkpoint
@@ -17,6 +17,7 @@ from pathlib import Path
 from klamm.common.errors import KlammError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
+from klamm.common.log.cleaner import Expiry
 from klamm.common.log.files import Files
 
 CLEANER_CHECKPOINT = "cleaner-offset-checkpoint"
@@ -101,22 +102,54 @@ def read_whole(files: Files, path: Path) -> bytes | None:
         file.close()
 
 
-def write_cleaned(files: Files, directory: Path, end: OffsetAndEpoch) -> None:
-    """Write up to which offset a log was compacted, with the epoch of the record before it."""
-    write_atomically(files, directory / CLEANER_CHECKPOINT, _encode([f"{end.epoch} {end.offset}"]))
+def write_cleaned(
+    files: Files, directory: Path, end: OffsetAndEpoch, expiry: Expiry | None = None
+) -> None:
+    """Write up to which offset a log was compacted, with the epoch of the record before it, and
+    when the next tombstone or marker before that offset expires."""
+    lines = [f"{end.epoch} {end.offset}"]
+    if expiry is not None:  # Earlier versions read only the first line.
+        lines.append(f"{expiry.horizon_ms} {expiry.end_offset}")
+    write_atomically(files, directory / CLEANER_CHECKPOINT, _encode(lines))
 
 
 def read_cleaned(files: Files, directory: Path) -> OffsetAndEpoch | None:
-    """Read what `write_cleaned` has written. None if the file does not exist.
+    """The end that `write_cleaned` has written. None if the file does not exist.
 
     Raises:
         CorruptCheckpointError: The file is damaged.
     """
+    for epoch, offset in _cleaner_rows(files, directory):
+        return OffsetAndEpoch(Epoch(epoch), offset)
+    return None
+
+
+def withdraw_cleaned(files: Files, directory: Path, end_offset: Offset) -> None:
+    """Durably remove what `write_cleaned` has written, if that is beyond `end_offset`, where the
+    log ends or is about to end. Records that are fetched again may not be compacted, though they
+    have the same offsets and epochs. Raises: OSError."""
+    try:
+        cleaned = read_cleaned(files, directory)
+    except CorruptCheckpointError:
+        return  # It says nothing.
+    if cleaned is not None and cleaned.offset > end_offset:
+        files.remove(directory / CLEANER_CHECKPOINT)
+        files.sync_directory(directory)
+
+
+def read_expiry(files: Files, directory: Path) -> Expiry | None:
+    """The expiry that `write_cleaned` has written; None if there is none. Raises as
+    `read_cleaned`."""
+    for horizon_ms, offset in _cleaner_rows(files, directory)[1:]:
+        return Expiry(horizon_ms, offset)
+    return None
+
+
+def _cleaner_rows(files: Files, directory: Path) -> list[tuple[int, Offset]]:
     path = directory / CLEANER_CHECKPOINT
     data = read_whole(files, path)
-    for epoch, offset in () if data is None else _rows(path, data, 2):
-        return OffsetAndEpoch(Epoch(_number(path, epoch)), Offset(_number(path, offset)))
-    return None
+    rows = [] if data is None else _rows(path, data, 2)
+    return [(_number(path, first), Offset(_number(path, second))) for first, second in rows]
 
 
 def write_offsets(files: Files, path: Path, offsets: Mapping[TopicPartition, Offset]) -> None:

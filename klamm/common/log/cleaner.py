@@ -4,13 +4,15 @@
     before    [ a  b  a ][ b  a ][ c ][  a  b ]    after  [ empty ][ c ][  a  b ]
 
 First, `LatestOffsets` finds the last offset of each key in the part of the log that was never
-compacted. Then a `Cleaner` rewrites all batches from the beginning of the log. Records keep their
-offsets and stay in their batches. One empty batch replaces batches that have no records left, so
-that there are no gaps between offsets, and the start offsets of leader epochs do not change.
+compacted. Then a `Cleaner` rewrites all batches from the beginning of the log to the end of that
+part. Records keep their offsets and stay in their batches. One empty batch, a filler, replaces
+batches that have no records left, so that there are no gaps between offsets, and the start offsets
+of leader epochs do not change.
 
-A record without a value (a tombstone) says that its key is deleted. It is removed
+A record without a value (a tombstone) says that its key is deleted. It is purged
 `delete.retention.ms` after it was first compacted. The same applies to the marker of a transaction
-without remaining records. Records of aborted transactions are removed at once.
+without remaining records. What is left of their batches says so (`BatchHeader.is_purged`). Records
+of aborted transactions are removed at once.
 
 Source: Kafka's Cleaner, KIP-534.
 """
@@ -22,6 +24,8 @@ from typing import NamedTuple
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.record_batch import (
     NO_PRODUCER_ID,
+    OFFSET_MAX,
+    PURGED_HORIZON_MS,
     BatchHeader,
     empty_batch,
     iter_batches,
@@ -29,7 +33,7 @@ from klamm.common.log.record_batch import (
     walk_records,
     with_records,
 )
-from klamm.common.log.records import CorruptBatchError, Record
+from klamm.common.log.records import INT64_MAX, CorruptBatchError, Record
 
 DIGEST_BYTES = 16
 KEY_BYTES = 160
@@ -90,20 +94,37 @@ class LatestOffsets:
         return self._offsets.get(_digest(record.key), -1) > record.offset
 
 
+class Expiry(NamedTuple):
+    """When the tombstones of a batch, or its marker, may be purged."""
+
+    horizon_ms: int
+    """Since 1970."""
+    end_offset: Offset
+    """That of the batch."""
+
+
 class _Run(NamedTuple):
     """Consecutive batches without records, in one leader epoch."""
 
     start: Offset
-    next_offset: Offset
+    purged_end: Offset
+    """The end of the last purged batch; `start` if there is none. The run is split there, so that a
+    replica which has that batch does not get a purged filler."""
+    end: Offset
     leader_epoch: Epoch
 
     @property
-    def batch(self) -> bytes:
-        return empty_batch(self.start, Offset(self.next_offset - 1), self.leader_epoch)
+    def fillers(self) -> bytes:
+        parts = (self.start, self.purged_end, True), (self.purged_end, self.end, False)
+        return b"".join(
+            empty_batch(start, Offset(end - 1), self.leader_epoch, is_purged=is_purged)
+            for start, end, is_purged in parts
+            if start < end
+        )
 
 
 class Cleaner:
-    """Rewrites one segment, or several consecutive ones into one."""
+    """One pass over a log, from its beginning."""
 
     def __init__(
         self,
@@ -111,34 +132,45 @@ class Cleaner:
         *,
         now_ms: int,
         delete_retention_ms: int,
+        purge_before: int = OFFSET_MAX,
         last_of_producers: frozenset[Offset] = frozenset(),
         is_aborted: IsAborted = _never_aborted,
     ) -> None:
         """
         Args:
-            latest: The last offset of each key.
+            latest: The last offset of each key. Batches after its end stay as they are.
             now_ms: Since 1970.
-            delete_retention_ms: How long tombstones are kept.
+            delete_retention_ms: How long tombstones and markers are kept.
+            purge_before: From this offset on, they are kept even if that time is over.
             last_of_producers: Base offsets of batches that are kept, even without records: from
-            them, a
-                replica recognises duplicates of idempotent producers.
+                them, a replica recognises duplicates of idempotent producers.
             is_aborted: See `IsAborted`.
         """
         self.end = Offset(0)
         """The end offset of the last batch that was read."""
-        self._latest = latest
-        self._now_ms = now_ms
-        self._horizon_ms = now_ms + delete_retention_ms
+        self.purged_end = Offset(0)
+        """The end offset of the last batch that this pass has purged."""
+        self.next_expiry: Expiry | None = None
+        """That of the remaining tombstone or marker which expires first."""
         self.added_ms = 0
         """See `Segment.added_ms`."""
+        self._latest = latest
+        self._now_ms = now_ms
+        self._horizon_ms = min(now_ms + delete_retention_ms, INT64_MAX)
+        self._purge_before = purge_before
         self._last_of_producers = last_of_producers
         self._is_aborted = is_aborted
         self._with_records: set[int] = set()
         """Producers of which the current transaction still has records. For membership only."""
         self._run: _Run | None = None
 
+    @property
+    def cleaned_end(self) -> Offset:
+        """The offset up to which batches were compacted so far."""
+        return min(self.end, self._latest.end)
+
     def clean(self, data: bytes) -> bytes:
-        """Compact whole batches. An empty batch at their end may be returned by the next call."""
+        """Compact whole batches. Fillers at their end may be returned by the next call."""
         kept: list[bytes] = []
         for header, batch in iter_batches(data):
             cleaned = self._cleaned(header, batch)
@@ -150,27 +182,32 @@ class Cleaner:
         return b"".join(kept)
 
     def finish(self) -> bytes:
-        """Return the last empty batch, if there is one."""
-        run, self._run = self._run, None
-        return b"" if run is None else run.batch
+        """Return the last fillers, if there are any."""
+        run = self._run
+        self._run = None
+        return b"" if run is None else run.fillers
 
     def _pass_over(self, header: BatchHeader) -> bytes:
         """Remove a batch: extend the current run of empty batches, or begin another."""
-        run, start = self._run, Offset(header.base_offset)
-        goes_on = (
-            run is not None
-            and run.leader_epoch == header.leader_epoch
-            and header.last_offset - run.start <= OFFSET_DELTA_MAX
-        )
-        if run is not None and goes_on:
-            self._run = run._replace(next_offset=header.next_offset)
-            return b""
-        before = self.finish()
-        self._run = _Run(start, header.next_offset, Epoch(header.leader_epoch))
+        run = self._run
+        before = b""
+        if (
+            run is None
+            or run.leader_epoch != header.leader_epoch
+            or header.last_offset - run.start > OFFSET_DELTA_MAX
+        ):
+            before = self.finish()
+            start = Offset(header.base_offset)
+            run = _Run(start, start, start, Epoch(header.leader_epoch))
+        purged_end = header.next_offset if self._is_purged(header) else run.purged_end
+        self._run = run._replace(purged_end=purged_end, end=header.next_offset)
         return before
 
     def _cleaned(self, header: BatchHeader, batch: memoryview) -> bytes:
         """The batch with its remaining records; empty if it can be removed."""
+        if header.base_offset >= self._latest.end:
+            # Its keys were not looked up, so the values that its tombstones delete are still there.
+            return bytes(batch)
         if header.producer_id != NO_PRODUCER_ID and header.is_control:
             return self._cleaned_marker(header, batch)
         stays = bytes(batch) if header.is_control else self._cleaned_records(header, batch)
@@ -183,41 +220,55 @@ class Cleaner:
         self._with_records.discard(header.producer_id)
         if has_records or header.base_offset in self._last_of_producers:
             return bytes(batch)
-        if header.delete_horizon_ms is None:
-            return with_records(header, list(walk_records(batch)), self._horizon_ms)
-        return b"" if self._is_over(header.delete_horizon_ms) else bytes(batch)
-
-    def _is_over(self, horizon_ms: int) -> bool:
-        return self._now_ms + self.added_ms >= horizon_ms
-
-    def _emptied(self, header: BatchHeader) -> bytes:
-        """The batch without records if it is needed for its producer's state, otherwise nothing."""
-        stays = header.base_offset in self._last_of_producers
-        if header.producer_id == NO_PRODUCER_ID or not stays:
+        if self._is_expired(header):
+            self.purged_end = header.next_offset
             return b""
-        return with_records(header, ())
+        horizon_ms = self._keep_until_expiry(header)
+        if horizon_ms == header.delete_horizon_ms:
+            return bytes(batch)
+        return with_records(header, list(walk_records(batch)), horizon_ms)
 
     def _cleaned_records(self, header: BatchHeader, batch: memoryview) -> bytes:
-        if self._is_aborted(header):
-            return self._emptied(header)
-        found = _records(batch)
+        found = [] if self._is_aborted(header) else _records(batch)
         if found is None:
             return bytes(batch)
-        horizon_ms = header.delete_horizon_ms
-        is_over = horizon_ms is not None and self._is_over(horizon_ms)
-        kept = [
-            record
-            for record in found
-            if not self._latest.supersede(record) and not (is_over and record.value is None)
-        ]
-        if not kept:
-            return self._emptied(header)
-        has_tombstones = any(record.value is None for record in kept)
-        if has_tombstones and horizon_ms is None:
-            horizon_ms = self._horizon_ms
-        elif len(kept) == len(found):
+        kept = [record for record in found if not self._latest.supersede(record)]
+        horizon_ms = PURGED_HORIZON_MS if header.is_purged else None
+        if any(record.value is None for record in kept):
+            if self._is_expired(header):
+                kept = [record for record in kept if record.value is not None]
+                self.purged_end = header.next_offset
+                horizon_ms = PURGED_HORIZON_MS
+            else:
+                horizon_ms = self._keep_until_expiry(header)
+        is_last = header.producer_id != NO_PRODUCER_ID and (
+            header.base_offset in self._last_of_producers
+        )
+        if not kept and not is_last:
+            return b""
+        if len(kept) == header.records_count and horizon_ms == header.delete_horizon_ms:
             return bytes(batch)
-        return with_records(header, kept, horizon_ms if has_tombstones else None)
+        return with_records(header, kept, horizon_ms)
+
+    def _is_expired(self, header: BatchHeader) -> bool:
+        """Whether the batch's tombstones, or its marker, are to be purged."""
+        horizon_ms = header.delete_horizon_ms
+        is_over = horizon_ms is not None and self._now_ms + self.added_ms >= horizon_ms
+        return is_over and header.next_offset <= self._purge_before
+
+    def _is_purged(self, header: BatchHeader) -> bool:
+        """Whether the present batch was purged, by this pass or an earlier one."""
+        return header.is_purged or self.purged_end == header.next_offset
+
+    def _keep_until_expiry(self, header: BatchHeader) -> int:
+        """The batch keeps a tombstone or its marker. Returns its delete horizon."""
+        # A producer may have set any horizon. The one of purged batches is not for it to choose.
+        horizon_ms = header.delete_horizon_ms
+        if horizon_ms is None or horizon_ms <= PURGED_HORIZON_MS:
+            horizon_ms = self._horizon_ms
+        expiry = Expiry(horizon_ms, header.next_offset)
+        self.next_expiry = min(expiry, self.next_expiry or expiry)
+        return horizon_ms
 
 
 def _records(batch: memoryview) -> list[Record] | None:

@@ -116,6 +116,10 @@ class Files(Protocol):
         nanoseconds since 1970; None if it does not exist."""
         ...
 
+    def set_modified(self, path: Path, modified_ns: int) -> None:
+        """Change when a file was last modified; see `stat`."""
+        ...
+
     def list(self, directory: Path) -> tuple[str, ...]:
         """The names in `directory`, sorted."""
         ...
@@ -340,6 +344,9 @@ class SystemFiles:
         except FileNotFoundError:
             return None
         return found.st_size, found.st_mtime_ns
+
+    def set_modified(self, path: Path, modified_ns: int) -> None:
+        os.utime(path, ns=(modified_ns, modified_ns))
 
     def list(self, directory: Path) -> tuple[str, ...]:
         return tuple(sorted(os.listdir(directory)))

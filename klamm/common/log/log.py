@@ -179,6 +179,10 @@ class Log:
         return self._segments.start_offset
 
     @property
+    def active_segment(self) -> Segment:
+        return self._segments.active
+
+    @property
     def is_closed(self) -> bool:
         return self._closed
 
@@ -335,11 +339,11 @@ class Log:
             CorruptLogError: A batch is damaged.
             StorageError: The disk failed.
         """
-        return self._reader_at(start).read(start, max_bytes, up_to, min_one_batch)
+        return self.reader_at(start).read(start, max_bytes, up_to, min_one_batch)
 
     def read_verified(self, start: Offset, max_bytes: int, up_to: Offset | None = None) -> bytes:
         """As `read`, but always verifies the batches."""
-        return self._reader_at(start).read(start, max_bytes, up_to, verify=True)
+        return self.reader_at(start).read(start, max_bytes, up_to, verify=True)
 
     def slice(
         self,
@@ -354,9 +358,9 @@ class Log:
         If reading fails then, the segment's batches are verified again by the next `read` or
         `slice`, which reports the damage.
         """
-        return self._reader_at(start).slice(start, max_bytes, up_to, min_one_batch, bytes_min)
+        return self.reader_at(start).slice(start, max_bytes, up_to, min_one_batch, bytes_min)
 
-    def _reader_at(self, start: Offset) -> SegmentReader:
+    def reader_at(self, start: Offset) -> SegmentReader:
         """For the segment that contains `start`. Raises: As `read`."""
         self._check()
         if not self.log_start_offset <= start <= self.end_offset:
@@ -384,7 +388,7 @@ class Log:
             StorageError: The disk failed.
         """
         self._changes += 1
-        return self._reader_at(offset).skip_damage(offset)
+        return self.reader_at(offset).skip_damage(offset)
 
     # Flushes and checkpoints.
 
@@ -564,6 +568,13 @@ class Log:
             is_replaced = self._segments.replace(old, new)
             self._changes += is_replaced
         return is_replaced
+
+    def unless_truncated(self, truncations: int, write: Callable[[], None]) -> None:
+        """Call `write` if `Log.truncations` still has this value. No truncation begins meanwhile,
+        so `before_truncation` finds what was written. May be called in another thread."""
+        with self._disk:
+            if self.truncations == truncations:
+                write()
 
     def remove_replaced(self) -> None:
         """Delete the files of segments that were replaced. Raises: As `flush`."""

@@ -26,6 +26,8 @@ Integers are big-endian and signed, except `crc`.
 
 Source: https://kafka.apache.org/documentation/#recordbatch, and KIP-98 for the producer fields.
 Compared with kafka-python in tests/unit/klamm/common/log/.
+
+Long because all code that knows the header's layout is here.
 """
 
 import struct
@@ -43,6 +45,7 @@ from klamm.common.log.compression import (
     decompress,
 )
 from klamm.common.log.records import (
+    INT64_MAX,
     RECORD_BYTES_MIN,
     CorruptBatchError,
     NewRecord,
@@ -62,6 +65,8 @@ MAGIC_AT = 16
 NO_PRODUCER_ID = -1
 NO_PRODUCER_EPOCH = -1
 NO_SEQUENCE = -1
+PURGED_HORIZON_MS = 0
+"""The delete horizon of a purged batch; see `BatchHeader.is_purged`."""
 
 COMPRESSION_BITS = 0x07
 LOG_APPEND_TIME_BIT = 0x08
@@ -74,6 +79,8 @@ _BASE_OFFSET = struct.Struct(">q")
 _LEADER_EPOCH = struct.Struct(">i")
 _UNDER_CHECKSUM = struct.Struct(">hiqqqhii")
 _CHECKSUM_START = 21
+_FILLER_END = struct.pack(">qqhii", -1, NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE, 0)
+"""The fields of a filler from `max_timestamp` on."""
 OFFSET_MAX = 2**63 - 1
 """The largest offset is not used for a record, because the end offset has to be larger."""
 _LENGTH_MIN = HEADER_BYTES - LENGTH_END
@@ -131,6 +138,19 @@ class BatchHeader(NamedTuple):
         """The time from which on tombstones of this batch may be deleted; None if it was not
         compacted."""
         return self.base_timestamp_ms if self.attributes & DELETE_HORIZON_BIT else None
+
+    @property
+    def is_purged(self) -> bool:
+        """Whether compaction has removed a tombstone or a transaction marker from this batch, so
+        that it no longer tells a replica what to delete or abort (decision 58). A producer cannot
+        feign that: its batches have a record for each offset."""
+        is_compacted = self.records_count <= self.last_offset_delta
+        return is_compacted and self.delete_horizon_ms == PURGED_HORIZON_MS
+
+    @property
+    def is_filler(self) -> bool:
+        """Whether the batch only fills a gap that compaction has left; see `empty_batch`."""
+        return not self.records_count and self.producer_id == NO_PRODUCER_ID
 
     @property
     def is_transactional(self) -> bool:
@@ -363,12 +383,21 @@ def _encode(base_offset: int, leader_epoch: int, fields: bytes, body: bytes | me
     return b"".join((head, fields, body))
 
 
-def empty_batch(base_offset: Offset, last_offset: Offset, leader_epoch: Epoch) -> bytes:
-    """An empty batch, by which compaction replaces batches without records, so that offsets have no
-    gap."""
+def empty_batch(
+    base_offset: Offset, last_offset: Offset, leader_epoch: Epoch, *, is_purged: bool = False
+) -> bytes:
+    """A filler: the batch by which compaction replaces batches without records, so that offsets
+    have no gap. See `BatchHeader` for `is_purged`."""
+    attributes = DELETE_HORIZON_BIT if is_purged else 0
+    base_ms = PURGED_HORIZON_MS if is_purged else -1
     producer = NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE
-    fields = _UNDER_CHECKSUM.pack(0, last_offset - base_offset, -1, -1, *producer, 0)
+    fields = _UNDER_CHECKSUM.pack(attributes, last_offset - base_offset, base_ms, -1, *producer, 0)
     return _encode(base_offset, leader_epoch, fields, b"")
+
+
+def may_have_fillers(batches: bytes) -> bool:
+    """False if none of these batches is a filler. Much faster than a look at each header."""
+    return _FILLER_END in batches
 
 
 def with_records(
@@ -389,8 +418,9 @@ def with_records(
         max_ms = max((record.timestamp_ms for record in records), default=-1)
     body: bytes | memoryview = b""
     if records:
+        oldest_ms = base_ms - INT64_MAX - 1  # A delta has 64 bits.
         new = [
-            NewRecord(record.value, record.key, record.headers, record.timestamp_ms)
+            NewRecord(record.value, record.key, record.headers, max(record.timestamp_ms, oldest_ms))
             for record in records
         ]
         body = encode_records(

@@ -17,7 +17,7 @@ Long because finding a batch takes the file and both indexes.
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from itertools import chain
+from itertools import chain, islice
 from pathlib import Path
 from typing import Protocol
 
@@ -51,6 +51,8 @@ WALK_BYTES = 4_096 + HEADER_BYTES
 """Bytes that are read at a time from an index entry on; about the distance of two entries."""
 REBUILD_WALK_BYTES = 256 * 1024
 """Bytes that are read at a time to check for zeros."""
+FIRST_HEADERS_MAX = 1_000
+"""Batches among which the first timestamp is searched."""
 MEMO_MAX = 16
 """Limit for cached positions, for readers that continue where they stopped."""
 INDEX_ENTRIES_KEPT = 256
@@ -128,6 +130,10 @@ class Segment:
         self._first_timestamp_ms: int | None = None
         self._memo: dict[Offset, int] = {}
         """Cached positions of batches, by their base offsets."""
+        self.opened_ms: int | None = None
+        """When the first batch was appended, since 1970; set by the log's owner."""
+        self.may_have_fillers = False
+        """False: there are no fillers among the batches that are `verified`."""
         self.added_ms = 0
         """A test has made the segment older by this."""
         self.verified = Ranges()
@@ -146,10 +152,18 @@ class Segment:
 
     @property
     def first_timestamp_ms(self) -> int:
-        """The timestamp of the first batch; NO_TIMESTAMP if there is none."""
-        if self._first_timestamp_ms is None and self.size_bytes:
-            self._first_timestamp_ms = self.header_at(0).max_timestamp_ms
+        """The timestamp of the first batch that has one; NO_TIMESTAMP if there is none. If very
+        many lack one, the largest timestamp takes its place."""
+        if self._first_timestamp_ms is None and self.max_timestamp_ms != NO_TIMESTAMP:
+            headers = (header for _, header in islice(self.walk(0), FIRST_HEADERS_MAX))
+            times = (header.max_timestamp_ms for header in headers if header.max_timestamp_ms >= 0)
+            self._first_timestamp_ms = next(times, self.max_timestamp_ms)
         return NO_TIMESTAMP if self._first_timestamp_ms is None else self._first_timestamp_ms
+
+    @property
+    def has_records(self) -> bool:
+        """False if the segment is empty, or compaction has left only empty batches."""
+        return any(header.records_count for _, header in self.walk(0))
 
     @property
     def size_bytes(self) -> int:
@@ -160,6 +174,10 @@ class Segment:
         """When the segment was written last. Raises: OSError."""
         found = self._files.stat(self.path)
         return NO_TIMESTAMP if found is None else found[1] // 1_000_000
+
+    def set_modified(self, modified_ms: int) -> None:
+        """Change `modified_ms`. Durable after the next `sync`."""
+        self._files.set_modified(self.path, modified_ms * 1_000_000)
 
     @property
     def max_timestamp_ms(self) -> int:
@@ -202,6 +220,8 @@ class Segment:
         """Update the indexes with a batch at this position. To be called once for each batch, in
         order."""
         last_offset = header.last_offset
+        if not header.records_count:
+            self.may_have_fillers = True
         if header.max_timestamp_ms > self._youngest.timestamp_ms:
             self._youngest = TimeEntry(header.max_timestamp_ms, last_offset)
         if self._bytes_since_entry > self._interval_bytes:
@@ -497,19 +517,26 @@ class Segment:
         one."""
         if headers and headers[-1].last_offset - self.base_offset > RELATIVE_OFFSET_MAX:
             return False
-        if not self._file.size:
-            return size_bytes <= config.segment_bytes or len(headers) == 1
-        end = self._file.size + size_bytes
-        if end > min(config.segment_bytes, POSITION_MAX):
+        if not self._file.size and len(headers) == 1:
+            return True
+        if self._file.size + size_bytes > min(config.segment_bytes, POSITION_MAX):
             return False
         try:
-            if config.segment_ms != SEGMENT_MS_MAX and headers:
-                first_ms, last_ms = self.first_timestamp_ms, headers[-1].max_timestamp_ms
-                if first_ms != NO_TIMESTAMP and last_ms - first_ms > config.segment_ms:
-                    return False
+            if config.segment_ms != SEGMENT_MS_MAX and self._spans(headers, config.segment_ms):
+                return False
             return self._offset_index.size_bytes < config.index_bytes_max
         except CorruptLogError:
             return False  # Reads report the damage, and no more is written to this segment.
+
+    def _spans(self, headers: list[BatchHeader], span_ms: int) -> bool:
+        """Whether one of these batches would be more than `span_ms` younger than the first one."""
+        first_ms = self.first_timestamp_ms
+        for header in headers:
+            if first_ms < 0:
+                first_ms = header.max_timestamp_ms
+            elif header.max_timestamp_ms - first_ms > span_ms:
+                return True
+        return False
 
     def sync(self) -> None:
         """Make all batches durable that were written so far, and the end of the file."""

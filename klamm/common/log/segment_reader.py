@@ -14,6 +14,7 @@ from klamm.common.log.damaged_batch import is_lost
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.files import FileSlice
 from klamm.common.log.log_config import LogConfig, OnCorruption
+from klamm.common.log.record_batch import may_have_fillers
 from klamm.common.log.segment import Segment, reading
 from klamm.common.log.verify import find_damage
 
@@ -178,6 +179,7 @@ class SegmentReader:
         `start`."""
         segment, checksummed = self.segment, self._config.epochs_checksummed
         epochs = None if checksummed else self._epochs
+        segment.may_have_fillers = segment.may_have_fillers or may_have_fillers(data)
         damage = find_damage(data, start, epochs_checksummed=checksummed, epochs=epochs)
         if damage is not None:
             at, reason = damage

@@ -10,11 +10,13 @@ can use in between. Items are None until a record is found, which is the last on
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import islice
 
 from klamm.common.errors import DefiniteError
-from klamm.common.ids import Epoch, Offset
+from klamm.common.ids import LOG_START, Epoch, Offset
+from klamm.common.log.index import NO_TIMESTAMP
 from klamm.common.log.log import Log
-from klamm.common.log.record_batch import peek_header, walk_records
+from klamm.common.log.record_batch import BatchHeader, peek_header, walk_records
 from klamm.common.log.records import CorruptBatchError, Record
 from klamm.common.log.segment import reading
 
@@ -66,7 +68,7 @@ def next_batch(log: Log, timestamp_ms: int, start: Offset) -> tuple[Offset, byte
             if segment.max_timestamp_ms >= timestamp_ms:
                 first = max(segment.position_before(timestamp_ms), segment.position_of(at))
                 for seen, (position, header) in enumerate(segment.walk(first)):
-                    if header.max_timestamp_ms >= timestamp_ms:
+                    if header.max_timestamp_ms >= timestamp_ms and header.records_count:
                         return header.next_offset, reader.read_batch(position)
                     if seen == HEADERS_MAX:
                         return header.next_offset, b""
@@ -83,25 +85,55 @@ def youngest_batch(log: Log) -> bytes:
         return youngest.read_youngest_batch()
 
 
-def first_not_older(batch: bytes, timestamp_ms: int) -> Iterator[FoundRecord | None]:
-    """Find the first record with this timestamp or a later one.
+def youngest_header(log: Log, start: Offset) -> tuple[Offset, BatchHeader | None]:
+    """One step of a search for the largest timestamp that leaves out what `youngest_batch` may
+    find: batches before `start`, and batches without records.
+
+    Returns:
+        The offset at which to continue, and the first header with the largest timestamp before
+        that offset. None if no batch there has a timestamp.
+
+    Raises:
+        CorruptLogError, StorageError: As `next_batch`.
+    """
+    segment = log.reader_at(max(start, log.log_start_offset)).segment
+    with reading(segment):
+        position = segment.youngest_batch()
+        if position is None:
+            return segment.end_offset, None
+        header = segment.header_at(position)
+        if header.base_offset >= start and header.records_count:
+            return segment.end_offset, header
+        walk = segment.walk(segment.position_of(max(start, segment.base_offset)))
+        headers = [header for _, header in islice(walk, HEADERS_MAX)]
+    timed = (header for header in headers if header.records_count and header.max_timestamp_ms >= 0)
+    found = max(timed, key=lambda header: header.max_timestamp_ms, default=None)
+    return headers[-1].next_offset, found
+
+
+def first_not_older(
+    batch: bytes, timestamp_ms: int, start: Offset = LOG_START
+) -> Iterator[FoundRecord | None]:
+    """Find the first record with this timestamp or a later one, from the offset `start` on.
 
     Raises:
         UnreadableRecordsError: The producer has sent invalid records, or too many bytes.
     """
     for number, record in enumerate(_records(batch), 1):
-        if record.timestamp_ms >= timestamp_ms:
+        if record.timestamp_ms >= timestamp_ms and record.offset >= start:
             yield _found(record, batch)
             return
         if number % PIECE_RECORDS == 0:
             yield None
 
 
-def youngest(batch: bytes) -> Iterator[FoundRecord | None]:
-    """Find the first record with the largest timestamp. Raises as `first_not_older`."""
+def youngest(batch: bytes, start: Offset = LOG_START) -> Iterator[FoundRecord | None]:
+    """Find the first record with the largest timestamp, from the offset `start` on. Raises as
+    `first_not_older`."""
     found: Record | None = None
     for number, record in enumerate(_records(batch), 1):
-        if found is None or record.timestamp_ms > found.timestamp_ms:
+        is_younger = record.timestamp_ms > (NO_TIMESTAMP if found is None else found.timestamp_ms)
+        if is_younger and record.offset >= start:
             found = record
         if number % PIECE_RECORDS == 0:
             yield None

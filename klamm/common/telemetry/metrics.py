@@ -402,6 +402,19 @@ BROKER_UNUSABLE_PARTITIONS = _gauge(
     "OfflineReplicaCount",
     "Replicas that this broker does not serve, because it cannot open, create or write their logs.",
 )
+BROKER_FAILED_UPKEEP = _gauge(
+    _B,
+    "broker_failed_upkeep_partitions",
+    "uncleanable-partitions-count",
+    "Replicas whose last compaction or retention has ended with an unexpected error.",
+)
+BROKER_TOMBSTONES_HELD = _gauge(
+    _B,
+    "broker_tombstones_held_partitions",
+    "",
+    "Partitions led by this broker that keep tombstones or transaction markers beyond "
+    "`delete.retention.ms`, because one of their replicas has not fetched them.",
+)
 BROKER_DAMAGED_PARTITIONS = _gauge(
     _B,
     "broker_damaged_partitions",

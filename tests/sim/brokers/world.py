@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 from unittest import mock
 
 from broker.listener import dispatch
-from broker.replica import fetch_sessions, fetcher
+from broker.replica import fetch_sessions, fetcher, upkeep
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.broker_keys import RACK_AWARE
 from klamm.common.ids import NodeId
@@ -127,6 +127,7 @@ class BrokersWorld:
             mock.patch.object(fetcher, "PORTION_ROWS", portion_rows),
             # The indexes of these small segments are searched in their files, as large ones are.
             mock.patch.object(segment, "INDEX_ENTRIES_KEPT", 1),
+            mock.patch.object(upkeep, "PASSED_ON", (Exception,)),
             mock.patch.object(dispatch, "_log_bug", lambda _, error: self.found(error)),
         ):
             at_end.callback(self._close_not_begun)

@@ -1,6 +1,7 @@
 """Compaction of a partition: when it begins, and that a crash at any time loses nothing."""
 
 import asyncio
+from collections.abc import Callable
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -8,6 +9,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from broker.replica import upkeep
 from broker.replica.compaction import Compaction, DirtyPart, dirty_part
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
@@ -16,8 +18,9 @@ from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import CorruptLogError, ErrorCode
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
 from klamm.common.log.log import Log
-from klamm.common.log.record_batch import build_batch, iter_batches, read_records
+from klamm.common.log.record_batch import build_batch, empty_batch, iter_batches, read_records
 from klamm.common.log.records import NewRecord
+from klamm.common.telemetry import metrics
 from tests.deadline import wait_until
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, partition_image
@@ -180,8 +183,11 @@ async def test_the_time_between_compactions_can_change_meanwhile(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("power", [True, False], ids=["power cut", "killed"])
-async def test_a_crash_during_compaction_loses_nothing(tmp_path: Path, power: bool) -> None:
+async def test_a_crash_during_compaction_loses_nothing(
+    tmp_path: Path, power: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It happens before each operation on the disk. Then the log is opened and compacted again."""
+    monkeypatch.setattr(upkeep, "PASSED_ON", (Exception,))
     for operation in count():
         world, rng = CompactedPartition(tmp_path), Random(operation)
         world.produce(rng, 12)
@@ -306,3 +312,73 @@ async def test_the_checkpoint_of_a_former_log_is_ignored(tmp_path: Path) -> None
     size_bytes = world.partition.log.size_bytes
     await world.compact()
     assert world.partition.log.size_bytes < size_bytes
+
+
+@pytest.mark.parametrize("is_at_start", [False, True])
+async def test_records_that_are_fetched_again_do_not_count_as_compacted(
+    tmp_path: Path, is_at_start: bool
+) -> None:
+    """They have the same offsets and epochs. Their tombstones would expire before the old values
+    were removed."""
+    world = CompactedPartition(tmp_path)
+    world.produce(Random(1), 40)
+    await world.compact()
+    log = world.partition.log
+    assert read_cleaned(log) is not None
+    if is_at_start:
+        for reader in log.readers():
+            reader.segment.remove()
+        world.files.kill()
+        replicas = Replicas(tmp_path, files=world.files)
+        await replicas.manager.load()
+    else:
+        world.partition.storage.drop_from(log.log_start_offset)
+    assert read_cleaned(log) is None
+
+
+async def test_a_truncation_overtakes_the_checkpoint_of_a_pass(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = CompactedPartition(tmp_path)
+    world.produce(Random(1), 40)
+    log = world.partition.log
+    unless_truncated = log.unless_truncated
+
+    def truncate_first(truncations: int, write: Callable[[], None]) -> None:
+        log.truncate_to(Offset(0))
+        unless_truncated(truncations, write)
+
+    monkeypatch.setattr(log, "unless_truncated", truncate_first)
+    await world.compact()
+    assert (log.end_offset, read_cleaned(log)) == (0, None)
+
+
+def test_a_follower_that_has_missed_a_purge_keeps_its_log_while_it_counts_as_complete(
+    tmp_path: Path,
+) -> None:
+    world = CompactedPartition(tmp_path)
+    world.produce(Random(1), 5)
+    partition = world.partition
+    end = partition.log.end_offset
+    purged = empty_batch(end, end, Epoch(2), is_purged=True)
+    world.replicas.publish(partition_image(leader=TWO, leader_epoch=2, partition_epoch=2))
+    assert fetched(partition, partition, purged) is ErrorCode.REPLICA_NOT_AVAILABLE
+    assert partition.log.end_offset == end
+    assert world.replicas.losses.reported[-1] == (0, None, False)
+    image = partition_image(leader=TWO, leader_epoch=3, partition_epoch=3, isr=(TWO,))
+    world.replicas.publish(image)
+    assert fetched(partition, partition, purged) is ErrorCode.NONE
+    assert (partition.log.end_offset, partition.high_watermark) == (0, 0)
+
+
+async def test_a_metric_shows_tombstones_that_wait_for_a_replica(tmp_path: Path) -> None:
+    world = CompactedPartition(tmp_path)
+    world.produce(Random(1), 40)
+    await world.compact()
+    world.replicas.clock.now_ms += 25 * HOUR_MS
+    for replicas, expected in (((ME, TWO), 1), ((ME,), 0)):
+        image = partition_image(replicas=replicas, isr=(ME,), partition_epoch=9 - len(replicas))
+        world.replicas.publish(image)
+        await world.compact()
+        world.replicas.manager.show_gauges()
+        assert next(iter(metrics.BROKER_TOMBSTONES_HELD.collect())).samples[0].value == expected
