@@ -118,7 +118,7 @@ class ConfigKey:
         raise ValueError(f"Not a number of type {self.kind.name}")
 
     def _check_range(self, number: float) -> None:
-        low, high = self._bounds()
+        low, high = self.bounds
         if not number >= low:  # Also true for NaN.
             raise ValueError(f"Value must be at least {low}")
         if number > high:
@@ -130,7 +130,9 @@ class ConfigKey:
                 if member not in self.allowed:
                     raise ValueError(f"String must be one of: {', '.join(self.allowed)}")
 
-    def _bounds(self) -> tuple[float, float]:
+    @property
+    def bounds(self) -> tuple[float, float]:
+        """The smallest and the largest allowed value of a numeric key."""
         widest = {Kind.INT: INT_MAX, Kind.LONG: LONG_MAX}.get(self.kind, float("inf"))
         return (
             -widest if self.minimum is None else self.minimum,
@@ -138,7 +140,7 @@ class ConfigKey:
         )
 
     def _range(self) -> str:
-        low, high = self._bounds()
+        low, high = self.bounds
         return f"from {low} to {high}" if high != float("inf") else f"of at least {low}"
 
 

@@ -1,0 +1,141 @@
+"""Reads a replica as Kafka's consumer does, and compares what it gets with the model."""
+
+from dataclasses import dataclass, field
+
+from broker.api import list_offsets
+from broker.long_work import LongWork
+from broker.replica.context import FetchRow
+from broker.replica.partition import Partition
+from klamm.common.ids import Offset
+from klamm.common.log.record_batch import iter_batches, read_records
+from klamm.common.log.records import ControlType, Record, control_type
+from klamm.common.protocol.messages.list_offsets import ListOffsetsPartition
+from tests.sim.partition.model import NO_PRODUCER, Kind, Model
+
+LIST_OFFSETS_VERSION = 9
+MAX_TIMESTAMP = -3
+ALL_BYTES = 1 << 20
+
+
+@dataclass
+class Consumed:
+    records: list[Record] = field(default_factory=list)
+    markers: list[Record] = field(default_factory=list)
+    """Applications do not get them, but a lookup by time may find one."""
+
+    @property
+    def offsets(self) -> set[int]:
+        return {record.offset for record in self.records}
+
+
+def consume(
+    partition: Partition, *, is_committed_only: bool, start: int = 0, max_bytes: int = ALL_BYTES
+) -> Consumed:
+    """Read from `start`, or from the log's start, to the end of what the isolation level allows."""
+    consumed = Consumed()
+    position = max(start, partition.log_start_offset)
+    while position < _bound(partition, is_committed_only):
+        row = FetchRow(
+            fetch_offset=Offset(position), max_bytes=max_bytes, is_committed_only=is_committed_only
+        )
+        after = _fetch(partition, row, consumed)
+        assert after > position, f"a fetch at {position} does not move the consumer on"
+        position = after
+    return consumed
+
+
+def _bound(partition: Partition, is_committed_only: bool) -> int:
+    return partition.last_stable_offset if is_committed_only else partition.high_watermark
+
+
+def _fetch(partition: Partition, row: FetchRow, consumed: Consumed) -> int:
+    """Returns the next position. Aborted records are left out as in Java's CompletedFetch."""
+    fetched = partition.read(row, at_least_one_batch=True)
+    assert isinstance(fetched.records, bytes)
+    batches = list(iter_batches(fetched.records))
+    to_come = sorted((aborted.first_offset, aborted.producer_id) for aborted in fetched.aborted)
+    aborting: set[int] = set()
+    for header, batch in batches:
+        is_filler = header.records_count == 0 and header.producer_id == NO_PRODUCER
+        assert not is_filler or len(batches) == 1, f"a filler at {header.base_offset} shows"
+        while to_come and to_come[0][0] <= header.last_offset:
+            aborting.add(to_come.pop(0)[1])
+        records = [record for record in read_records(batch) if record.offset >= row.fetch_offset]
+        if header.is_control:
+            consumed.markers += records
+            if any(control_type(record.key) == ControlType.ABORT for record in records):
+                aborting.discard(header.producer_id)
+        elif not (header.is_transactional and header.producer_id in aborting):
+            consumed.records += records
+    return batches[-1][0].next_offset if batches else row.fetch_offset
+
+
+def check_reads(
+    model: Model, partition: Partition, start: int = 0, max_bytes: int = ALL_BYTES
+) -> None:
+    """A replica in the ISR shows consumers of both isolation levels what they may see, and must."""
+    assert partition.high_watermark <= model.committed
+    stable = partition.last_stable_offset
+    assert stable >= model.last_stable_offset(partition.high_watermark), f"stuck at offset {stable}"
+    for entry in model.entries[: partition.log_start_offset]:
+        assert entry.may_be_expired, f"the log begins after {entry}"
+    assert partition.log_start_offset >= model.deleted_before, "deleted records are back"
+    for is_committed_only in (False, True):
+        consumed = consume(
+            partition, is_committed_only=is_committed_only, start=start, max_bytes=max_bytes
+        )
+        _check_records(model, consumed, is_committed_only)
+        offsets = consumed.offsets
+        for entry in model.entries[start : _bound(partition, is_committed_only)]:
+            is_hidden = is_committed_only and model.outcome(entry) is not Kind.COMMIT
+            if not (entry.is_marker or is_hidden or entry.may_be_gone):
+                assert entry.offset in offsets, f"{entry} is missing"
+        if is_committed_only:
+            _check_keys(model, consumed, stable)
+
+
+def _check_records(model: Model, consumed: Consumed, is_committed_only: bool) -> None:
+    offsets = [record.offset for record in consumed.records]
+    assert offsets == sorted(set(offsets)), "records are repeated, or out of order"
+    for record in consumed.records:
+        entry = model.entries[record.offset]
+        assert (record.key, record.value) == (entry.key, entry.value), f"{record} is not {entry}"
+        assert max(record.timestamp_ms, -1) == max(entry.timestamp_ms, -1), f"{record}: {entry}"
+        if is_committed_only:
+            assert model.outcome(entry) is Kind.COMMIT, f"{entry} is not committed"
+
+
+def _check_keys(model: Model, consumed: Consumed, stable: int) -> None:
+    """If the last record of a key is gone, so are all earlier ones."""
+    latest = model.latest()
+    offsets = consumed.offsets
+    for record in consumed.records:
+        last = latest.get(record.key or b"")
+        if last is not None and last.offset < stable:
+            assert last.offset in offsets, f"{record} is back, though {last} came later"
+
+
+async def check_lookups(partition: Partition) -> None:
+    """Each lookup by time on the leader finds what a consumer would find by reading the log."""
+    consumed = consume(partition, is_committed_only=False)
+    records = sorted(consumed.records + consumed.markers, key=lambda record: record.offset)
+    timed = [record for record in records if record.timestamp_ms >= 0]
+    times = {0} | {record.timestamp_ms + more for record in timed for more in (0, 1)}
+    expected = {
+        wanted: next((record for record in timed if record.timestamp_ms >= wanted), None)
+        for wanted in sorted(times)
+    }
+    if partition.high_watermark == partition.log.end_offset:
+        expected[MAX_TIMESTAMP] = max(timed, key=lambda record: record.timestamp_ms, default=None)
+    long_work = LongWork()
+    for wanted, record in expected.items():
+        asked = ListOffsetsPartition(partition_index=0, timestamp=wanted)
+        for is_committed_only in (False, True):
+            offset, timestamp_ms, _ = await list_offsets._find(
+                long_work, partition, LIST_OFFSETS_VERSION, asked, False, is_committed_only
+            )
+            if record is None or record.offset >= _bound(partition, is_committed_only):
+                assert offset == -1, f"the lookup of {wanted} finds offset {offset}"
+            else:
+                found = offset, timestamp_ms
+                assert found == record[:2], f"the lookup of {wanted} finds {found}, not {record}"

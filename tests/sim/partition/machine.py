@@ -1,0 +1,231 @@
+"""Lets Hypothesis choose the settings of a topic, and the steps of a `World`."""
+
+from typing import Any, get_args
+
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
+
+from klamm.common.config.keys import LONG_MAX, ConfigKey, Kind
+from klamm.common.config.topic import value_violation
+from klamm.common.config.topic_keys import TOPIC_KEYS
+from tests.sim.partition import deadlines
+from tests.sim.partition.model import NO_PRODUCER
+from tests.sim.partition.world import IDEMPOTENT, TRANSACTIONAL, End, Stamp, World
+
+DAY_MS = 86_400_000
+
+USUAL: dict[str, tuple[Any, ...]] = {
+    "cleanup.policy": ("compact", "compact", "compact,delete", "delete"),
+    "delete.retention.ms": (0, 0, 500, 500, 30_000, LONG_MAX),
+    "min.cleanable.dirty.ratio": (0, 0, 0.5),
+    "segment.ms": (5, 500, 7 * DAY_MS),
+    "retention.ms": (7 * DAY_MS, -1, 30_000, 500),
+}
+OCCASIONAL: dict[str, tuple[Any, ...]] = {
+    "compression.type": ("producer", "gzip", "lz4", "zstd"),
+    "index.interval.bytes": (0, 100),
+    "internal.segment.bytes": (150, 400),
+    "max.compaction.lag.ms": (500, 30_000),
+    "message.timestamp.type": ("CreateTime", "CreateTime", "LogAppendTime"),
+    "min.compaction.lag.ms": (0, 5, 500),
+    "retention.bytes": (-1, 600, 2_000),
+    "segment.jitter.ms": (LONG_MAX, 3),
+}
+"""Values at which much happens within a few steps. Some keys then get any value."""
+
+NUMERIC = [
+    key
+    for key in TOPIC_KEYS.values()
+    if key.effect
+    and key.kind in (Kind.INT, Kind.LONG, Kind.DOUBLE)
+    and key.name != "min.insync.replicas"  # The simulation of whole brokers has that.
+]
+
+
+def _any_value(key: ConfigKey) -> st.SearchStrategy[tuple[str, str]]:
+    low, high = key.bounds
+    within = st.floats(low, high) if key.kind is Kind.DOUBLE else st.integers(int(low), int(high))
+    texts = (st.sampled_from((low, high)) | within).map(str)
+    return st.tuples(st.just(key.name), texts.filter(lambda text: not value_violation(key, text)))
+
+
+def _choices(values: dict[str, tuple[Any, ...]]) -> dict[str, st.SearchStrategy[str]]:
+    return {name: st.sampled_from(choices).map(str) for name, choices in values.items()}
+
+
+ANY_VALUE = st.one_of([_any_value(key) for key in NUMERIC])
+LIKELY_VALUE = st.one_of(
+    [st.tuples(st.just(name), texts) for name, texts in _choices(USUAL | OCCASIONAL).items()]
+)
+SETTINGS = st.fixed_dictionaries(_choices(USUAL), optional=_choices(OCCASIONAL))
+
+BROKERS = st.integers(1, 3)
+KEYS = st.lists(st.sampled_from("abcABCabcABd-"), min_size=1, max_size=3).map("".join)
+STAMPS = st.sampled_from(("now", "now", "now", "none", *get_args(Stamp)))
+BATCHES = st.tuples(
+    KEYS,
+    st.just(["now"]) | st.lists(STAMPS, min_size=1, max_size=2),
+    st.sampled_from((NO_PRODUCER, NO_PRODUCER, IDEMPOTENT, *TRANSACTIONAL)),
+)
+WAITS = st.sampled_from((1_000, 60_000, 0, 10, 8 * DAY_MS))
+Batch = tuple[str, list[Stamp], int]
+
+
+class PartitionMachine(RuleBasedStateMachine):
+    """Some rules take several steps, so that a short run gets far."""
+
+    world: World
+
+    @initialize(
+        settings=SETTINGS,
+        unusual=st.lists(ANY_VALUE, max_size=2),
+        keys_max=st.sampled_from((1, 2, 3, 1_000, 1_000)),
+        has_third=st.booleans(),
+        batches=st.lists(BATCHES, max_size=4),
+    )
+    def begin(
+        self,
+        settings: dict[str, str],
+        unusual: list[tuple[str, str]],
+        keys_max: int,
+        has_third: bool,
+        batches: list[Batch],
+    ) -> None:
+        self.world = World(settings | dict(unusual), keys_max)
+        if has_third:
+            self.world.add_replica(3)
+        self.produce(batches, is_replicated=True)
+
+    def teardown(self) -> None:
+        if hasattr(self, "world"):
+            self.world.close()
+
+    @rule(batches=st.lists(BATCHES, min_size=1, max_size=4), is_replicated=st.booleans())
+    def produce(self, batches: list[Batch], is_replicated: bool) -> None:
+        for batch in batches:
+            self.world.produce(*batch)
+        if is_replicated:
+            self.world.replicate()
+
+    @rule(producer=st.sampled_from(TRANSACTIONAL), keys=st.just("") | KEYS, commits=st.booleans())
+    def end_transaction(self, producer: int, keys: str, commits: bool) -> None:
+        if keys:
+            self.world.produce(keys, producer=producer)
+        self.world.end_transaction(producer, commits)
+
+    @rule(before=st.integers(0, 30), is_awaited=st.booleans())
+    def delete_records(self, before: int, is_awaited: bool) -> None:
+        self.world.delete_records(before, is_awaited)
+        self.world.read()
+
+    @rule(start=st.integers(0, 20), max_bytes=st.sampled_from((1, 150, 400, 10_000)))
+    def read(self, start: int, max_bytes: int) -> None:
+        self.world.read(start, max_bytes)
+        self.world.send_again()
+
+    @rule(change=LIKELY_VALUE | ANY_VALUE)
+    def configure(self, change: tuple[str, str]) -> None:
+        self.world.configure(dict([change]))
+
+    @rule(ms=WAITS)
+    def wait(self, ms: int) -> None:
+        self.world.wait(ms)
+
+    @rule(ms=WAITS, batches=st.lists(BATCHES, min_size=1, max_size=3))
+    def go_on(self, ms: int, batches: list[Batch]) -> None:
+        for batch in batches:
+            self.world.wait(ms)
+            self.produce([batch], is_replicated=True)
+            self.world.keep_up()
+        self.world.read()
+
+    @rule(broker=BROKERS, ms=WAITS, steps=st.just(1_000) | st.integers(1, 60))
+    def compact(self, broker: int, ms: int, steps: int) -> None:
+        self.world.wait(ms)
+        self.world.compact(broker, steps)
+
+    @rule(broker=BROKERS)
+    def expire(self, broker: int) -> None:
+        self.world.expire(broker)
+
+    @rule(broker=BROKERS)
+    def checkpoint(self, broker: int) -> None:
+        self.world.checkpoint(broker)
+
+    @rule(broker=BROKERS, times=st.integers(1, 4), max_bytes=st.sampled_from((1, 200, 10_000)))
+    def fetch(self, broker: int, times: int, max_bytes: int) -> None:
+        self.world.fetch(broker, times, max_bytes)
+
+    @rule(broker=BROKERS)
+    def elect(self, broker: int) -> None:
+        self.world.elect(broker)
+
+    @rule(broker=BROKERS)
+    def leave_or_return(self, broker: int) -> None:
+        if self.world.is_away(broker):
+            self.world.come_back(broker)
+        else:
+            self.world.go_away(broker)
+
+    @rule(
+        broker=BROKERS,
+        absence=st.sampled_from(("away", "copying", "power")),
+        key=st.sampled_from("abc"),
+        outcome=st.sampled_from(("delete", "abort", "commit")),
+        successor=BROKERS,
+        ms=st.sampled_from((60_000, 1_000, 8 * DAY_MS)),
+    )
+    def miss_the_end(
+        self, broker: int, absence: str, key: str, outcome: str, successor: int, ms: int
+    ) -> None:
+        """A replica has a record, and lacks the tombstone or the marker that follows it."""
+        world = self.world
+        producer = TRANSACTIONAL[0]
+        world.produce(key, producer=NO_PRODUCER if outcome == "delete" else producer)
+        world.replicate()
+        if absence == "copying":
+            world.remove_replica(broker)
+            world.add_replica(broker)
+            world.fetch(broker, max_bytes=10_000)
+        elif absence == "away":
+            world.go_away(broker)
+        else:
+            world.checkpoint(broker)
+        if outcome == "delete":
+            world.produce(key.upper())
+        world.end_transaction(producer, is_commit=outcome == "commit")
+        for _ in range(3):
+            world.wait(ms)
+            world.produce("d", producer=producer)
+            world.end_transaction(producer, is_commit=True)
+            for other in {1, 2, 3} - ({broker} if absence == "copying" else set()):
+                world.fetch(other, times=5, max_bytes=10_000)
+            world.keep_up()
+        if absence == "power":
+            world.restart(broker, "power")
+        world.elect(successor)
+        world.come_back(broker)
+        world.replicate()
+
+    @rule(broker=BROKERS, fetches=st.integers(0, 4))
+    def reassign(self, broker: int, fetches: int) -> None:
+        if broker in self.world.cluster.image.replicas:
+            self.world.remove_replica(broker)
+        else:
+            self.world.add_replica(broker)
+            self.world.fetch(broker, fetches)
+
+    @rule(
+        broker=BROKERS,
+        end=st.sampled_from(get_args(End)),
+        seed=st.integers(0, 99),
+        after=st.none() | st.integers(0, 80),
+    )
+    def restart(self, broker: int, end: End, seed: int, after: int | None) -> None:
+        self.world.restart(broker, end, seed, after)
+
+    @rule(stamp=STAMPS)
+    def check_progress(self, stamp: Stamp) -> None:
+        deadlines.check_rolls(self.world, stamp)
+        deadlines.check_deadlines(self.world, stamp)
+        self.world.read()

@@ -1,0 +1,216 @@
+"""The replicas of a partition agree with the model, and the model finds planted bugs."""
+
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing
+from functools import partial
+from typing import NamedTuple
+
+import pytest
+
+from tests.sim.mutants import WRECKED
+from tests.sim.partition.deadlines import check_deadlines, check_rolls
+from tests.sim.partition.mutants import MUTANTS
+from tests.sim.partition.node import PRODUCER_EXPIRATION_MS
+from tests.sim.partition.search import run_seed
+from tests.sim.partition.world import World
+from tests.sim.planting import Mutant, planted
+
+pytestmark = pytest.mark.slow
+
+LONG_MAX = str(2**63 - 1)
+COMPACTED = {
+    "cleanup.policy": "compact",
+    "segment.ms": "500",
+    "delete.retention.ms": "500",
+    "min.cleanable.dirty.ratio": "0",
+}
+SEEDS_MAX = 150
+"""Within so many, Hypothesis must find each planted bug."""
+
+
+@pytest.fixture(autouse=True)
+def no_logs() -> Iterator[None]:
+    logging.disable()
+    yield
+    logging.disable(logging.NOTSET)
+
+
+def test_a_short_search_finds_nothing() -> None:
+    run_seed(0, examples=40)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 21))
+def test_a_long_search_finds_nothing(seed: int) -> None:
+    run_seed(seed)
+
+
+def go_on(world: World, rounds: int = 3, producer: int = -1) -> None:
+    """Long enough for tombstones and markers to expire."""
+    for _ in range(rounds):
+        world.wait(1_000)
+        world.produce("z", producer=producer)
+        world.end_transaction(producer, is_commit=True)
+        world.replicate()
+        world.keep_up()
+
+
+def move_a_compacted_log(world: World) -> None:
+    world.produce("a")
+    world.produce("a")
+    go_on(world, 1)
+    world.add_replica(3)
+    check_deadlines(world, "now")
+
+
+def append_in_quick_succession(world: World) -> None:
+    check_rolls(world, "now")
+
+
+def compact_two_epochs(world: World) -> None:
+    for keys in ("b", "a", "a", "a"):
+        world.produce(keys)
+        world.replicate()
+        world.elect(1)
+    go_on(world, 1)
+
+
+def delete_a_key_after_others(world: World) -> None:
+    for keys in ("a", "b", "c", "d", "D"):
+        world.produce(keys)
+    go_on(world, 6)
+
+
+def delete_a_key(world: World) -> None:
+    world.produce("aA")
+    check_deadlines(world, "now")
+
+
+def miss_a_tombstone(world: World) -> None:
+    world.produce("a")
+    world.replicate()
+    world.go_away(2)
+    world.produce("A")
+    go_on(world)
+    world.come_back(2)
+    world.replicate()
+
+
+def miss_an_abort_that_a_follower_purges(world: World) -> None:
+    world.add_replica(3)
+    world.produce("a", producer=1)
+    world.replicate()
+    world.go_away(3)
+    world.end_transaction(1, is_commit=False)
+    go_on(world, producer=1)
+    world.elect(2)
+    world.come_back(3)
+    world.replicate()
+
+
+def copy_slowly(world: World) -> None:
+    world.produce("a")
+    world.add_replica(3)
+    world.fetch(3)
+    world.go_away(3)
+    world.produce("A")
+    go_on(world)
+    world.come_back(3)
+    world.replicate()
+
+
+def restart_with_an_old_abort(world: World) -> None:
+    """The snapshot of the producer state is older than compaction."""
+    world.remove_replica(2)
+    world.produce("a", producer=1)
+    world.end_transaction(1, is_commit=False)
+    world.checkpoint(1)
+    world.produce("b", producer=1)
+    world.end_transaction(1, is_commit=True)
+    go_on(world)
+    world.restart(1, "kill")
+
+
+def restart_with_an_old_transaction(world: World) -> None:
+    world.remove_replica(2)
+    world.produce("a", producer=1)
+    world.checkpoint(1)
+    world.end_transaction(1, is_commit=False)
+    world.wait(PRODUCER_EXPIRATION_MS)
+    go_on(world)
+    world.restart(1, "kill")
+
+
+def compact_records_without_timestamps(world: World) -> None:
+    world.produce("a", ["none"])
+    world.configure({"min.compaction.lag.ms": "10000"})
+    check_deadlines(world, "none")
+
+
+def delete_within_a_batch(world: World) -> None:
+    world.produce("abc", ["future", "now", "now"])
+    world.replicate()
+    world.delete_records(1)
+    world.read()
+
+
+class Scenario(NamedTuple):
+    """Steps with which a planted bug shows at once."""
+
+    steps: Callable[[World], None]
+    settings: Mapping[str, str] = COMPACTED
+    keys_max: int = 1_000
+
+    def run(self) -> None:
+        with closing(World(self.settings, self.keys_max)) as world:
+            self.steps(world)
+
+
+SCENARIOS = {
+    "segment stays open": Scenario(move_a_compacted_log),
+    "jitter beyond the segment's time": Scenario(
+        append_in_quick_succession, {"segment.jitter.ms": LONG_MAX}
+    ),
+    "fillers show": Scenario(compact_two_epochs),
+    "compaction beyond its keys": Scenario(delete_a_key_after_others, keys_max=1),
+    "horizon overflows": Scenario(delete_a_key, COMPACTED | {"delete.retention.ms": LONG_MAX}),
+    "tombstones wait for new records": Scenario(delete_a_key),
+    "purge by time alone": Scenario(miss_a_tombstone),
+    "follower ignores a purge": Scenario(miss_an_abort_that_a_follower_purges),
+    "leader purges during a copy": Scenario(copy_slowly),
+    "abort without its marker": Scenario(restart_with_an_old_abort),
+    "transaction open for ever": Scenario(restart_with_an_old_transaction),
+    "compaction renews the age": Scenario(
+        compact_records_without_timestamps,
+        COMPACTED | {"cleanup.policy": "compact,delete", "retention.ms": "30000"},
+    ),
+    "lookup before the log start": Scenario(delete_within_a_batch, {}),
+    "largest timestamp was deleted": Scenario(delete_within_a_batch, {}),
+}
+
+each_mutant = pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+
+
+def is_found(mutant: Mutant, run: Callable[[], None]) -> bool:
+    with planted(mutant):
+        try:
+            run()
+        except WRECKED:
+            raise
+        except Exception:
+            return True
+    return False
+
+
+@each_mutant
+def test_steps_fail_only_with_their_planted_bug(mutant: Mutant) -> None:
+    scenario = SCENARIOS[mutant.name]
+    scenario.run()
+    assert is_found(mutant, scenario.run)
+
+
+@pytest.mark.long
+@each_mutant
+def test_a_search_finds_the_planted_bug(mutant: Mutant) -> None:
+    assert any(is_found(mutant, partial(run_seed, seed)) for seed in range(SEEDS_MAX))
