@@ -3,8 +3,8 @@ Pure.
 
 uniform    every member gets the same number of partitions, if possible; members keep what they
            have as far as that allows
-range      every member gets a contiguous range of each topic's partitions, in the order of member
-           ids, so that topics with the same number of partitions are divided in the same way
+range      every member gets a contiguous range of each topic's partitions, so that topics with the
+           same number of partitions are divided in the same way
 
 For share groups, `shared` gives a partition to several members if there are more members.
 """
@@ -29,6 +29,8 @@ class Subscriber(NamedTuple):
     topics: frozenset[UUID]
     owned: Partitions
     """The partitions that the previous assignment gave it."""
+    instance_id: str | None = None
+    """That of a static member."""
 
 
 Assignor = Callable[[Mapping[str, Subscriber], Mapping[UUID, int]], dict[str, Partitions]]
@@ -110,10 +112,17 @@ def _quotas(count: int, loads: Mapping[str, int], kept: Mapping[str, int]) -> di
 
 
 def ranges(members: Mapping[str, Subscriber], topics: Mapping[UUID, int]) -> dict[str, Partitions]:
-    """The `range` assignor. If a topic's partitions cannot be divided equally, the members with the
-    first ids get one more."""
+    """The `range` assignor. Static members come first, in the order of their instance ids, which a
+    restart does not change (KAFKA-16944); then the others, by member id. If a topic's partitions
+    cannot be divided equally, the first members get one more."""
+
+    def rank(member: str) -> tuple[bool, str]:
+        instance_id = members[member].instance_id
+        return instance_id is None, instance_id or member
+
     given: dict[str, list[Partition]] = {member: [] for member in members}
-    shares = ((topic, readers) for readers, read in _readers(members, topics) for topic in read)
+    ranked = ((sorted(readers, key=rank), read) for readers, read in _readers(members, topics))
+    shares = ((topic, readers) for readers, read in ranked for topic in read)
     for topic, readers in shares:
         each_has, more = divmod(topics[topic], len(readers))
         at = 0

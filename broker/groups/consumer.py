@@ -210,10 +210,10 @@ class ConsumerGroup(Group[MemberValue]):
 
     @property
     def assignor(self) -> str:
-        """The assignor that most members ask for."""
+        """The assignor that most members ask for; the default one in case of a tie."""
         members = self.members.values()
         votes = Counter(member.server_assignor for member in members if member.server_assignor)
-        return votes.most_common(1)[0][0] if votes else next(iter(ASSIGNORS))
+        return max(ASSIGNORS, key=votes.__getitem__)
 
     def reads(self, topic: str) -> bool:
         return any(topic in self._names(member) for member in self.members.values())
@@ -521,7 +521,7 @@ class ConsumerGroup(Group[MemberValue]):
             changes.append((CURRENT, member_id, before))
         if joins or (member is not known and member != known):
             changes.append((MEMBER, member_id, member))
-            if known is None or _subscription(member) != _subscription(known):
+            if known is None or self._needs_assignment(known, member, changes):
                 changes.append(self._next_epoch)
         group = self.after(changes)
         assignment = group.assign(now)
@@ -533,6 +533,16 @@ class ConsumerGroup(Group[MemberValue]):
             self._revocations[member_id] = now.ms + timeout_ms
             changes.append((CURRENT, member_id, after))
         return self._records(changes), after
+
+    def _needs_assignment(
+        self, before: MemberValue, after: MemberValue, changes: Collection[Change]
+    ) -> bool:
+        """Whether `changes` of a member give it another subscription, or the group another assignor
+        (KAFKA-20434)."""
+        if _subscription(after) != _subscription(before):
+            return True
+        asks_for_another = after.server_assignor != before.server_assignor
+        return asks_for_another and self.after(changes).assignor != self.assignor
 
     def assign(self, now: Now) -> list[Change]:
         """Compute a new target assignment if topics, members or subscriptions have changed.
@@ -571,7 +581,11 @@ class ConsumerGroup(Group[MemberValue]):
             return changes
         targets = ASSIGNORS[self.assignor](
             {
-                member_id: Subscriber(topics, self.targets.get(member_id, NOTHING))
+                member_id: Subscriber(
+                    topics,
+                    self.targets.get(member_id, NOTHING),
+                    self.members[member_id].instance_id,
+                )
                 for member_id, topics in subscribed.items()
             },
             counts,

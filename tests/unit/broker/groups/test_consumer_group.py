@@ -14,7 +14,7 @@ import pytest
 
 from broker.coordination.decision import Decision
 from broker.groups import group_records, topic_patterns
-from broker.groups.consumer import ConsumerGroup, by_name
+from broker.groups.consumer import STATIC_LEAVE_EPOCH, ConsumerGroup, by_name
 from broker.groups.consumer_records import CURRENT
 from broker.groups.group import Client, GroupKey, GroupLimits, Now
 from klamm.common.errors import ApiError, ErrorCode
@@ -306,6 +306,53 @@ def run_all(seeds: range) -> None:
 )
 def test_no_partition_is_read_by_two_consumers_in_random_histories(first: int) -> None:
     run_all(range(first, first + 30))
+
+
+def restart_static(world: ConsumerHistory, instance_id: str, member_id: str, assignor: str) -> None:
+    """A static member joins, after its former process has left."""
+    group = world.group
+    if (former := group.static.get(instance_id)) is not None:
+        leave = ConsumerGroupHeartbeatRequest(
+            member_id=former, member_epoch=STATIC_LEAVE_EPOCH, instance_id=instance_id
+        )
+        world.write(group.consumer_heartbeat(leave, CLIENT, world.now))
+    join = ConsumerGroupHeartbeatRequest(
+        member_id=member_id,
+        instance_id=instance_id,
+        server_assignor=assignor,
+        rebalance_timeout_ms=REBALANCE_MS,
+        subscribed_topic_names=["a", "b"],
+        topic_partitions=[],
+    )
+    world.write(group.consumer_heartbeat(join, CLIENT, world.now))
+
+
+def numbers_of(world: ConsumerHistory, instance_id: str) -> list[int]:
+    """The numbers of the partitions in a static member's target assignment, of all topics."""
+    return sorted(number for _, number in world.group.targets[world.group.static[instance_id]])
+
+
+def test_an_assignor_takes_effect_when_most_members_ask_for_it() -> None:
+    world = ConsumerHistory(0)
+    world.topics = topics(a=2, b=2)
+    restart_static(world, "u", "u1", "uniform")
+    restart_static(world, "v", "v1", "uniform")
+    epoch = world.group.epoch
+    restart_static(world, "u", "u2", "range")
+    restart_static(world, "v", "v2", "uniform")
+    assert (world.group.epoch, numbers_of(world, "u")) == (epoch, [0, 1])
+    restart_static(world, "v", "v3", "range")
+    assert (numbers_of(world, "u"), numbers_of(world, "v")) == ([0, 0], [1, 1])
+
+
+def test_static_members_keep_their_ranges_with_new_member_ids() -> None:
+    world = ConsumerHistory(0)
+    world.topics = topics(a=2)
+    restart_static(world, "u", "1", "range")
+    restart_static(world, "v", "2", "range")
+    world.topics = topics(a=2, b=2)
+    restart_static(world, "u", "3", "range")
+    assert (numbers_of(world, "u"), numbers_of(world, "v")) == ([0, 0], [1, 1])
 
 
 def _given_away_too_early(patch: pytest.MonkeyPatch) -> None:
