@@ -287,7 +287,8 @@ async def _delete(services: BrokerServices, group_id: str) -> ErrorCode:
             return ErrorCode.GROUP_ID_NOT_FOUND
         if entry.group.members:
             return ErrorCode.NON_EMPTY_GROUP
-        await partition.delete(entry, list(entry.offsets))
+        partition.delete(entry, partition.places(entry))
+        await partition.wait_until_committed(entry, None)
     except ApiError as error:
         return error.code
     return ErrorCode.NONE

@@ -383,7 +383,8 @@ async def delete_offsets(
                 answer.partitions.append(row)
             topics.append(answer)
         if gone:
-            await partition.delete(entry, gone, keeps_group=True)
+            partition.delete(entry, gone, keeps_group=True)
+            await partition.wait_until_committed(entry, None)
     except ApiError as error:
         return OffsetDeleteResponse(error_code=error.code)
     return OffsetDeleteResponse(topics=topics)

@@ -148,8 +148,8 @@ class CoordinatedPartition(ABC, Generic[Change]):
                 )
                 await asyncio.sleep(LOAD_AGAIN_S)
                 continue
+            count = await self.on_loaded()
             self.loaded = True
-            count = self.on_loaded()
             _log.info(
                 "coordinator state loaded",
                 partition=self.partition.name,
@@ -236,6 +236,6 @@ class CoordinatedPartition(ABC, Generic[Change]):
         """Apply changes that were written or read, in their order."""
 
     @abstractmethod
-    def on_loaded(self) -> int:
-        """Everything is loaded: begin to act. Returns the number of entries, for the log
-        message."""
+    async def on_loaded(self) -> int:
+        """Everything is read: begin to act. Requests are served when this has returned. Returns the
+        number of entries, for the log message."""

@@ -9,7 +9,7 @@ that order.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -24,6 +24,12 @@ from klamm.common.log.records import NewRecord
 
 COMMIT_MS_MAX = 3_600_000
 """How long to wait for a record that is appended, since it may still be committed."""
+
+PORTION_BYTES = 16 * 1024
+"""Size of a batch with many tombstones. It is written in a few milliseconds, and is far below the
+default of `message.max.bytes`."""
+TOMBSTONE_BYTES = 32
+"""Size of a tombstone without the names in its key, at most."""
 
 _ERRORS = {
     ErrorCode.NOT_COORDINATOR: ErrorCode.NOT_COORDINATOR,
@@ -44,6 +50,24 @@ may still be committed."""
 
 
 Answer = TypeVar("Answer")
+Key = TypeVar("Key")
+
+
+def portions(keys: Iterable[Key], names: Callable[[Key], str]) -> Iterator[list[Key]]:
+    """Divide keys so that the tombstones of each portion fit into a batch of PORTION_BYTES, unless
+    one alone is larger. `names` returns all strings of a key, joined."""
+    portion: list[Key] = []
+    size_bytes = 0
+    for key in keys:
+        key_bytes = TOMBSTONE_BYTES + len(names(key).encode(errors="surrogatepass"))
+        if portion and size_bytes + key_bytes > PORTION_BYTES:
+            yield portion
+            portion = []
+            size_bytes = 0
+        portion.append(key)
+        size_bytes += key_bytes
+    if portion:
+        yield portion
 
 
 def resolve(ticket: "asyncio.Future[Answer]", answer: Answer) -> None:

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, TypeVar, get_args
 from broker.coordination.coordinated_partition import CoordinatedPartition, Entry
 from broker.coordination.decision import Decision, Response, Ticket
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
-from broker.coordination.record_writer import Outcome, resolve
+from broker.coordination.record_writer import Outcome, portions, resolve
 from broker.groups import group_records
 from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
@@ -36,6 +36,7 @@ from klamm.common.ids import Offset
 from klamm.common.log.record_batch import BatchHeader, read_records
 from klamm.common.log.records import NewRecord
 from klamm.common.telemetry.logs import logger
+from klamm.common.turns import Turns
 
 _log = logger(__name__)
 
@@ -75,6 +76,8 @@ class GroupEntry(Entry):
 
     group: AnyGroup
     offsets: dict[tuple[str, int], Committed] = field(default_factory=dict)
+    committing: set[tuple[str, int]] = field(default_factory=set)
+    """Topics and partitions of commits that have no outcome yet."""
     timer: asyncio.TimerHandle | None = None
     due_ms: int = 0
 
@@ -230,7 +233,9 @@ class GroupPartition(CoordinatedPartition[Change]):
     async def on_advanced(self) -> None:
         """The clock was advanced: do what is due now. Returns when it is committed. Raises:
         ApiError: As `wait_until_committed`."""
+        turns = Turns()
         for entry in list(self.groups.values()):
+            await turns.wait()
             if entry.timer is not None:
                 entry.timer.cancel()
             self._on_time(entry)
@@ -248,39 +253,65 @@ class GroupPartition(CoordinatedPartition[Change]):
             key = TopicOffset(group_id, *place)
             written.append(group_records.offset_record(key, offset))
             self.pending.supersede(key)
+        entry = self.groups.get(group_id)
+        if entry is not None:
+            entry.committing.update(offsets)
 
         def on_written(code: ErrorCode) -> None:
+            if entry is not None:
+                entry.committing.difference_update(offsets)
             if code is ErrorCode.NONE:
                 self.entry(group_id).offsets.update(offsets)
             outcome(code)
 
         self._log.write_soon(written, on_written)
 
-    async def delete(
+    def changing(self, entry: GroupEntry) -> set[tuple[str, int]]:
+        """Topics and partitions whose offsets are written, but not valid yet: in an open
+        transaction, or in records that are not committed."""
+        return entry.committing.union(self.pending.of(entry.group.group_id))
+
+    def places(self, entry: GroupEntry) -> set[tuple[str, int]]:
+        """Topics and partitions for which the group has an offset, or is about to have one."""
+        return self.changing(entry).union(entry.offsets)
+
+    def delete(
         self, entry: GroupEntry, places: Iterable[tuple[str, int]], *, keeps_group: bool = False
     ) -> None:
-        """Delete offsets, and the group if nothing is left of it. Raises: ApiError: As `write` and
-        `wait_until_committed`."""
-        group, gone = entry.group, [place for place in places if place in entry.offsets]
-        changes: list[group_records.Change] = [
-            (TopicOffset(group.group_id, *place), None) for place in gone
-        ]
-        is_empty = group.state is GroupState.EMPTY and not keeps_group
-        if is_last := is_empty and len(gone) == len(entry.offsets):
-            changes += group.tombstones()
+        """Delete offsets, also changing ones, and the group if nothing is left of it. That takes
+        effect when it is committed: see `wait_until_committed`.
+
+        Raises:
+            ApiError: As `write`, except that some of many offsets may be deleted.
+        """
+        group = entry.group
+        known = self.places(entry)
+        gone = sorted(known.intersection(places))
+        for portion in portions(gone, lambda place: group.group_id + place[0]):
+            self._delete_offsets(entry, portion)
 
         def on_committed(code: ErrorCode) -> None:
-            if code is not ErrorCode.NONE:
-                return
-            for place in gone:
-                entry.offsets.pop(place, None)
-            if is_last and group.state is GroupState.EMPTY and not entry.offsets:
-                self.groups.pop(group.group_id, None)
+            is_unused = entry.group.state is GroupState.EMPTY and not self.places(entry)
+            if code is ErrorCode.NONE and is_unused and self.groups.get(group.group_id) is entry:
+                del self.groups[group.group_id]
 
-        if changes:
-            entry.end = self._log.append([*map(group_records.encode, changes)])
+        if group.state is GroupState.EMPTY and not keeps_group and len(gone) == len(known):
+            tombstones = group.tombstones()  # A share group has one for each partition.
+            for records in portions(tombstones, lambda row: row[0].group_id + row[0].member_id):
+                entry.end = self._log.append([*map(group_records.encode, records)])
             self._log.on_committed(entry.end, on_committed)
-            await self.wait_until_committed(entry, None)
+
+    def _delete_offsets(self, entry: GroupEntry, places: Sequence[tuple[str, int]]) -> None:
+        keys = [TopicOffset(entry.group.group_id, *place) for place in places]
+        entry.end = self._log.append([group_records.encode((key, None)) for key in keys])
+        for key in keys:
+            self.pending.supersede(key)
+
+        def on_committed(code: ErrorCode) -> None:
+            for place in places if code is ErrorCode.NONE else ():
+                entry.offsets.pop(place, None)
+
+        self._log.on_committed(entry.end, on_committed)
 
     def commit_in_transaction(
         self,
@@ -361,8 +392,7 @@ class GroupPartition(CoordinatedPartition[Change]):
             if isinstance(key, GroupKey):
                 self._replay_group(key, value)
                 continue
-            if value is not None:
-                self.pending.supersede(key)
+            self.pending.supersede(key)
             self._replay_offset(key, value)
 
     def _replay_group(self, key: GroupKey, value: Any) -> None:
@@ -389,11 +419,13 @@ class GroupPartition(CoordinatedPartition[Change]):
         for offset, value in ended.items() if marker.is_commit else ():
             self._replay_offset(offset, value)
 
-    def on_loaded(self) -> int:
-        for group_id in self._deleted:
-            if not self.groups[group_id].offsets:
+    async def on_loaded(self) -> int:
+        turns = Turns()
+        for group_id, entry in list(self.groups.items()):
+            await turns.wait()
+            if group_id in self._deleted and not self.places(entry):
                 del self.groups[group_id]
-        for group_id, entry in self.groups.items():
+                continue
             now = self.now(group_id)
             entry.group.resume(now)
             self.carry_out(entry, Decision((), None), now)

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from broker.groups.group_partition import GroupPartition
+from broker.groups.group_partition import GroupEntry, GroupPartition
 from broker.peers import Link, tcp_connector
 from broker.replica.manager import ReplicaManager
 from klamm.common.config.broker import BrokerConfig
@@ -25,6 +25,7 @@ from klamm.common.protocol.messages.list_offsets import (
 )
 from klamm.common.telemetry import metrics
 from klamm.common.telemetry.logs import logger
+from klamm.common.turns import Turns
 
 _log = logger(__name__)
 
@@ -57,32 +58,45 @@ class LagGauges:
         self._replicas = replicas
         self._shown: dict[tuple[str, str, str], int] = {}
         self._is_cut = False
+        self._turns = Turns()
 
     async def show(self, partitions: Iterable[GroupPartition]) -> None:
         """Show these values, and remove all others."""
-        committed = {
-            (group_id, place): offset.offset
-            for partition in partitions
-            for group_id, entry in partition.groups.items()
-            for place, offset in entry.offsets.items()
-        }
+        committed = await self._committed(partitions)
         logs = await logs_of({place for _, place in committed}, self._config, self._replicas)
         now = {
             (group_id, place[0], str(place[1])): max(0, log.end - max(offset, log.start))
             for (group_id, place), offset in committed.items()
             if (log := logs.get(place)) is not None
         }
-        if len(now) > ROWS_MAX:
-            now = dict(sorted(now.items())[:ROWS_MAX])
-            if not self._is_cut:
-                _log.warning("too many groups to report the lag of all of them", shown=ROWS_MAX)
-            self._is_cut = True
         for labels in self._shown.keys() - now.keys():
+            await self._turns.wait()
             metrics.GROUP_LAG.remove(*labels)
         for labels, lag in now.items():
             if self._shown.get(labels) != lag:
+                await self._turns.wait()
                 metrics.GROUP_LAG.labels(*labels).set(lag)
         self._shown = now
+
+    async def _committed(
+        self, partitions: Iterable[GroupPartition]
+    ) -> dict[tuple[str, Place], int]:
+        """The offsets by group id and partition: the first ROWS_MAX, in the order of group ids."""
+        entries: dict[str, GroupEntry] = {}
+        for partition in partitions:
+            entries |= partition.groups
+        committed: dict[tuple[str, Place], int] = {}
+        for group_id in sorted(entries):
+            await self._turns.wait()
+            for place, offset in entries[group_id].offsets.items():
+                if len(committed) == ROWS_MAX:
+                    if not self._is_cut:
+                        what = "too many groups to report the lag of all of them"
+                        _log.warning(what, shown=ROWS_MAX)
+                    self._is_cut = True
+                    return committed
+                committed[group_id, place] = offset.offset
+        return committed
 
 
 async def logs_of(

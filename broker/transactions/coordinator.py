@@ -6,13 +6,15 @@ partition before the request is answered.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from typing import Protocol
 
 from broker.advanced_clock import AdvancedClock
+from broker.coordination.coordinated_partition import Entry
 from broker.coordination.led_partitions import LedPartitions
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES, CoordinatorMemory
+from broker.coordination.record_writer import portions
 from broker.replica.manager import ReplicaManager, TopicsDelta
 from broker.replica.producer_state import ProducerEpoch
 from broker.transactions import state
@@ -24,6 +26,7 @@ from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.common.ids import TopicPartition
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.telemetry.logs import logger
+from klamm.common.turns import Turns
 
 _log = logger(__name__)
 
@@ -64,6 +67,7 @@ class TransactionCoordinator:
         self._clock = clock
         self._producer_ids = producer_ids
         self._markers = markers
+        self._turns = Turns()
         self.partitions = LedPartitions(
             TRANSACTIONS_TOPIC,
             replicas,
@@ -183,12 +187,14 @@ class TransactionCoordinator:
         interval_ms = self._config.transaction_abort_timed_out_transaction_cleanup_interval_ms
         while True:
             await asyncio.sleep(interval_ms / 1_000)
-            self._abort_all_late()
+            await self._abort_all_late()
 
-    def _abort_all_late(self) -> "list[asyncio.Task[None]]":
+    async def _abort_all_late(self) -> "list[asyncio.Task[None]]":
+        """Returns the tasks that abort them."""
         return [
-            partition.run(self._abort_late(partition, entry.transactional_id))
-            for partition, entry, known in self._all()
+            partition.run(self._abort_late(partition, transactional_id))
+            async for partition, portion in self._in_portions()
+            for transactional_id, known in portion.items()
             if self._is_late(known)
         ]
 
@@ -201,13 +207,14 @@ class TransactionCoordinator:
         are complete. Then delete transactional ids that have expired."""
         for partition in self.partitions:
             await asyncio.wait([partition.loading])
-        if aborting := self._abort_all_late():
+        if aborting := await self._abort_all_late():
             await asyncio.wait(aborting)
         if completing := [entry.completion for _, entry, _ in self._all() if entry.completion]:
             await asyncio.wait(completing)
-        self._delete_expired_ids()
+        await self._delete_expired_ids()
 
     async def _abort_late(self, partition: TransactionPartition, transactional_id: str) -> None:
+        await self._turns.wait()
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         if entry.known is not None and self._is_late(entry.known):
             _log.info(
@@ -236,15 +243,34 @@ class TransactionCoordinator:
         interval_ms = self._config.transaction_remove_expired_transaction_cleanup_interval_ms
         while True:
             await asyncio.sleep(interval_ms / 1_000)
-            self._delete_expired_ids()
+            await self._delete_expired_ids()
 
-    def _delete_expired_ids(self) -> None:
-        clock, expiration_ms = self._clock, self._config.transactional_id_expiration_ms
-        for partition, entry, known in self._all():
-            now_ms = clock.wall_ms() + clock.stored.since(known.changed_ms)
-            if state.is_unused(known, now_ms, expiration_ms):
-                with suppress(ApiError):  # Tried again after the next interval.
-                    partition.write(entry, [(entry.transactional_id, None)])
+    async def _delete_expired_ids(self) -> None:
+        async for partition, portion in self._in_portions():
+            tombstones = [
+                (transactional_id, None)
+                for transactional_id, known in portion.items()
+                if self._is_unused(known)
+            ]
+            with suppress(ApiError):  # Tried again after the next interval.
+                partition.write(Entry(), tombstones)  # Nobody waits for them.
+
+    def _is_unused(self, known: Transaction) -> bool:
+        now_ms = self._clock.wall_ms() + self._clock.stored.since(known.changed_ms)
+        return state.is_unused(known, now_ms, self._config.transactional_id_expiration_ms)
+
+    async def _in_portions(
+        self,
+    ) -> AsyncIterator[tuple[TransactionPartition, dict[str, Transaction]]]:
+        """All transactional ids with their present states, some hundred in each turn."""
+        for partition in self.partitions.loaded():
+            for portion in portions(list(partition.transactions), str):
+                await self._turns.wait()
+                if not partition.leads:
+                    break
+                entries = filter(None, map(partition.transactions.get, portion))
+                states = {entry.transactional_id: entry.known for entry in entries if entry.known}
+                yield partition, states
 
     def _all(self) -> list[tuple[TransactionPartition, TransactionEntry, Transaction]]:
         return [

@@ -25,6 +25,7 @@ from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.log.records import NewRecord
 from klamm.common.telemetry.logs import logger
+from klamm.common.turns import Turns
 
 _log = logger(__name__)
 
@@ -172,7 +173,9 @@ class TransactionPartition(CoordinatedPartition[Change]):
                 self.transactions[transactional_id] = entry
             entry.known = known
 
-    def on_loaded(self) -> int:
-        for entry in self.transactions.values():
+    async def on_loaded(self) -> int:
+        turns = Turns()
+        for entry in [entry for entry in self.transactions.values() if entry.is_ending]:
+            await turns.wait()
             self._complete_if_ending(entry)
         return len(self.transactions)

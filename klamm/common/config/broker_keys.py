@@ -218,7 +218,8 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "offsets.retention.minutes",
         10_080,
-        "How long the offsets of an empty group are retained.",
+        "How long an offset is retained that no member reads. The time counts from its commit, or "
+        "from when a group of the classic protocol became empty.",
         low=1,
     ),
     _broker.long(

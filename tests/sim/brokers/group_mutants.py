@@ -31,10 +31,10 @@ def _before_it_is_committed(
     _commit(self, group_id, offsets, _nothing)
 
 
-def _only_offsets(self: GroupPartition) -> int:
+async def _only_offsets(self: GroupPartition) -> int:
     for group_id, entry in self.groups.items():
         entry.group = ClassicGroup(group_id)
-    return _on_loaded(self)
+    return await _on_loaded(self)
 
 
 def _nothing(*_: Any, **__: Any) -> None:

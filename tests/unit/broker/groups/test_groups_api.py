@@ -13,9 +13,11 @@ from broker.advanced_clock import AdvancedClock
 from broker.coordination import coordinated_partition, memory
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC, GroupCoordinator
+from broker.groups.group_records import Committed
 from klamm.common.clock import SystemClock
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId
+from klamm.common.metadata.records import RemoveTopicRecord
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
 from klamm.common.protocol.messages.describe_groups import DescribeGroupsRequest
@@ -37,7 +39,7 @@ from klamm.common.protocol.messages.offset_fetch import (
 )
 from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from klamm.v1 import admin_pb2 as pb
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker
 
@@ -411,3 +413,36 @@ async def test_offsets_expire(one: OneBroker) -> None:
         while await committed(one) != [(0, 5, "m"), (1, -1, "")]:
             await asyncio.sleep(0.001)
     looking.cancel()
+
+
+async def test_an_offset_does_not_expire_while_a_later_one_is_written(one: OneBroker) -> None:
+    """The tombstone would follow the new offset in the log."""
+    await commit(one, 4, retention_time_ms=0)
+    partition = one.groups.partitions.of("g")
+    outcomes: list[ErrorCode] = []
+    partition.commit("g", {("t", 1): Committed(6, -1, "", one.clock.wall_ms())}, outcomes.append)
+    one.groups._expire(partition, partition.groups["g"])
+    await wait_until(lambda: outcomes)
+    await next_coordinator(one)
+    assert (1, 6, "") in await committed(one)
+
+
+async def test_a_group_is_deleted_although_its_tombstones_exceed_a_batch(one: OneBroker) -> None:
+    group_id = "g" * 30_000
+    partition = one.groups.partitions.of(group_id)
+    offset = Committed(6, -1, "", one.clock.wall_ms())
+    partition.entry(group_id).offsets.update({("t", number): offset for number in range(100)})
+    response = await ask(one, ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=[group_id]))
+    assert response.results[0].error_code == 0
+    assert group_id not in partition.groups
+
+
+async def test_offsets_of_a_topic_that_is_deleted_during_loading_are_deleted(
+    one: OneBroker,
+) -> None:
+    await commit(one)
+    one.groups.partitions.close()
+    one.groups.partitions.follow(one.replicas.image)
+    partition = next(filter(lambda led: led.partition.log.end_offset, one.groups.partitions))
+    one.metadata.write(RemoveTopicRecord(topic_id=one.replicas.image.topics.by_name["t"]))
+    await wait_until(lambda: partition.loaded and not partition.groups)

@@ -15,25 +15,28 @@ import pytest
 from broker.advanced_clock import AdvancedClock
 from broker.api.produce import handle as produce
 from broker.api.served import APIS
+from broker.coordination.coordinated_partition import Entry
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
 from broker.transactions import transaction_partition
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
-from broker.transactions.state import EPOCH_MAX
+from broker.transactions.state import EPOCH_MAX, Transaction
 from broker.transactions.wiring import Transactions
+from klamm.common import turns
 from klamm.common.clock import SystemClock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, Offset, TopicPartition
 from klamm.common.log.record_batch import build_batch, iter_batches, read_records
 from klamm.common.log.records import NewRecord
-from klamm.common.metadata.records import ConfigRecord, ResourceType
+from klamm.common.metadata.records import ConfigRecord, RemoveTopicRecord, ResourceType
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
 from klamm.common.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
 )
+from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
 from klamm.common.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
 from klamm.common.protocol.messages.describe_transactions import DescribeTransactionsRequest
 from klamm.common.protocol.messages.end_txn import EndTxnRequest
@@ -67,6 +70,7 @@ from tests.unit.broker.api.asking import ask, context_of, versions
 from tests.unit.broker.api.one_broker import OneBroker
 
 ID = "payments"
+MONTH_MS = 30 * 24 * 3_600_000
 ALL = ErrorCode.NONE
 PRODUCE_VERSION, ADDS_VERSION = 11, 12
 
@@ -457,9 +461,7 @@ async def test_offsets_are_committed_with_their_transaction(one: OneBroker, agai
         ErrorCode.UNSTABLE_OFFSET_COMMIT,
     )
     if again:
-        one.groups.partitions.close()
-        one.groups.partitions.follow(one.replicas.image)
-        await loaded(one)
+        await reload_groups(one)
         assert await committed(one, require_stable=True) is ErrorCode.UNSTABLE_OFFSET_COMMIT
     assert await ended(one, mine) is ALL
     await committed_as(one, 5)
@@ -468,11 +470,78 @@ async def test_offsets_are_committed_with_their_transaction(one: OneBroker, agai
     assert await ended(one, mine, is_commit=False) is ALL
     await committed_as(one, 5)
     if again:
-        one.groups.partitions.close()
-        one.groups.partitions.follow(one.replicas.image)
-        await loaded(one)
+        await reload_groups(one)
         assert await committed(one, require_stable=True) == 5
     assert await commit(one, mine, 9, generation_id=3, member_id="m") is ErrorCode.UNKNOWN_MEMBER_ID
+
+
+async def reload_groups(one: OneBroker) -> None:
+    one.groups.partitions.close()
+    one.groups.partitions.follow(one.replicas.image)
+    await loaded(one)
+
+
+async def with_pending_offset(one: OneBroker) -> ProducerEpoch:
+    """The group has committed 5, and has 9 in the open transaction of the returned producer."""
+    mine = await begin(one)
+    await add_offsets(one, mine)
+    assert await commit(one, mine, 5) is ALL
+    assert await ended(one, mine) is ALL
+    await committed_as(one, 5)
+    await add_offsets(one, mine)
+    assert await commit(one, mine, 9) is ALL
+    return mine
+
+
+async def test_an_offset_does_not_expire_while_a_transaction_has_a_later_one(
+    one: OneBroker,
+) -> None:
+    """Compaction would keep only the tombstone."""
+    mine = await with_pending_offset(one)
+    one.clock.stored = one.clock.stored.plus(one.clock.wall_ms(), MONTH_MS)
+    await one.groups.do_what_is_due()
+    assert await committed(one) == 5
+    assert await ended(one, mine) is ALL
+    await committed_as(one, 9)
+    await one.groups.do_what_is_due()
+    assert await committed(one) == -1
+
+
+@pytest.mark.parametrize("reloads", [False, True])
+@pytest.mark.parametrize("deleted", ["topic", "group"])
+async def test_a_pending_offset_is_deleted_with_its_topic_or_group(
+    one: OneBroker, deleted: str, reloads: bool
+) -> None:
+    mine = await with_pending_offset(one)
+    if deleted == "topic":
+        topic_id = one.replicas.image.topics.by_name["t"]
+        one.metadata.write(RemoveTopicRecord(topic_id=topic_id))
+    else:
+        response = await ask(one, ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=["g"]))
+        assert response.results[0].error_code == 0
+    await committed_as(one, -1)
+    if reloads:
+        await reload_groups(one)
+    assert await ended(one, mine) is ALL
+    await begin(one)  # Waits for the markers.
+    assert await committed(one, require_stable=True) == -1
+    await reload_groups(one)
+    assert await committed(one, require_stable=True) == -1
+
+
+async def test_many_ids_expire_in_portions(one: OneBroker, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(turns, "TURN_MS", 0)
+    coordinator = one.transactions.coordinator
+    partition = coordinator.partitions.at(0)
+    unused = Transaction(producer_id=1, epoch=0, timeout_ms=1, changed_ms=0)
+    partition.write(Entry(), [(f"job-{number}", unused) for number in range(2_000)])
+    expiring = asyncio.create_task(coordinator.do_what_is_due())
+    counts = set()
+    while not expiring.done():
+        counts.add(len(partition.transactions))
+        await asyncio.sleep(0)
+    assert not partition.transactions
+    assert 3 < len(counts) < 10, "others must run between portions of some hundred"
 
 
 async def test_offsets_can_be_committed_by_topic_id(one: OneBroker) -> None:
