@@ -7,7 +7,8 @@
     rate.py         rates over a sliding window
     clients.py      quotas of users and client ids: bytes, request time and partition changes
     connections.py  rates of new connections, for each address and in all
+    replication.py  how fast replicas are copied (KIP-73); see `broker/replica/throttles.py`
 
-`broker/listener/throttle.py` applies them. `klamm/common/metadata/quotas.py` finds the quota of a
-client.
+`broker/listener/throttle.py` applies those of clients. `klamm/common/metadata/quotas.py` finds the
+quota of a client.
 """

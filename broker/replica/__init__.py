@@ -22,6 +22,7 @@
     markers        the control batches that commit or abort transactions
     fetch_sessions clients that fetch the same partitions repeatedly (KIP-227)
     fetchers       one fetcher for each leader; link: its connection
+    throttles      replication quotas, for followers that are not in sync (KIP-73)
     storage        the files of the data directory
     last_use       what shows an old copy of the disk, a power failure, or a clean shutdown
     strays         the history that proves a deletion, and what is kept without that proof

@@ -30,6 +30,10 @@ class ReadableBytes:
         while self._uncommitted and self._uncommitted[0][0] <= high_watermark:
             self.committed = self._uncommitted.popleft()[1]
 
+    def on_released(self) -> None:
+        """A quota no longer holds records back from a follower."""
+        self.appended += CHANGE_BYTES
+
     def on_changed(self) -> None:
         """Something else has changed, of which all readers have to know, such as the leader."""
         self.appended += CHANGE_BYTES

@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 from broker.replica.fetcher import Fetcher, FollowedPartition
 from broker.replica.link import Connect
+from broker.replica.throttles import FollowerThrottle
 from klamm.common.clock import Clock
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.ids import NO_NODE, NodeId, TopicId
@@ -25,11 +26,13 @@ class Fetchers:
         clock: Clock,
         broker_epoch: Callable[[], int],
         connect: Connect,
+        throttle: FollowerThrottle,
     ) -> None:
         self._config = config
         self._clock = clock
         self._broker_epoch = broker_epoch
         self._connect = connect
+        self._throttle = throttle
         self._leader_of: dict[Key, tuple[NodeId, FollowedPartition]] = {}
         self._fetchers: dict[NodeId, Fetcher] = {}
         self._running: dict[NodeId, asyncio.Task[None]] = {}
@@ -105,6 +108,7 @@ class Fetchers:
             connect=self._connect,
             config=self._config,
             clock=self._clock,
+            throttle=self._throttle,
         )
         self._start(leader)
         return fetcher

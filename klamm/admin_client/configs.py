@@ -4,7 +4,7 @@ All functions raise the errors of `KafkaClient.any`. ApiError also stands for a 
 broker's message.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -22,6 +22,9 @@ from klamm.common.protocol.messages.incremental_alter_configs import (
     IncrementalAlterConfigsRequest,
 )
 from klamm.common.protocol.messages.list_config_resources import ListConfigResourcesRequest
+
+RESOURCES_PER_REQUEST = 1_000
+"""The most that Klamm accepts."""
 
 Config = DescribeConfigsResourceResult
 
@@ -73,6 +76,14 @@ class Change(NamedTuple):
     value: str | None = None
 
 
+def changes_to(values: Mapping[str, str | None]) -> list[Change]:
+    """The changes that set these configs, or remove them (None)."""
+    return [
+        Change(key, Operation.DELETE if value is None else Operation.SET, value)
+        for key, value in values.items()
+    ]
+
+
 async def names(client: KafkaClient, kind: ResourceType) -> list[str]:
     """The names of the resources of a type that have configs, in alphabetical order."""
     request = ListConfigResourcesRequest(resource_types=[kind])
@@ -96,60 +107,100 @@ async def describe(
     return configs
 
 
-async def is_klamm(client: KafkaClient) -> bool:
-    """Whether the brokers are Klamm's. False if this user may not see their configuration."""
+async def describe_brokers(
+    client: KafkaClient, keys: list[str] | None = None
+) -> dict[int, list[Config]]:
+    """These configs, or all, of each available broker."""
 
     def request(broker_id: int) -> DescribeConfigsRequest:
         own = DescribeConfigsResource(
-            resource_type=ResourceType.BROKER, resource_name=str(broker_id), configuration_keys=None
+            resource_type=ResourceType.BROKER, resource_name=str(broker_id), configuration_keys=keys
         )
         return DescribeConfigsRequest(resources=[own])
 
-    answers = await client.ask_all(ApiKey.DESCRIBE_CONFIGS, request)
-    result = answers[min(answers)].results[0]
-    if result.error_code == ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
-        return False
-    check(result)
-    return any(row.name.startswith("klamm.") for row in result.configs)
+    responses = await client.ask_all(ApiKey.DESCRIBE_CONFIGS, request)
+    for response in responses.values():
+        check(response.results[0])
+    return {broker_id: response.results[0].configs for broker_id, response in responses.items()}
 
 
-async def describe_topics(client: KafkaClient, topics: Iterable[str]) -> dict[str, list[Config]]:
-    """All configs of each topic, in the broker's order."""
-    resources = [
-        DescribeConfigsResource(resource_type=ResourceType.TOPIC, resource_name=name)
-        for name in topics
-    ]
-    request = DescribeConfigsRequest(resources=resources)
-    answer = await client.any(ApiKey.DESCRIBE_CONFIGS, request)
-    for result in answer.results:
-        check(result)
-    return {result.resource_name: result.configs for result in answer.results}
+async def is_klamm(client: KafkaClient) -> bool:
+    """Whether the brokers are Klamm's. False if this user may not see their configuration."""
+    try:
+        brokers = await describe_brokers(client)
+    except ApiError as error:
+        if error.code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+            return False
+        raise
+    return any(row.name.startswith("klamm.") for row in brokers[min(brokers)])
+
+
+async def describe_topics(
+    client: KafkaClient, topics: Iterable[str], keys: list[str] | None = None
+) -> dict[str, list[Config]]:
+    """These configs, or all, of each topic, in the broker's order."""
+    found = {}
+    for chunk in _chunks(topics):
+        resources = [
+            DescribeConfigsResource(
+                resource_type=ResourceType.TOPIC, resource_name=name, configuration_keys=keys
+            )
+            for name in chunk
+        ]
+        request = DescribeConfigsRequest(resources=resources)
+        for result in (await client.any(ApiKey.DESCRIBE_CONFIGS, request)).results:
+            check(result)
+            found[result.resource_name] = result.configs
+    return found
 
 
 async def alter(client: KafkaClient, resource: Resource, changes: Iterable[Change]) -> None:
     """Change configs of a resource. All of the changes are made, or none."""
-    request = _alter_request(resource, changes)
+    request = _alter_request({resource: changes})
     answer = await _ask(client, resource, ApiKey.INCREMENTAL_ALTER_CONFIGS, request)
     check(answer.responses[0])
+
+
+async def set_on_topics(
+    client: KafkaClient, values: Mapping[str, Mapping[str, str | None]]
+) -> None:
+    """Set configs of topics, or remove them (None). After a refusal, others may have changed."""
+    for chunk in _chunks(values):
+        changes = {Resource(ResourceType.TOPIC, name): changes_to(values[name]) for name in chunk}
+        response = await client.any(ApiKey.INCREMENTAL_ALTER_CONFIGS, _alter_request(changes))
+        for result in response.responses:
+            check(result)
 
 
 async def alter_at_controller(
     client: "Client", resource: Resource, changes: Iterable[Change]
 ) -> None:
     """As `alter`, with a client of the controllers. No broker needs to be reachable."""
-    response = await client.any(ApiKey.INCREMENTAL_ALTER_CONFIGS, _alter_request(resource, changes))
+    response = await client.any(
+        ApiKey.INCREMENTAL_ALTER_CONFIGS, _alter_request({resource: changes})
+    )
     check(response.responses[0])
 
 
-def _alter_request(resource: Resource, changes: Iterable[Change]) -> IncrementalAlterConfigsRequest:
-    configs = [
-        AlterableConfig(name=change.key, config_operation=change.operation, value=change.value)
-        for change in changes
+def _alter_request(changes: Mapping[Resource, Iterable[Change]]) -> IncrementalAlterConfigsRequest:
+    resources = [
+        AlterConfigsResource(
+            resource_type=resource.type,
+            resource_name=resource.name,
+            configs=[
+                AlterableConfig(name=key, config_operation=operation, value=value)
+                for key, operation, value in own
+            ],
+        )
+        for resource, own in changes.items()
     ]
-    altered = AlterConfigsResource(
-        resource_type=resource.type, resource_name=resource.name, configs=configs
-    )
-    return IncrementalAlterConfigsRequest(resources=[altered])
+    return IncrementalAlterConfigsRequest(resources=resources)
+
+
+def _chunks(topics: Iterable[str]) -> list[list[str]]:
+    every = list(topics)
+    starts = range(0, len(every), RESOURCES_PER_REQUEST)
+    return [every[start : start + RESOURCES_PER_REQUEST] for start in starts]
 
 
 # Any: the class of the response depends on the key, see the codec.

@@ -7,8 +7,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from klamm.admin_client import configs
-from klamm.admin_client.configs import Change, Operation, Resource, ResourceType
+from klamm.admin_client.configs import Resource, ResourceType
 from klamm.admin_client.kafka_client import KafkaClient, check, error_of
+from klamm.common.config.throttles import Side
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition
 from klamm.common.protocol.api import ApiKey
@@ -37,12 +38,9 @@ Assignment = Mapping[TopicPartition, Sequence[int]]
 TIMEOUT_MS = 60_000
 """How long a broker may take for a change."""
 
-BROKER_RATES = ("leader.replication.throttled.rate", "follower.replication.throttled.rate")
+BROKER_RATES = tuple(side.rate_key for side in Side)
 LOG_DIR_RATE = "replica.alter.log.dirs.io.max.bytes.per.second"
-TOPIC_REPLICAS = (
-    "leader.replication.throttled.replicas",
-    "follower.replication.throttled.replicas",
-)
+TOPIC_REPLICAS = tuple(side.replicas_key for side in Side)
 
 
 class Replica(NamedTuple):
@@ -58,6 +56,8 @@ class LogDirs(NamedTuple):
     current: str | None = None
     future: str | None = None
     """The directory to which the replica is being moved."""
+    size_bytes: int = 0
+    """Of the replica in the current directory."""
 
 
 async def ongoing(client: KafkaClient) -> dict[TopicPartition, OngoingPartitionReassignment]:
@@ -164,7 +164,7 @@ async def log_dirs(client: KafkaClient, replicas: Iterable[Replica]) -> dict[Rep
                     found[replica] = (
                         dirs._replace(future=result.log_dir)
                         if row.is_future_key
-                        else dirs._replace(current=result.log_dir)
+                        else dirs._replace(current=result.log_dir, size_bytes=row.partition_size)
                     )
     return {replica: found[replica] for replica in wanted if replica in found}
 
@@ -194,6 +194,16 @@ class Move(NamedTuple):
     """The brokers with a complete replica."""
     destinations: frozenset[int]
     """The brokers that get one."""
+
+
+async def ongoing_copies(client: KafkaClient) -> dict[TopicPartition, Move]:
+    """The sources and destinations of the partitions that are moving."""
+    return {
+        partition: Move(
+            frozenset(row.replicas) - set(row.adding_replicas), frozenset(row.adding_replicas)
+        )
+        for partition, row in (await ongoing(client)).items()
+    }
 
 
 async def limit_moves(
@@ -235,8 +245,4 @@ async def remove_limits(client: KafkaClient, topics: Iterable[str], brokers: Ite
 
 async def _set(client: KafkaClient, resource: Resource, values: Mapping[str, str | None]) -> None:
     """Set configs, or remove them (None)."""
-    changes = [
-        Change(key, Operation.DELETE if value is None else Operation.SET, value)
-        for key, value in values.items()
-    ]
-    await configs.alter(client, resource, changes)
+    await configs.alter(client, resource, configs.changes_to(values))

@@ -100,8 +100,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
         "--throttle",
         type=int,
         metavar="BYTES",
-        help="Throttle replication between brokers to this many bytes per second. It has no "
-        "effect on Klamm's brokers.",
+        help="Throttle replication between brokers to this many bytes per second.",
     )
     add(
         "--replica-alter-log-dirs-throttle",
@@ -253,23 +252,18 @@ async def _limit(
     from klamm.admin_client import configs, reassignments
     from klamm.admin_client.reassignments import Move
 
-    throttles = [name for name in _THROTTLES if is_set(options, name)]
-    if not throttles:
+    if not any(is_set(options, name) for name in _THROTTLES):
         return
-    if await configs.is_klamm(client):
-        for name in throttles:
-            command.no_effect(f"--{name}", "Klamm's brokers store the limit, but do not throttle")
+    if options.replica_alter_log_dirs_throttle is not None and await configs.is_klamm(client):
+        command.no_effect(
+            "--replica-alter-log-dirs-throttle", "Klamm's brokers have one log directory"
+        )
     print(
         "Warning: You must run --verify periodically, until the reassignment completes, to ensure "
         "the throttle is removed."
     )
     if options.throttle is not None:
-        moves = {
-            partition: Move(
-                frozenset(row.replicas) - set(row.adding_replicas), frozenset(row.adding_replicas)
-            )
-            for partition, row in (await reassignments.ongoing(client)).items()
-        }
+        moves = await reassignments.ongoing_copies(client)
         for partition, replicas in plan.partitions:
             sources = (
                 moves[partition].sources if partition in moves else frozenset(current[partition])

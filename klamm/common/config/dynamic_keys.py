@@ -56,12 +56,22 @@ PER_BROKER = frozenset(_PER_BROKER.split())
 DYNAMIC_KEYS = frozenset({*_CLUSTER_WIDE.split(), *BROKER_SYNONYMS.values(), *PER_BROKER})
 """All keys of files that can be changed while brokers run."""
 
-_throttle = Definer(Scope.BROKER, effect=False)
+_throttle = Definer(Scope.BROKER)
 
 THROTTLES: KeyTable = table(
-    _throttle.long("leader.replication.throttled.rate", None, "Replicas are never throttled."),
-    _throttle.long("follower.replication.throttled.rate", None, "Replicas are never throttled."),
     _throttle.long(
+        "leader.replication.throttled.rate",
+        None,
+        "Bytes per second that the broker sends to all followers that are not in sync, of the "
+        "partitions in the topics' leader.replication.throttled.replicas. 0 counts as 1.",
+    ),
+    _throttle.long(
+        "follower.replication.throttled.rate",
+        None,
+        "Bytes per second that the broker fetches for all its replicas that are not in sync, and "
+        "are in the topics' follower.replication.throttled.replicas. 0 counts as 1.",
+    ),
+    Definer(Scope.BROKER, effect=False).long(
         "replica.alter.log.dirs.io.max.bytes.per.second", None, "A broker has one log directory."
     ),
 )

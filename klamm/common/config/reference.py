@@ -79,8 +79,11 @@ def _dynamic_keys() -> str:
     keys = [ALL_KEYS[name] for name in sorted(DYNAMIC_KEYS) if name in ALL_KEYS]
     with_effect = ", ".join(f"`{key.name}`" for key in keys if key.effect)
     others = ", ".join(f"`{key.name}`" for key in (*keys, *THROTTLES.values()) if not key.effect)
+    rates = _markdown_table([key for key in THROTTLES.values() if key.effect])
     return (
         f"These keys can be changed: {with_effect}.\n\n"
+        "The rates of [replication quotas](../how-to/manage-partitions.md#throttle-a-move) can be "
+        f"set only in this way:\n\n{rates}\n"
         "`min.insync.replicas` can be set only for all brokers, and "
         "`unclean.leader.election.enable` has an effect only if it is set for all brokers.\n\n"
         f"These keys are accepted and shown, but have no effect: {others}. The same goes for keys "

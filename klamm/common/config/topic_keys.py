@@ -130,15 +130,17 @@ TOPIC_KEYS: KeyTable = table(
         "Whether a replica that is out of sync can become the leader if no in-sync replica is "
         "available. Records may be lost.",
     ),
-    _inert.members(
+    _topic.members(
         "leader.replication.throttled.replicas",
         "",
-        "The replicas to throttle, as PARTITION:BROKER,… or *.",
+        "The replicas to which leader.replication.throttled.rate applies while they lead, as "
+        "PARTITION:BROKER,… or *.",
     ),
-    _inert.members(
+    _topic.members(
         "follower.replication.throttled.replicas",
         "",
-        "The replicas to throttle, as PARTITION:BROKER,… or *.",
+        "The replicas to which follower.replication.throttled.rate applies while they are not in "
+        "sync, as PARTITION:BROKER,… or *.",
     ),
     _inert.integer(
         "max.decompressed.message.bytes",

@@ -336,6 +336,13 @@ BROKER_BYTES_IN = _counter(
 BROKER_BYTES_OUT = _counter(
     _B, "broker_bytes_out_total", "BytesOutPerSec", "Bytes consumed from this broker."
 )
+BROKER_THROTTLED_BYTES = _counter(
+    _B,
+    "broker_replication_throttled_bytes_total",
+    "LeaderReplication, FollowerReplication: byte-rate",
+    "Bytes of records that were sent (leader) or fetched (follower) under a replication quota.",
+    "side",
+)
 BROKER_MESSAGES_IN = _counter(
     _B, "broker_messages_in_total", "MessagesInPerSec", "Records produced to this broker."
 )

@@ -113,12 +113,16 @@ def test_commits_are_formatted(kafka: Cluster, run: Run) -> None:
     assert list(row["value"]["data"]) == ["offset", "leaderEpoch", "metadata", "commitTimestamp"]
 
 
-def test_a_throttle_is_said_to_have_no_effect(kafka: Cluster, run: Run, tmp_path: Path) -> None:
+def test_only_the_throttle_of_log_directories_has_no_effect(
+    kafka: Cluster, run: Run, tmp_path: Path
+) -> None:
     kafka.create_topic("moved")
     plan = {"version": 1, "partitions": [{"topic": "moved", "partition": 0, "replicas": [1]}]}
     (tmp_path / "plan").write_text(json.dumps(plan))
-    line = f"reassign-partitions --execute --reassignment-json-file {tmp_path}/plan --throttle 0"
-    assert "WARN --throttle has no effect: Klamm's brokers" in run(line)
+    line = f"reassign-partitions --execute --reassignment-json-file {tmp_path}/plan"
+    assert "no effect" not in run(f"{line} --throttle 0")
+    said = run(f"{line} --replica-alter-log-dirs-throttle 0")
+    assert "WARN --replica-alter-log-dirs-throttle has no effect: Klamm's brokers" in said
 
 
 def test_the_cluster_and_its_nodes_are_shown(kafka: Cluster, run: Run) -> None:

@@ -106,7 +106,9 @@ class Controllers:
         )
         self._write(*more_partitions.grow(self._view, (asked,), lambda _: 0).records)
 
-    def configure(self, resource: ResourceType, name: str, configs: Mapping[str, str]) -> None:
+    def configure(
+        self, resource: ResourceType, name: str, configs: Mapping[str, str | None]
+    ) -> None:
         self._write(*(ConfigRecord(resource, name, key, value) for key, value in configs.items()))
 
     def delete_topic(self, name: str) -> None:

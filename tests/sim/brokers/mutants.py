@@ -1,7 +1,7 @@
 """Planted bugs of brokers, which the simulator must find.
 
 This module has those of transactions, and a list of all. Those of groups, share groups,
-replication, storage and failover have modules of their own.
+replication, storage, failover and quotas have modules of their own.
 """
 
 import asyncio
@@ -31,6 +31,7 @@ from tests.sim.brokers import (
     replication_mutants,
     share_mutants,
     storage_mutants,
+    throttle_mutants,
 )
 from tests.sim.planting import Mutant, Patch
 
@@ -257,4 +258,5 @@ MUTANTS = (
     *share_mutants.MUTANTS,
     *failover_mutants.MUTANTS,
     *mismatch_mutants.MUTANTS,
+    *throttle_mutants.MUTANTS,
 )

@@ -25,6 +25,7 @@ from tests.sim.brokers import (
     recreations,
     restores,
     shares,
+    throttles,
 )
 from tests.sim.brokers.world import BrokersWorld, FaultProfile, Scenario
 from tests.sim.loop import SimulatedLoop
@@ -67,6 +68,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "lost machines": (outages.LostMachines, FaultProfile),
     "lasting cuts": (outages.LastingCuts, FaultProfile),
     "falters": (outages.Falters, FaultProfile),
+    "throttles": (throttles.ThrottledMoves, FaultProfile),
     "leases": (outages.Leases, FaultProfile),
 }
 """For each profile, the scenario and the faults."""

@@ -14,6 +14,7 @@ from broker.api import fetch
 from broker.replica.fetcher import Fetcher
 from broker.replica.follower import FetchAnswer, FetchPosition
 from broker.replica.link import FETCH_VERSION, Link
+from broker.replica.throttles import FollowerThrottle
 from klamm.common import turns
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ErrorCode
@@ -88,6 +89,7 @@ async def test_fetches_complete_although_partitions_are_added_again_and_again() 
         connect=connect,
         config=BrokerConfig.for_tests(),
         clock=FakeClock(),
+        throttle=FollowerThrottle(NodeId(1), FakeClock()),
     )
     fetcher.follow(partition(0))
     running = asyncio.create_task(fetcher.run())
@@ -146,6 +148,7 @@ async def test_idle_partitions_are_sent_only_once(tmp_path: Path) -> None:
         connect=connect,
         config=BrokerConfig.for_tests(node_id="2", replica_fetch_wait_max_ms="5"),
         clock=FakeClock(),
+        throttle=FollowerThrottle(NodeId(1), FakeClock()),
     )
     epochs = [EPOCHS[TWO]]
     for index in range(50):
@@ -207,6 +210,7 @@ async def test_refused_partitions_are_sent_again() -> None:
         connect=connect,
         config=BrokerConfig.for_tests(),
         clock=SlowClock(),
+        throttle=FollowerThrottle(NodeId(1), SlowClock()),
     )
     it = partition(0)
     it.on_fetch_answered = lambda answer, records: answer.error
@@ -239,6 +243,7 @@ async def test_partitions_that_move_while_a_request_is_made_leave_the_session(
         connect=connect,
         config=BrokerConfig.for_tests(node_id="2", replica_fetch_wait_max_ms="5"),
         clock=SlowClock(),
+        throttle=FollowerThrottle(NodeId(1), SlowClock()),
     )
     staying = partition(0)
     moving = partition(1)

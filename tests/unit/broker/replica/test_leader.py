@@ -352,6 +352,31 @@ def test_a_follower_that_caught_up_during_a_pending_change_joins_next() -> None:
     assert proposal(effects).isr == (ME, TWO, THREE)
 
 
+@pytest.mark.parametrize(
+    ("broker_epoch", "is_throttled", "is_awaited"),
+    [(13, False, True), (13, True, False), (14, False, False)],
+)
+def test_writes_wait_for_a_follower_that_was_caught_up_unless_it_is_throttled_or_restarted(
+    broker_epoch: int, is_throttled: bool, is_awaited: bool
+) -> None:
+    state, _ = fetch(epoch_state(), THREE, 10)
+    state, _ = leader.on_metadata(state, image((1, 2), partition_epoch=8), 2, NOW_MS, {ME: 11})
+    state, _ = leader.on_appended(state, Offset(20), NOW_MS, {ME: 11})
+    state, _ = fetch(state, TWO, 20, active={ME: 11, TWO: 12})
+    active = ACTIVE | {THREE: broker_epoch}
+    event = FollowerFetch(
+        broker_id=THREE,
+        broker_epoch=broker_epoch,
+        fetch_offset=Offset(10),
+        is_throttled=is_throttled,
+    )
+    state, _ = leader.on_follower_fetched(state, event, NOW_MS, active)
+    assert leader.waits_for(state, THREE, NOW_MS, active) is is_awaited
+    state, _ = leader.on_appended(state, Offset(30), NOW_MS, active)
+    state, _ = fetch(state, TWO, 30, active=active)
+    assert state.high_watermark == (20 if is_awaited else 30)
+
+
 def test_replicas_added_by_a_reassignment_do_not_count_as_missing() -> None:
     """Otherwise, there would be alerts about under-replicated partitions."""
     moving = image((1, 2))._replace(adding=(TWO, THREE))

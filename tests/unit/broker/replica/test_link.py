@@ -10,6 +10,7 @@ import pytest
 from broker.api import fetch
 from broker.replica.fetcher import Fetcher
 from broker.replica.link import FETCH_VERSION, Link, tcp_connector
+from broker.replica.throttles import FollowerThrottle
 from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.ids import NodeId
 from klamm.common.net.kafka_link import FRAME_BYTES_MAX
@@ -141,6 +142,7 @@ async def test_replication_continues_after_the_leader_was_down(tmp_path: Path) -
         connect=connect,
         config=two.config,
         clock=FakeClock(),
+        throttle=FollowerThrottle(NodeId(1), FakeClock()),
     )
     fetcher.follow(copy)
     running = asyncio.create_task(fetcher.run())

@@ -19,6 +19,9 @@ READ_BY_CONFIG = {
     "klamm.quorum.begin.alone",
     "security.inter.broker.protocol",
     "internal.segment.bytes",
+    # Others read these by `throttles.Side`.
+    "leader.replication.throttled.replicas",
+    "follower.replication.throttled.replicas",
     # Klamm determines the type by the file's content.
     "ssl.keystore.type",
     "ssl.truststore.type",

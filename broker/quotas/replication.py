@@ -1,0 +1,174 @@
+"""Replication quotas (KIP-73): how fast replicas that are not in sync are copied. Pure.
+
+    time ──▶ earned ─┐                            a portion    a portion    a large batch
+                     ├─▶ earned ≥ spent? ──▶  ────█────────────█────────────█████───────────────█──▶
+    bytes ─▶ spent ──┘   the next portion          ╰─ 20 ms ─╯                   ╰─ paid off ─╯
+
+A broker has one quota as a leader, and one as a follower. Bytes are paid for after they were sent,
+so a batch of any size gets through at any rate. Kafka measures the rate over eleven seconds, and
+sends whole responses of up to 10 MB; here, what other writes may have to wait for is one portion,
+or one batch.
+"""
+
+from collections.abc import Hashable
+from dataclasses import dataclass
+from typing import Generic, NamedTuple, TypeVar
+
+PORTION_MS = 20
+"""A portion has the bytes that the rate allows in this time."""
+
+BURST_MS = 200
+"""An unused quota is kept for this long, so that a slow link or a busy broker can make up for a
+delay."""
+
+_PARTS = 1_000
+"""Quotas count in thousandths of a byte: a rate times milliseconds."""
+
+Key = TypeVar("Key", bound=Hashable)
+
+
+class Reservation(NamedTuple):
+    """A place in the queue for a quota."""
+
+    generation: int
+    """How often the rate had changed. A reservation at a former rate is due at once, and free."""
+    due_at: int
+    """What the quota must have earned."""
+    size_bytes: int
+
+
+class ReplicationQuota:
+    """One rate, shared by all throttled replicas of one side of a broker."""
+
+    def __init__(self) -> None:
+        self.rate: int | None = None
+        """Bytes per second, at least 1; None: there is no limit."""
+        self._generation = 0
+        self._earned = 0
+        self._spent = 0
+        """Never decreases, so that every reservation becomes due."""
+        self._earned_at_ms = 0
+
+    def set_rate(self, rate: int | None, now_ms: int) -> None:
+        """Use another rate from now on. What was sent at the former one is forgotten: it could take
+        hours to pay off at a much lower rate."""
+        rate = None if rate is None else max(1, rate)
+        if rate != self.rate:
+            self.rate = rate
+            self._generation += 1
+            self._earned = self._spent
+            self._earned_at_ms = now_ms
+
+    def wait_ms(self, now_ms: int, reservation: Reservation | None = None) -> int:
+        """The time until a reservation is due; without one, until all bytes are paid for."""
+        if self.rate is None or (reservation and reservation.generation != self._generation):
+            return 0
+        self._earn(self.rate, now_ms)
+        missing = (self._spent if reservation is None else reservation.due_at) - self._earned
+        return max(0, -(-missing // self.rate))
+
+    def portion_bytes(self, max_bytes: int, now_ms: int) -> int:
+        """How much to send next: a portion, and what was left unused. At least 1, unless that is
+        more than `max_bytes`."""
+        if self.rate is None:
+            return max_bytes
+        self._earn(self.rate, now_ms)
+        portion = self.rate * PORTION_MS + max(0, self._earned - self._spent)
+        return min(max(1, portion // _PARTS), max_bytes)
+
+    def spend(self, size_bytes: int, now_ms: int) -> None:
+        if self.rate is not None:
+            self._earn(self.rate, now_ms)
+            self._spent += size_bytes * _PARTS
+
+    def reserve(self, size_bytes: int, now_ms: int) -> Reservation:
+        """Spend bytes that will be fetched when all earlier ones are paid for. So the fetchers of a
+        broker take turns, and none depends on another one's leader."""
+        reservation = Reservation(self._generation, self._spent, size_bytes)
+        self.spend(size_bytes, now_ms)
+        return reservation
+
+    def settle(self, reservation: Reservation, size_bytes: int, now_ms: int) -> None:
+        """Correct a reservation: this is what was really fetched."""
+        if reservation.generation == self._generation:
+            self.spend(max(0, size_bytes - reservation.size_bytes), now_ms)
+            self._earned += max(0, reservation.size_bytes - size_bytes) * _PARTS
+
+    def _earn(self, rate: int, now_ms: int) -> None:
+        earned = self._earned + rate * max(0, now_ms - self._earned_at_ms)
+        self._earned = min(earned, self._spent + rate * BURST_MS)
+        self._earned_at_ms = max(self._earned_at_ms, now_ms)
+
+
+@dataclass(frozen=True, slots=True)
+class _Turn(Generic[Key]):
+    key: Key
+    max_bytes: int
+
+
+class ThrottledPartitions(Generic[Key]):
+    """The throttled partitions of one fetcher. They take turns: one asks for a portion, and all
+    others for no bytes."""
+
+    def __init__(self, quota: ReplicationQuota, max_bytes: int) -> None:
+        """`max_bytes` is the most that a partition may ask for, however high the rate is."""
+        self._quota = quota
+        self._max_bytes = max_bytes
+        self._queue: dict[Key, None] = {}
+        self._reservation: Reservation | None = None
+        self._turn: _Turn[Key] | None = None
+        self._last_bytes = 0
+        """What the last turn has brought. Batches may be much larger than a portion."""
+
+    def __bool__(self) -> bool:
+        return bool(self._queue)
+
+    def max_bytes(self, key: Key) -> int:
+        """What a throttled partition may ask for now. It is queued if it is new."""
+        self._queue[key] = None
+        return self._turn.max_bytes if self._turn is not None and self._turn.key == key else 0
+
+    def remove(self, key: Key, now_ms: int) -> None:
+        """A partition is not throttled, or is not fetched for now."""
+        self._queue.pop(key, None)
+        if not self._queue or (self._turn is not None and self._turn.key == key):
+            self._end_turn(0, now_ms)
+
+    def clear(self, now_ms: int) -> None:
+        self._queue.clear()
+        self._end_turn(0, now_ms)
+
+    def wait_ms(self, now_ms: int) -> int | None:
+        """The time until the next turn, which is reserved by this; None if no partition is
+        throttled, or one has its turn."""
+        if not self._queue or self._turn is not None:
+            return None
+        if self._reservation is None:
+            portion_bytes = self._quota.portion_bytes(self._max_bytes, now_ms)
+            expected_bytes = max(portion_bytes, self._last_bytes)
+            self._reservation = self._quota.reserve(expected_bytes, now_ms)
+        return self._quota.wait_ms(now_ms, self._reservation)
+
+    def begin_turn(self, now_ms: int) -> Key | None:
+        """The partition whose turn begins now, if any."""
+        max_bytes = self._quota.portion_bytes(self._max_bytes, now_ms)
+        if self.wait_ms(now_ms) != 0:
+            return None
+        self._turn = _Turn(next(iter(self._queue)), max_bytes)
+        return self._turn.key
+
+    def on_records(self, key: Key, size_bytes: int, now_ms: int) -> bool:
+        """Records have arrived. Returns whether they were those of a turn, which ends with them.
+        Others are free: a leader sends them because writes wait for this follower."""
+        if self._turn is None or self._turn.key != key:
+            return False
+        self._queue[key] = self._queue.pop(key)
+        self._last_bytes = size_bytes
+        self._end_turn(size_bytes, now_ms)
+        return True
+
+    def _end_turn(self, size_bytes: int, now_ms: int) -> None:
+        if self._reservation is not None:
+            self._quota.settle(self._reservation, size_bytes, now_ms)
+        self._reservation = None
+        self._turn = None

@@ -1,0 +1,148 @@
+"""Applies replication quotas (KIP-73) to fetches between brokers; `broker/quotas/replication.py`
+has their arithmetic.
+
+    follower                                     leader
+    listed, and behind? ─▶ asks for a portion ─▶ listed, and the quota is used up? ─▶ no records,
+       │                   in its turn                                       until its turn wakes it
+       └─▶ otherwise asks for 0 bytes ─────────▶ no records, and writes do not wait for it
+
+Throttled partitions stay in the fetch session with all others, and only their own records are held
+back. A replica for which writes wait is never throttled, whatever it asks for: one in the ISR, or
+one that is about to join it. Unlike in Kafka, its bytes do not count against the quota either, so
+the rate is what the copies get.
+"""
+
+import asyncio
+from dataclasses import replace
+
+from broker.quotas.replication import ReplicationQuota
+from broker.replica.context import FetchedRow, FetchRow
+from broker.replica.partition import Partition
+from klamm.common.clock import Clock
+from klamm.common.config import throttles
+from klamm.common.config.throttles import Side, ThrottledReplicas
+from klamm.common.ids import NodeId, TopicPartition
+from klamm.common.metadata import image as images
+from klamm.common.metadata.records import ResourceType
+from klamm.common.telemetry import metrics
+
+
+class Throttle:
+    """The quota of one side of a broker, and the partitions to which it applies."""
+
+    def __init__(self, side: Side, me: NodeId, clock: Clock) -> None:
+        self.quota = ReplicationQuota()
+        self.changes = 0
+        """Counts the changes of configs that may have throttled or released a partition."""
+        self.image = images.EMPTY
+        """The latest one; set by the manager."""
+        self._side = side
+        self._me = me
+        self._clock = clock
+        self._replicas: dict[str, ThrottledReplicas] = {}
+        """The parsed lists, by topic."""
+        self._bytes = metrics.BROKER_THROTTLED_BYTES.labels(side.value)
+
+    def on_configs_changed(self) -> None:
+        """Read the rate and the lists from `image` again."""
+        brokers = (self.image.config(ResourceType.BROKER, name) for name in (str(self._me), ""))
+        rate = throttles.rate_of(self._side, *brokers)
+        if rate is not None or self.quota.rate is not None:
+            self.changes += 1
+        self.quota.set_rate(rate, self._clock.monotonic_ms())
+        self._replicas.clear()
+
+    def applies_to(self, name: TopicPartition) -> bool:
+        """Whether there is a rate, and the topic lists this broker's replica."""
+        if self.quota.rate is None:
+            return False
+        replicas = self._replicas.get(name.topic)
+        if replicas is None:
+            text = self.image.config(ResourceType.TOPIC, name.topic).get(self._side.replicas_key)
+            replicas = self._replicas[name.topic] = ThrottledReplicas.parse(text or "")
+        return replicas.includes(name.partition, self._me)
+
+    def count(self, size_bytes: int) -> None:
+        """Add throttled bytes to the metric."""
+        self._bytes.inc(size_bytes)
+
+
+class FollowerThrottle(Throttle):
+    """Shared by all fetchers of a broker."""
+
+    def __init__(self, me: NodeId, clock: Clock) -> None:
+        super().__init__(Side.FOLLOWER, me, clock)
+
+    def is_in_isr(self, name: TopicPartition) -> bool:
+        topic = self.image.topics.named(name.topic)
+        partitions = () if topic is None else topic.partitions
+        return name.partition < len(partitions) and self._me in partitions[name.partition].isr
+
+
+class LeaderThrottle(Throttle):
+    """Shared by the fetches of all followers."""
+
+    def __init__(self, me: NodeId, clock: Clock) -> None:
+        super().__init__(Side.LEADER, me, clock)
+        self._waiting: dict[tuple[Partition, NodeId], None] = {}
+        """The followers whose records are held back, in the order of their turns."""
+        self._timer: asyncio.TimerHandle | None = None
+
+    def on_configs_changed(self) -> None:
+        super().on_configs_changed()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        while self._waiting:
+            self._wake_next()
+
+    def read(self, partition: Partition, row: FetchRow, at_least_one_batch: bool) -> FetchedRow:
+        """As `Partition.read`, for a follower that may be throttled by either side.
+
+        If records are held back, the result says that there are no more: the fetch session then
+        does not read the partition again until it is woken.
+        """
+        if not (row.is_throttled or self.applies_to(partition.name)):
+            return partition.read(row, at_least_one_batch)
+        # First its fetch offset, which may show that it has caught up.
+        empty = partition.read(replace(row, max_bytes=0), at_least_one_batch=False)
+        if empty.is_all or empty.diverging is not None:
+            return empty
+        row = replace(row, acknowledges=False)
+        if partition.waits_for(row.replica_id):
+            fetched = partition.read(row, at_least_one_batch)
+            return replace(fetched, is_urgent=fetched.is_urgent or empty.is_urgent)
+        if row.is_throttled:
+            return replace(empty, is_all=True)
+        now_ms = self._clock.monotonic_ms()
+        if self.quota.wait_ms(now_ms) > 0:
+            self._waiting[partition, row.replica_id] = None
+            self._start_timer()
+            return replace(empty, is_all=True)
+        self._waiting.pop((partition, row.replica_id), None)
+        row.max_bytes = self.quota.portion_bytes(row.max_bytes, now_ms)
+        fetched = partition.read(row, at_least_one_batch)
+        self.quota.spend(len(fetched.records), now_ms)
+        self.count(len(fetched.records))
+        # They are paid for, so they must not be discarded for being fewer than `min.bytes`.
+        return replace(fetched, is_urgent=len(fetched.records) > 0 or empty.is_urgent)
+
+    def _start_timer(self) -> None:
+        if self._timer is None and self._waiting:
+            # A follower that was woken may be gone. Then the next one's turn is a moment later.
+            wait_ms = max(1, self.quota.wait_ms(self._clock.monotonic_ms()))
+            self._timer = asyncio.get_running_loop().call_later(wait_ms / 1_000, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        if self._waiting and self.quota.wait_ms(self._clock.monotonic_ms()) == 0:
+            self._wake_next()
+        self._start_timer()
+
+    def _wake_next(self) -> None:
+        partition, replica_id = next(iter(self._waiting))
+        del self._waiting[partition, replica_id]
+        partition.readable.on_released()
+        for watcher in tuple(partition.watchers):
+            if watcher.replica_id == replica_id:
+                watcher.wake(partition)
