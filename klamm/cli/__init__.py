@@ -19,6 +19,7 @@
     log_files    reads the metadata log from a node's files
     partition_files  reads the records in a partition's directory
     backup       `klamm metadata backup`
+    throttle     sets and removes the throttle of `reassign`; copy_progress: its time left
     output       prints tables, JSON and messages
 
 Tasks that Kafka's own commands do just as easily have no `klamm` command: see klamm.kafka_cli.

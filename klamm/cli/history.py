@@ -159,7 +159,7 @@ def fact_row(fact: Fact, now: datetime) -> tuple[object, ...]:
             None,
             None,
         )
-    ago = _duration(max(0, round(now.timestamp() * 1_000) - made.at_ms))
+    ago = output.duration(max(0, round(now.timestamp() * 1_000) - made.at_ms))
     after = None if made.after is None else f"{made.after.what} ({_clock(made.after.at_ms, now)})"
     by = f"{made.request} by {made.who}" if made.who else None
     return str(fact.key), fact.field, fact.value, _clock(made.at_ms, now), ago, made.what, by, after
@@ -173,13 +173,7 @@ def _clock(at_ms: int, now: datetime) -> str:
 
 def _step(ms: int) -> str:
     """The time between two events: in milliseconds for the steps of a failover."""
-    return f"{ms} ms" if ms < 10_000 else _duration(ms)
-
-
-def _duration(ms: int) -> str:
-    if ms < 120_000:
-        return f"{ms // 1_000} s"
-    return f"{ms // 60_000} min" if ms < 7_200_000 else f"{ms // 3_600_000} h"
+    return f"{ms} ms" if ms < 10_000 else output.duration(ms)
 
 
 def _note_begin(past: History) -> None:

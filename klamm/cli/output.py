@@ -50,6 +50,21 @@ def note(sentence: str) -> None:
     typer.echo(sentence, err=True)
 
 
+def duration(ms: int) -> str:
+    """A rough time, such as "90 s" or "3 min"."""
+    if ms < 120_000:
+        return f"{ms // 1_000} s"
+    return f"{ms // 60_000} min" if ms < 7_200_000 else f"{ms // 3_600_000} h"
+
+
+def size(size_bytes: float) -> str:
+    """A rough size in decimal units, such as "3.1 MB"."""
+    for unit, factor in ("TB", 10**12), ("GB", 10**9), ("MB", 10**6), ("kB", 10**3):
+        if size_bytes >= factor:
+            return f"{size_bytes / factor:.1f} {unit}"
+    return f"{size_bytes:.0f} B"
+
+
 def message_json(message: "Message") -> dict[str, Any]:
     """A protobuf message as JSON, with its field names.
 

@@ -1,21 +1,26 @@
-"""`klamm reassign`: moves partitions to other brokers (KIP-455)."""
+"""`klamm reassign`: moves partitions to other brokers (KIP-455), at a limited rate (KIP-73)."""
 
+import re
 import time
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
+from decimal import Decimal
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
+from klamm.cli.copy_progress import CopyProgress, Sizes
 from klamm.cli.moves import Broker, Constraints, Move, Partition, plan
 from klamm.cli.options import Output, OutputOption
-from klamm.common.errors import ApiError, CommandError
+from klamm.common.errors import ApiError, CommandError, UnreachableError
 from klamm.common.ids import TopicPartition
 
 if TYPE_CHECKING:
     from klamm.admin_client.kafka_client import KafkaClient
+    from klamm.admin_client.reassignments import Replica
 
 POLL_S = 0.1, 1.0
 """The pauses between checks of the progress: the first one, and the longest one."""
@@ -23,7 +28,17 @@ POLL_S = 0.1, 1.0
 PROPAGATION_S = 3.0
 """A broker may learn this much later than others that a replica has moved."""
 
+REPORT_S = 5.0
+"""The time between two lines on the progress."""
+
 WAIT_S = 3_600.0
+THROTTLED_WAIT_S = 7 * 24 * 3_600.0
+
+OFF = "off"
+"""The value of --throttle that removes throttles."""
+
+RATE_MAX = 2**63 - 1
+_RATE = re.compile(r"([0-9]{1,19}(?:\.[0-9]{1,9})?) ?(?:([kKMG])(i?))?B?(?:/s)?")
 
 Row = dict[str, Any]
 """A partition with the keys of `COLUMNS`."""
@@ -65,9 +80,22 @@ List = Annotated[bool, typer.Option("--list", help="List the reassignments in pr
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Only show what would move.")]
 NoWait = Annotated[bool, typer.Option("--no-wait", help="Do not wait for the moves to complete.")]
 WaitTimeout = Annotated[
-    float,
+    float | None,
     typer.Option(
-        "--wait-timeout", min=0.1, help="How long to wait for the moves to complete, in seconds."
+        "--wait-timeout",
+        min=0.1,
+        help="How long to wait for the moves to complete, in seconds. [default: an hour; with "
+        "--throttle, a week]",
+    ),
+]
+Rate = Annotated[
+    str | None,
+    typer.Option(
+        "--throttle",
+        metavar="RATE",
+        help="Limit what each broker sends and fetches for the moves, in bytes per second, such "
+        "as 20MB. Without new moves, it changes the rate of those in progress; `off` removes all "
+        "throttles of the topics.",
     ),
 ]
 
@@ -84,11 +112,12 @@ def reassign(
     to: To = "",
     away_from: AwayFrom = "",
     replication_factor: Factor = None,
+    throttle: Rate = None,
     cancel: Cancel = False,
     list_: List = False,
     dry_run: DryRun = False,
     no_wait: NoWait = False,
-    wait_timeout: WaitTimeout = WAIT_S,
+    wait_timeout: WaitTimeout = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
     """Move partitions to other brokers, or change their replication factor.
@@ -101,21 +130,27 @@ def reassign(
     klamm reassign orders --to 2,3,4
     klamm reassign orders:0 --to 4,2,3
     klamm reassign --away-from 3                  # before broker 3 is removed
-    klamm reassign orders --replication-factor 3
+    klamm reassign orders --replication-factor 3 --throttle 20MB
     klamm reassign --list
     """
     constraints = Constraints(_ids("--to", to), _ids("--away-from", away_from), replication_factor)
-    if [constraints != Constraints(), cancel, list_].count(True) != 1:
+    rate = None if throttle in (None, OFF) else _rate(str(throttle))
+    is_move = constraints != Constraints() or rate is not None
+    if [is_move, throttle == OFF, cancel, list_].count(True) != 1:
         raise typer.BadParameter(
-            "one of --to, --away-from, --replication-factor, --cancel and --list is required"
+            "one of --to, --away-from, --replication-factor, --throttle, --cancel and --list is "
+            "required; --cancel, --list and --throttle off cannot be combined with others"
         )
     asked = [_named(name) for name in names or []]
     rows, brokers = connection.request(_describe)
     rows = _selected(rows, asked)
+    if throttle == OFF:
+        _lift(connection, rows, asked, dry_run)
+        return
     if cancel or list_:
         moving = [row for row in rows if _moves(row)]
         if cancel and not dry_run and moving:
-            _begin(connection, [Move(_partition(row), ()) for row in moving])
+            _cancel(connection, moving)
             rows, _ = connection.request(_describe)
             moving = _selected(rows, [(row["topic"], row["partition"]) for row in moving])
         _write(moving, format_)
@@ -125,10 +160,12 @@ def reassign(
     _write_plan(moves, format_, len(begun))
     if dry_run:
         return
-    if moves:
-        _begin(connection, moves)
-    if not no_wait and (moves or begun):
-        _wait(connection, [*moves, *begun], wait_timeout)
+    every = [*moves, *begun]
+    with _throttled(connection, rows, every, rate):
+        if moves:
+            _begin(connection, moves)
+        if not no_wait and every:
+            _wait(connection, every, wait_timeout or (WAIT_S if rate is None else THROTTLED_WAIT_S))
 
 
 def _ids(option: str, text: str) -> tuple[int, ...]:
@@ -141,6 +178,21 @@ def _ids(option: str, text: str) -> tuple[int, ...]:
     if len(set(ids)) != len(ids):
         raise typer.BadParameter(f"{option} lists a broker twice: {text}")
     return ids
+
+
+def _rate(text: str) -> int:
+    """Parse bytes per second, such as 500000, 20MB or 1.5GiB/s."""
+    rate = 0
+    if match := _RATE.fullmatch(text):
+        number, prefix, binary = match.groups()
+        power = "KMG".index(prefix.upper()) + 1 if prefix else 0
+        rate = int(Decimal(number) * (1_024 if binary else 1_000) ** power)
+    if not 1 <= rate <= RATE_MAX:
+        raise typer.BadParameter(
+            f"--throttle must be `off`, or between 1 and {RATE_MAX} bytes per second, such as "
+            f"500kB or 20MB, got {text!r}"
+        )
+    return rate
 
 
 def _named(text: str) -> tuple[str, int | None]:
@@ -212,6 +264,8 @@ def _partition(row: Row) -> Partition:
 def _planned(
     rows: Sequence[Row], brokers: Sequence[Broker], constraints: Constraints, asked: Asked
 ) -> list[Move]:
+    if constraints == Constraints():
+        return []
     partitions = [_partition(row) for row in rows]
     if (
         asked
@@ -251,6 +305,33 @@ def _begin(connection: Connection, moves: Sequence[Move]) -> None:
         raise ApiError(error.code, f"{topic}-{number}: {error.message}")
 
 
+def _cancel(connection: Connection, moving: Sequence[Row]) -> None:
+    from klamm.cli import throttle
+
+    with throttle.cancelled(
+        connection, {TopicPartition(row["topic"], row["partition"]) for row in moving}
+    ):
+        _begin(connection, [Move(_partition(row), ()) for row in moving])
+
+
+def _throttled(
+    connection: Connection, rows: Sequence[Row], moves: Sequence[Move], rate: int | None
+) -> AbstractContextManager[None]:
+    if rate is None:
+        return nullcontext()
+    from klamm.cli import throttle
+
+    return throttle.during(connection, moves, rate, {row["topic"] for row in rows})
+
+
+def _lift(connection: Connection, rows: Sequence[Row], asked: Asked, dry_run: bool) -> None:
+    from klamm.cli import throttle
+
+    if any(number is not None for _, number in asked):
+        raise typer.BadParameter(f"--throttle {OFF} takes topics, not single partitions")
+    throttle.lift(connection, {row["topic"] for row in rows}, dry_run)
+
+
 def _wait(connection: Connection, moves: Sequence[Move], wait_s: float) -> None:
     """Wait for the reassignments, and print the progress.
 
@@ -260,6 +341,8 @@ def _wait(connection: Connection, moves: Sequence[Move], wait_s: float) -> None:
     wanted = {(partition.topic, partition.number): replicas for partition, replicas in moves}
     now_s = moving_s = time.monotonic()
     until_s, reported, pause_s = now_s + wait_s, len(wanted), POLL_S[0]
+    progress = CopyProgress()
+    report_s = now_s + POLL_S[1]
     while True:
         rows, _ = connection.request(_describe)
         now_s = time.monotonic()
@@ -274,6 +357,9 @@ def _wait(connection: Connection, moves: Sequence[Move], wait_s: float) -> None:
             reported = len(left)
         if not left:
             return
+        if now_s >= report_s:
+            _report(connection, left, progress)
+            report_s = time.monotonic() + REPORT_S
         if any(map(_moves, left)):
             moving_s = now_s
         elif now_s - moving_s > PROPAGATION_S:
@@ -287,6 +373,34 @@ def _wait(connection: Connection, moves: Sequence[Move], wait_s: float) -> None:
             )
         time.sleep(pause_s)
         pause_s = min(2 * pause_s, POLL_S[1])
+
+
+def _report(connection: Connection, left: Sequence[Row], progress: CopyProgress) -> None:
+    """Print how far the copies are, unless the brokers do not tell that now, or not this user."""
+    with suppress(ApiError, UnreachableError):
+        sizes = connection.request(lambda client: _sizes(client, left))
+        if sentence := progress.observe(sizes, time.monotonic()):
+            output.note(sentence)
+
+
+async def _sizes(client: "KafkaClient", rows: Sequence[Row]) -> "dict[Replica, Sizes | None]":
+    """The sizes of the new replicas that are not in sync yet, and of their partitions."""
+    from klamm.admin_client.reassignments import Replica, log_dirs
+
+    sources = {
+        Replica(row["topic"], row["partition"], broker): [
+            Replica(row["topic"], row["partition"], source) for source in row["isr"]
+        ]
+        for row in rows
+        for broker in set(row["adding_replicas"]) - set(row["isr"])
+    }
+    found = await log_dirs(client, set(sources).union(*sources.values()))
+    sizes: dict[Replica, Sizes | None] = dict.fromkeys(sources)
+    for replica, complete in sources.items():
+        totals = [found[source].size_bytes for source in complete if source in found]
+        if totals and replica in found:
+            sizes[replica] = Sizes(max(totals), found[replica].size_bytes)
+    return sizes
 
 
 def _awaited(left: Sequence[Row]) -> str:

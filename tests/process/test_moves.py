@@ -1,8 +1,13 @@
 """Partitions are reassigned while a producer and a consumer use them.
 
 There are four brokers and three replicas. One broker is emptied while its replacement is dead.
+Other moves are throttled, by both commands; `tests/sim/brokers/throttles.py` checks the rates.
 """
 
+import json
+import signal
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,8 +15,10 @@ from pathlib import Path
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
+from klamm.cli import reassign as reassign_command
 from klamm.cli.app import run
 from tests.deadline import PROCESSES_S
+from tests.process.commands import kafka_command, klamm, run_kafka_command
 from tests.process.running import Running, running
 from tests.process.workload import Placed, Settings, Workload, check, placed
 
@@ -97,3 +104,107 @@ def test_partitions_leave_a_broker_although_their_new_broker_is_killed(cluster: 
         return not copies(cluster.directory / "broker-1")
 
     cluster.wait_for(deleted, "broker 1 to delete its copies", PROCESSES_S)
+
+
+def fill(cluster: Running, topic: str) -> None:
+    """Create a topic with 100 batches of 1 kB in one partition, on broker 1."""
+    cluster.fresh_topic(topic, 1, replicas=1)
+    reassign(cluster, f"{topic}:0", "--to", "1")
+    cluster.produce(topic, *[bytes(1_000)] * 100, batch_num_messages=1)
+
+
+def throttles(cluster: Running, topic: str) -> set[str]:
+    """The configs of replication quotas that are set on the topic, and on any broker."""
+    describe = ("kafka-configs", "--bootstrap-server", cluster.address("broker-1"), "--describe")
+    said = kafka_command(*describe, "--topic", topic)
+    said += kafka_command(*describe, "--entity-type", "brokers")
+    return {line.split()[0] for line in said.splitlines() if ".throttled." in line}
+
+
+def throttled(rate: int, to: int) -> set[str]:
+    """What `throttles` returns for a move from broker 1."""
+    return {
+        f"leader.replication.throttled.rate={rate}",
+        f"follower.replication.throttled.rate={rate}",
+        "leader.replication.throttled.replicas=0:1",
+        f"follower.replication.throttled.replicas=0:{to}",
+    }
+
+
+def throttled_bytes(cluster: Running, broker: int, side: str) -> float:
+    series = f'broker_replication_throttled_bytes_total{{side="{side}"}}'
+    return cluster.metric(f"broker-{broker}", series) or 0.0
+
+
+def test_a_throttle_outlasts_ctrl_c_and_the_next_command_removes_it(
+    cluster: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(cluster, "slow")
+    line = ("reassign", "slow:0", "--to", "2", "--dir", str(cluster.directory), "--throttle")
+    command = [sys.executable, "-m", "klamm.cli", *line, "1"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        cluster.until(lambda: throttled_bytes(cluster, 2, "follower"), "a batch", PROCESSES_S)
+        process.send_signal(signal.SIGINT)
+        _, told = process.communicate(timeout=PROCESSES_S)
+    assert process.returncode == 130
+    assert told.startswith("The moves continue, and so does their throttle."), told
+    assert throttles(cluster, "slow") == throttled(1, to=2)
+    assert throttled_bytes(cluster, 2, "follower") < 2_000, "only the first batch is copied"
+
+    monkeypatch.setattr(reassign_command, "POLL_S", (0.1, 0.1))
+    monkeypatch.setattr(reassign_command, "REPORT_S", 0.1)
+    status, _, told = klamm(*line, "50kB")
+    assert status == 0, told
+    assert told.endswith("1 of 1 moves are complete.\nThe throttle was removed.\n")
+    assert " s left." in told
+    assert throttles(cluster, "slow") == set()
+    assert throttled_bytes(cluster, 1, "leader") > 90_000
+
+
+def test_cancel_and_off_remove_a_throttle(cluster: Running) -> None:
+    fill(cluster, "undone")
+    for words in ("--cancel",), ("undone", "--throttle", "off"):
+        reassign(cluster, "undone:0", "--to", "3", "--throttle", "1", "--no-wait")
+        cluster.until(lambda: throttles(cluster, "undone") == throttled(1, to=3), "the throttle")
+        reassign(cluster, *words)
+        cluster.until(lambda: not throttles(cluster, "undone"), "its removal")
+    reassign(cluster, "undone:0", "--to", "3")
+
+
+def test_kafkas_command_throttles_a_move_until_it_is_verified(
+    cluster: Running, tmp_path: Path
+) -> None:
+    fill(cluster, "verified")
+    plan = {"version": 1, "partitions": [{"topic": "verified", "partition": 0, "replicas": [4]}]}
+    (tmp_path / "plan").write_text(json.dumps(plan))
+    command = ("kafka-reassign-partitions", "--bootstrap-server", cluster.address("broker-1"))
+    line = (*command, "--reassignment-json-file", str(tmp_path / "plan"))
+    kafka_command(*line, "--execute", "--throttle", "1")
+    cluster.until(lambda: throttled_bytes(cluster, 4, "follower"), "a batch", PROCESSES_S)
+    assert "still in progress" in kafka_command(*line, "--verify")
+    assert throttles(cluster, "verified") == throttled(1, to=4)
+    kafka_command(*line, "--execute", "--additional", "--throttle", "1000000")
+    verify = (*line, "--verify", "--preserve-throttles")
+    cluster.until(lambda: "is completed" in kafka_command(*verify), "the move", PROCESSES_S)
+    assert throttles(cluster, "verified") == throttled(1_000_000, to=4)
+    kafka_command(*line, "--verify")
+    assert throttles(cluster, "verified") == set()
+
+
+@pytest.mark.parametrize(
+    ("entity", "key", "value"),
+    [
+        *(("--broker=1", "leader.replication.throttled.rate", rate) for rate in ("fast", "-1")),
+        ("--broker-defaults", "follower.replication.throttled.rate", str(2**63)),
+        ("--topic=refused", "leader.replication.throttled.replicas", "0"),
+        ("--topic=refused", "follower.replication.throttled.replicas", "[0:1,*]"),
+    ],
+)
+def test_a_bad_rate_or_list_is_refused_by_name(
+    cluster: Running, entity: str, key: str, value: str
+) -> None:
+    cluster.fresh_topic("refused", 1)
+    command = ("kafka-configs", "--bootstrap-server", cluster.address("broker-1"), "--alter")
+    status, said, told = run_kafka_command(*command, entity, "--add-config", f"{key}={value}")
+    assert status == 1
+    assert key in said + told

@@ -130,6 +130,13 @@ async def test_invalid_arguments_are_refused(broker: OneBroker, go: Command) -> 
     for line, status, why in (
         ("", 2, "one of --to"),
         ("--to 1 --list", 2, "one of --to"),
+        ("--to 1 --throttle off", 2, "cannot be combined"),
+        ("--cancel --throttle 1MB", 2, "cannot be combined"),
+        ("orders:0 --throttle off", 2, "not single partitions"),
+        *(
+            (f"--to 1,3 --throttle={rate}", 2, "--throttle must be `off`, or between 1 and")
+            for rate in ("", "0", "-1", "0.5", "fast", "10Mb", "10i", "nan", "9999999999GB")
+        ),
         ("--to one", 2, "broker ids"),
         ("--to 1,1", 2, "twice"),
         ("orders:x --to 1", 2, "TOPIC:PARTITION"),

@@ -1,0 +1,260 @@
+"""Sets and removes the throttle of `klamm reassign` (KIP-73).
+
+A throttle is a rate on each broker, and on each topic the lists of replicas to which it applies.
+These configs are shared with other moves, and with throttles that an operator has set. So:
+
+- The command adds its replicas to the lists, and later removes only those.
+- It takes over the throttle of a move that is in progress, so that it can be run again.
+- A broker keeps its rate while any throttled move needs it. After that it gets back the rate that
+  it had before, unless that was the rate of a move.
+
+The functions that decide are pure. Those with a connection raise the errors of its `request`.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import NamedTuple
+
+from klamm.admin_client import configs, reassignments, topics
+from klamm.admin_client.configs import ConfigSource, Resource, ResourceType
+from klamm.admin_client.kafka_client import KafkaClient
+from klamm.cli import output
+from klamm.cli.connection import Connection
+from klamm.cli.moves import Move
+from klamm.common.config.throttles import Side, ThrottledReplicas
+from klamm.common.errors import ApiError, KlammError
+from klamm.common.ids import TopicPartition
+
+Copies = Mapping[TopicPartition, reassignments.Move]
+Values = dict[str, str | None]
+"""Configs by key. None: it is not set, or is to be removed."""
+
+NO_RATES: Values = {side.rate_key: None for side in Side}
+NO_LISTS: Values = {side.replicas_key: None for side in Side}
+
+_LIFT = "`klamm reassign --throttle off`"
+
+
+class Entry(NamedTuple):
+    """A replica in one of a topic's lists."""
+
+    partition: TopicPartition
+    side: Side
+    broker: int
+
+
+class Cluster(NamedTuple):
+    """The throttles and moves of a cluster."""
+
+    lists: Mapping[tuple[str, Side], ThrottledReplicas]
+    """By topic; all topics have both."""
+    rates: Mapping[int, Values]
+    """The own rates of each available broker, without the default of all brokers."""
+    copies: Copies
+    """The moves in progress."""
+
+    def entries(self) -> set[Entry]:
+        """The replicas that are listed by name, and not as `*`."""
+        return {
+            Entry(TopicPartition(topic, partition), side, broker)
+            for (topic, side), replicas in self.lists.items()
+            for partition, broker in replicas.pairs
+        }
+
+    def list_of(self, entry: Entry) -> ThrottledReplicas:
+        return self.lists.get((entry.partition.topic, entry.side), ThrottledReplicas())
+
+    def is_listed(self, entry: Entry) -> bool:
+        return self.list_of(entry).includes(entry.partition.partition, entry.broker)
+
+
+class Throttle(NamedTuple):
+    """What a command has to undo."""
+
+    entries: set[Entry]
+    former_rates: dict[int, Values]
+    """By broker."""
+
+
+class Changes(NamedTuple):
+    topics: dict[str, Values]
+    brokers: dict[int, Values]
+
+
+def taken_over(cluster: Cluster, partitions: Collection[TopicPartition]) -> Throttle:
+    """The throttle of those of these partitions that are moving."""
+    entries = {
+        entry
+        for entry in cluster.entries()
+        if entry.partition in cluster.copies and entry.partition in partitions
+    }
+    return Throttle(entries, {entry.broker: NO_RATES for entry in entries})
+
+
+def imposed(cluster: Cluster, copies: Copies, rate: int) -> tuple[Throttle, Changes]:
+    """Throttle these moves, which may be in progress already, to `rate` bytes per second."""
+    throttle = taken_over(cluster, copies)
+    wanted = _entries(copies)
+    added = {entry for entry in wanted if not cluster.is_listed(entry)}
+    in_moves = taken_over(cluster, cluster.copies).former_rates
+    brokers = sorted({entry.broker for entry in wanted} & cluster.rates.keys())
+    former_rates = {broker: in_moves.get(broker, cluster.rates[broker]) for broker in brokers}
+    rates: Values = dict.fromkeys(NO_RATES, str(rate))
+    return (
+        Throttle(throttle.entries | added, throttle.former_rates | former_rates),
+        Changes(_changed_lists(cluster, added, is_added=True), dict.fromkeys(brokers, rates)),
+    )
+
+
+def released(cluster: Cluster, throttle: Throttle) -> Changes:
+    """Undo a throttle, as far as no move in progress needs it."""
+    done = {entry for entry in throttle.entries if entry.partition not in cluster.copies}
+    busy = {entry.broker for entry in _entries(cluster.copies) if cluster.is_listed(entry)}
+    rates = {
+        broker: former
+        for broker, former in throttle.former_rates.items()
+        if broker in cluster.rates and broker not in busy
+    }
+    return Changes(_changed_lists(cluster, done, is_added=False), rates)
+
+
+def lifted(cluster: Cluster, names: Collection[str]) -> Changes:
+    """Remove the lists of these topics, whoever has set them, and the rates of those brokers that
+    no other topic lists."""
+    lists = {key: replicas for key, replicas in cluster.lists.items() if str(replicas)}
+    others = [replicas for (topic, _), replicas in lists.items() if topic not in names]
+    busy = {broker for replicas in others for _, broker in replicas.pairs}
+    if any(replicas.is_all for replicas in others):
+        busy = set(cluster.rates)
+    rated = (broker for broker, rates in cluster.rates.items() if rates != NO_RATES)
+    return Changes(
+        {topic: NO_LISTS for topic, _ in lists if topic in names},
+        {broker: NO_RATES for broker in rated if broker not in busy},
+    )
+
+
+def _entries(copies: Copies) -> set[Entry]:
+    """The entries that throttle these moves. Any source may become the leader."""
+    return {
+        Entry(partition, side, broker)
+        for partition, copy in copies.items()
+        if copy.destinations
+        for side, brokers in ((Side.LEADER, copy.sources), (Side.FOLLOWER, copy.destinations))
+        for broker in brokers
+    }
+
+
+def _changed_lists(cluster: Cluster, entries: Iterable[Entry], is_added: bool) -> dict[str, Values]:
+    changed: dict[tuple[str, Side], set[tuple[int, int]]] = defaultdict(set)
+    for (topic, partition), side, broker in entries:
+        changed[topic, side].add((partition, broker))
+    values: dict[str, Values] = defaultdict(dict)
+    for (topic, side), pairs in changed.items():
+        replicas = cluster.lists.get((topic, side))  # None if the topic was deleted.
+        if replicas is not None and not replicas.is_all:
+            after = replicas.pairs | pairs if is_added else replicas.pairs - pairs
+            values[topic][side.replicas_key] = str(ThrottledReplicas(after)) or None
+    return dict(values)
+
+
+@contextmanager
+def during(
+    connection: Connection, moves: Iterable[Move], rate: int, selected: set[str]
+) -> Iterator[None]:
+    """Throttle these moves, which the block starts and waits for. Afterwards, also after Ctrl-C,
+    remove what none of them needs, and mention other throttles on the `selected` topics."""
+    cluster = connection.request(_describe)
+    copies = {}
+    for partition, replicas in moves:
+        name = TopicPartition(partition.topic, partition.number)
+        ongoing = cluster.copies.get(name)
+        sources = frozenset(partition.replicas) if ongoing is None else ongoing.sources
+        copies[name] = reassignments.Move(sources, frozenset(replicas) - sources)
+    throttle, changes = imposed(cluster, copies, rate)
+    for broker, former_rates in sorted(throttle.former_rates.items()):
+        for key, value in former_rates.items():
+            if value is not None:
+                output.note(f"Broker {broker} has {key}={value}, which is replaced for the moves.")
+    try:
+        connection.request(partial(_apply, changes))
+        yield
+    finally:
+        _release(connection, throttle, selected)
+
+
+@contextmanager
+def cancelled(connection: Connection, partitions: set[TopicPartition]) -> Iterator[None]:
+    """Remove the throttle of these moves after the block, which cancels them. Until then, no
+    particular broker is asked: a move is often cancelled because one cannot be reached."""
+    throttle = Throttle(set(), {})
+    with suppress(ApiError):  # A user may have the right to cancel, but not to see configs.
+        throttle = taken_over(connection.request(_describe_without_rates), partitions)
+    yield
+    if throttle.entries:
+        _release(connection, throttle, set())
+
+
+def lift(connection: Connection, names: set[str], dry_run: bool) -> None:
+    """Remove all throttles of these topics; see `lifted`."""
+    changes = lifted(connection.request(_describe), names)
+    owners = [f"topic {topic}" for topic in changes.topics]
+    owners += [f"broker {broker}" for broker in sorted(changes.brokers)]
+    if not owners:
+        output.note("There is no throttle to remove.")
+    elif dry_run:
+        output.note(f"This would remove the throttles of {', '.join(owners)}.")
+    else:
+        connection.request(partial(_apply, changes))
+        output.note(f"Removed the throttles of {', '.join(owners)}.")
+
+
+def _release(connection: Connection, throttle: Throttle, selected: set[str]) -> None:
+    """Remove the throttle of moves that have ended, and say what is left."""
+    try:
+        cluster = connection.request(_describe)
+        changes = released(cluster, throttle)
+        connection.request(partial(_apply, changes))
+    except KlammError:
+        output.note(f"The throttle could not be removed: use {_LIFT}.")
+        raise
+    if any(entry.partition in cluster.copies for entry in throttle.entries):
+        output.note(
+            "The moves continue, and so does their throttle. `klamm reassign --throttle RATE` "
+            f"waits for them and removes it; if they have completed by then, use {_LIFT}."
+        )
+        return
+    if changes.topics or changes.brokers:
+        output.note("The throttle was removed.")
+    for broker in sorted(throttle.former_rates.keys() - changes.brokers.keys()):
+        why = "moves in progress need it" if broker in cluster.rates else "it is not available"
+        output.note(f"Broker {broker} keeps its rate, because {why}.")
+    others = {entry.partition for entry in cluster.entries() - throttle.entries}
+    if left := sorted({partition.topic for partition in others - cluster.copies.keys()} & selected):
+        output.note(f"An earlier throttle is still set on {', '.join(left)}: {_LIFT} removes it.")
+
+
+async def _describe(client: KafkaClient) -> Cluster:
+    rates = {}
+    for broker, rows in (await configs.describe_brokers(client, list(NO_RATES))).items():
+        own = (row for row in rows if row.config_source == ConfigSource.DYNAMIC_BROKER_CONFIG)
+        rates[broker] = NO_RATES | {row.name: row.value for row in own}
+    return (await _describe_without_rates(client))._replace(rates=rates)
+
+
+async def _describe_without_rates(client: KafkaClient) -> Cluster:
+    of_topics = await configs.describe_topics(client, await topics.names(client), list(NO_LISTS))
+    lists = {}
+    for topic, rows in of_topics.items():
+        values = {row.name: row.value for row in rows}
+        for side in Side:
+            lists[topic, side] = ThrottledReplicas.parse(values.get(side.replicas_key) or "")
+    return Cluster(lists, {}, await reassignments.ongoing_copies(client))
+
+
+async def _apply(changes: Changes, client: KafkaClient) -> None:
+    await configs.set_on_topics(client, changes.topics)
+    for broker, rates in sorted(changes.brokers.items()):
+        resource = Resource(ResourceType.BROKER, str(broker))
+        await configs.alter(client, resource, configs.changes_to(rates))
