@@ -11,12 +11,13 @@ members, or `groups.py` would only measure that delay:
 
 import argparse
 import asyncio
+import shutil
 import signal
 import subprocess
 import tempfile
 import threading
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
@@ -55,11 +56,25 @@ class NodeFailedError(Exception):
     """A node could not be formatted, or has exited by itself."""
 
 
+class Machines:
+    """Where the nodes run: all on this machine, unless a subclass says otherwise."""
+
+    def host(self, node: int) -> str:
+        return HOST
+
+    def command(self, node: int, command: Sequence[str]) -> Sequence[str]:
+        """The command line that runs `command` on the node's machine."""
+        return command
+
+
 class Nodes:
     """The processes of a cluster, by node id. Create it with `run_with_nodes`."""
 
-    def __init__(self, system: System, directory: Path, ports: dict[int, int]) -> None:
+    def __init__(
+        self, system: System, directory: Path, ports: dict[int, int], machines: Machines
+    ) -> None:
         self.system = system
+        self._machines = machines
         self.ports = ports
         self._directory = directory
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
@@ -67,9 +82,7 @@ class Nodes:
 
     def format(self) -> None:
         """Write the properties of all nodes, and format their directories."""
-        voters = ",".join(f"{node}@{HOST}:{self.ports[node]}" for node in CONTROLLERS)
-        command = [*self.system.storage, "format", "-t", CLUSTER_ID, "-c", "server.properties"]
-        formatters = {}
+        voters = ",".join(f"{node}@{self.address(node)}" for node in CONTROLLERS)
         for node in NODES:
             home = self._home(node)
             home.mkdir(parents=True)
@@ -78,12 +91,21 @@ class Nodes:
                 node=node,
                 voters=voters,
                 listener="PLAINTEXT" if node in BROKERS else "CONTROLLER",
-                host=HOST,
+                host=self._machines.host(node),
                 port=self.ports[node],
                 directory=home,
             )
             (home / "server.properties").write_text(properties)
-            formatters[node] = self._spawn(node, command)
+        self._format(*NODES)
+
+    def replace_disk(self, node: int) -> None:
+        """Give a node that is down an empty directory."""
+        shutil.rmtree(self._home(node) / "data")
+        self._format(node)
+
+    def _format(self, *nodes: int) -> None:
+        command = [*self.system.storage, "format", "-t", CLUSTER_ID, "-c", "server.properties"]
+        formatters = {node: self._spawn(node, command) for node in nodes}
         failed = [node for node, process in formatters.items() if process.wait(DEADLINE_S)]
         if failed:
             raise self._failure(failed[0], "could not be formatted")
@@ -150,7 +172,13 @@ class Nodes:
     def client(self, *, avoid: int | None = None) -> Client:
         """A new client, which gets its metadata from another broker than `avoid`."""
         source = next(broker for broker in BROKERS if broker != avoid)
-        return Client({broker: self.ports[broker] for broker in BROKERS}, source)
+        addresses = {
+            broker: (self._machines.host(broker), self.ports[broker]) for broker in BROKERS
+        }
+        return Client(addresses, source)
+
+    def address(self, node: int) -> str:
+        return f"{self._machines.host(node)}:{self.ports[node]}"
 
     def pid(self, node: int) -> int:
         return self._processes[node].pid
@@ -189,7 +217,8 @@ class Nodes:
 
     def _spawn(self, node: int, command: list[str]) -> subprocess.Popen[bytes]:
         with (self._home(node) / "log").open("ab") as log:
-            return subprocess.Popen(command, stdout=log, stderr=log, cwd=self._home(node))
+            line = self._machines.command(node, command)
+            return subprocess.Popen(line, stdout=log, stderr=log, cwd=self._home(node))
 
     def _failure(self, node: int, what: str) -> NodeFailedError:
         tail = self.log(node)[-LOG_TAIL_CHARACTERS:]
@@ -197,7 +226,10 @@ class Nodes:
 
 
 async def run_with_nodes(
-    system: System, work: Callable[[Nodes], Awaitable[None]], keep: Path | None = None
+    system: System,
+    work: Callable[[Nodes], Awaitable[None]],
+    keep: Path | None = None,
+    machines: Machines | None = None,
 ) -> None:
     """Call `work` with nodes that are formatted but not started, and kill them afterwards.
 
@@ -205,6 +237,7 @@ async def run_with_nodes(
         system: Whose nodes.
         work: The measurements.
         keep: A new directory that keeps the data and logs. By default, they are deleted.
+        machines: Where the nodes run. By default, on this machine.
 
     Raises:
         NodeFailedError: A node has failed, and `work` was cancelled.
@@ -213,7 +246,12 @@ async def run_with_nodes(
         directory = keep or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nodes-")))
         locks = stack.enter_context(closing(PortLocks()))
         ports = choose_ports(0, len(NODES), locks)[: len(NODES)]
-        nodes = Nodes(system, directory.absolute(), dict(zip(NODES, ports, strict=True)))
+        nodes = Nodes(
+            system,
+            directory.absolute(),
+            dict(zip(NODES, ports, strict=True)),
+            machines or Machines(),
+        )
         stack.callback(nodes.kill_all)
         nodes.format()
         tasks = [asyncio.ensure_future(work(nodes)), asyncio.ensure_future(nodes.watch())]
@@ -231,7 +269,7 @@ async def serve(nodes: Nodes) -> None:
     nodes.start(*NODES)
     with nodes.client() as client:
         await client.wait_for_brokers()
-    print(f"{nodes.system.name.lower()}={HOST}:{nodes.ports[BROKERS[0]]}", flush=True)
+    print(f"{nodes.system.name.lower()}={nodes.address(BROKERS[0])}", flush=True)
     await asyncio.Event().wait()
 
 

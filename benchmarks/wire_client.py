@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mappi
 from contextlib import asynccontextmanager
 from typing import Any, NamedTuple, Self, TypeVar
 
-from benchmarks.systems import HOST
 from klamm.admin_client.kafka_client import DESCRIBE_QUORUM
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset
@@ -81,11 +80,11 @@ class Client:
     All operations retry until they succeed, and raise TimeoutError after DEADLINE_S.
     """
 
-    def __init__(self, ports: Mapping[int, int], source: int) -> None:
-        """`ports` has the port of each broker. `source` gets all requests but Produce."""
+    def __init__(self, addresses: Mapping[int, tuple[str, int]], source: int) -> None:
+        """`addresses` has each broker's host and port. `source` gets all requests but Produce."""
         self.leaders: dict[Partition, int] = {}
         """The leaders according to the latest metadata."""
-        self._ports = ports
+        self._addresses = addresses
         self._source = source
         self._links: dict[int, KafkaLink] = {}
         self._last_error = "none"
@@ -102,7 +101,7 @@ class Client:
         async with self._deadline("waiting for all brokers"):
             while True:
                 response = await self._ask(ApiKey.METADATA, MetadataRequest(topics=[]))
-                if len(response.brokers) == len(self._ports):
+                if len(response.brokers) == len(self._addresses):
                     return
                 await asyncio.sleep(RETRY_S)
 
@@ -154,7 +153,7 @@ class Client:
                 by_leader = defaultdict(list)
                 for partition in sorted(unwritten):
                     by_leader[self.leaders.get(partition)].append(partition)
-                writes = (self._produce(broker, by_leader[broker]) for broker in self._ports)
+                writes = (self._produce(broker, by_leader[broker]) for broker in self._addresses)
                 unwritten.difference_update(*await asyncio.gather(*writes))
                 if not unwritten:
                     return
@@ -229,8 +228,8 @@ class Client:
         timeout_ms = 2 * REQUEST_TIMEOUT_MS
         try:
             if broker not in self._links:
-                port = self._ports[broker]
-                self._links[broker] = await KafkaLink.connect("benchmark", HOST, port, timeout_ms)
+                host, port = self._addresses[broker]
+                self._links[broker] = await KafkaLink.connect("benchmark", host, port, timeout_ms)
             return await self._links[broker].ask(key, VERSIONS[key], request, timeout_ms)
         except OSError as error:
             self._last_error = f"broker {broker}: {error}"

@@ -1,6 +1,8 @@
-"""The benchmarks behind the README's table and the page on sizing work. No time is judged."""
+"""The benchmarks behind the README's table and other figures work. No time is judged."""
 
 import json
+import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -35,3 +37,11 @@ def test_sizing_counts_the_files_of_replicas_and_connections() -> None:
     _, _, _, broker_files, _, _, controller_files = done.stdout.splitlines()[-1].split(" | ")
     assert int(broker_files) > 100 + 200 + 5
     assert int(controller_files.strip(" |")) > 40
+
+
+@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("tc"), reason="it needs root and tc")
+def test_moves_are_measured_on_limited_links() -> None:
+    command = [sys.executable, "-m", "benchmarks.moves", "--only=klamm", "--mb=10", "--batch-kb=16"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert "missing" not in done.stdout
