@@ -1,5 +1,5 @@
-"""Reports replicas that have lost records to the active controller, in batches with one request in
-flight.
+"""Reports lost records, and the ends of logs without a leader, to the active controller, in batches
+with one request in flight.
 
 A report is repeated until a controller has committed its consequences. See
 `controller/plan/losses.py`.
@@ -8,19 +8,36 @@ A report is repeated until a controller has committed its consequences. See
 import asyncio
 from collections.abc import Callable
 from itertools import islice
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wait_random
 
 from broker.control.isr import ATTEMPT_MS_MAX, RETRY_PAUSE_S, ROWS_MAX, BrokerEpochSource
 from klamm.common.errors import KlammError
 from klamm.common.ids import Epoch, NodeId, TopicId
+from klamm.common.metadata.codec import log_end_to_proto
+from klamm.common.metadata.records import LogEnd
 from klamm.common.telemetry.logs import logger
 from klamm.v1 import controller_pb2 as pb
+from klamm.v1 import records_pb2
 
 _log = logger(__name__)
 
-Row = tuple[TopicId, int, Epoch | None, bool]
+
+class _Loss(NamedTuple):
+    topic_id: TopicId
+    partition: int
+    leader_epoch: Epoch | None
+    perhaps: bool
+    power_failure: tuple[NodeId, ...] | None
+    last_epoch: Epoch | None
+
+
+class _End(NamedTuple):
+    topic_id: TopicId
+    partition: int
+    leader_epoch: Epoch
+    end: LogEnd
 
 
 class Controller(Protocol):
@@ -49,7 +66,8 @@ class LossReports:
         self._broker_id = broker_id
         self._epoch_source = epoch_source
         self._on_all_received = on_all_received
-        self._waiting: dict[Row, None] = {}
+        self._waiting: dict[_Loss | _End, None] = {}
+        """In the order in which they were reported."""
         self._changed = asyncio.Event()
 
     @property
@@ -64,8 +82,17 @@ class LossReports:
         leader_epoch: Epoch | None = None,
         *,
         perhaps: bool = False,
+        power_failure: tuple[NodeId, ...] | None = None,
+        last_epoch: Epoch | None = None,
     ) -> None:
-        self._waiting[topic_id, partition, leader_epoch, perhaps] = None
+        loss = _Loss(topic_id, partition, leader_epoch, perhaps, power_failure, last_epoch)
+        self._waiting[loss] = None
+        self._changed.set()
+
+    def report_end(
+        self, topic_id: TopicId, partition: int, leader_epoch: Epoch, end: LogEnd
+    ) -> None:
+        self._waiting[_End(topic_id, partition, leader_epoch, end)] = None
         self._changed.set()
 
     async def run(self) -> None:
@@ -84,19 +111,35 @@ class LossReports:
                     del self._waiting[row]
             self._on_all_received()
 
-    async def _send(self, rows: tuple[Row, ...]) -> None:
-        replicas = [
-            pb.LostReplica(
-                topic_id=topic_id.bytes, partition=partition, leader_epoch=epoch, perhaps=perhaps
-            )
-            for topic_id, partition, epoch, perhaps in rows
-        ]
+    async def _send(self, rows: tuple[_Loss | _End, ...]) -> None:
         request = pb.ReportLostReplicasRequest(
             broker_id=self._broker_id,
             broker_epoch=self._epoch_source.broker_epoch,
-            replicas=replicas,
+            replicas=[_loss_to_proto(row) for row in rows if isinstance(row, _Loss)],
+            log_ends=[_end_to_proto(row) for row in rows if isinstance(row, _End)],
         )
         await self._controller.report_lost_replicas(request, ATTEMPT_MS_MAX)
+
+
+def _loss_to_proto(loss: _Loss) -> pb.LostReplica:
+    active = loss.power_failure
+    return pb.LostReplica(
+        topic_id=loss.topic_id.bytes,
+        partition=loss.partition,
+        leader_epoch=loss.leader_epoch,
+        perhaps=loss.perhaps,
+        power_failure=None if active is None else records_pb2.BrokerList(broker_ids=active),
+        last_leader_epoch=loss.last_epoch,
+    )
+
+
+def _end_to_proto(row: _End) -> pb.ReportedLogEnd:
+    return pb.ReportedLogEnd(
+        topic_id=row.topic_id.bytes,
+        partition=row.partition,
+        leader_epoch=row.leader_epoch,
+        end=log_end_to_proto(row.end),
+    )
 
 
 def _log_retry(attempt: RetryCallState) -> None:

@@ -8,6 +8,9 @@ A log has lost records if it ends below the high watermark that was written befo
 the controllers have all reports, all signs of losses stay on the disk: the old high watermarks, the
 old boot id, and the marks of `storage`. If the process ends earlier, its next start finds the same
 losses again. The broker epoch, however, is written as soon as it is known (`last_use`).
+
+A loss that a power failure explains is reported as such: from that, the controllers recover by
+themselves. See docs/decisions/033-eligible-leader-replicas.md.
 """
 
 import asyncio
@@ -85,6 +88,8 @@ class Checkpoints:
         """Log start offsets that are larger than the first offset on the disk, because of
         DeleteRecords."""
         self._failures = RepeatedFailures(_log, "checkpoint failed, will retry")
+        self._active_brokers: tuple[NodeId, ...] = ()
+        self._active_brokers_changed = asyncio.Event()
         self._registered = asyncio.Event()
         self.losses_reported = asyncio.Event()
         """Set when the controllers know of all losses that were found after the registration."""
@@ -191,10 +196,7 @@ class Checkpoints:
         """As `report_losses`, for one partition."""
         topic_id, image = assignment
         state = directory.state
-        is_complete = me in (*image.isr, *image.elr)
-        matters = is_complete or image.leader == NO_NODE or state is State.UNIDENTIFIED
-        is_accepted = image.awaits_unclean_election and state in NOT_CREATED
-        if not matters or is_accepted:
+        if image.awaits_unclean_election and state in NOT_CREATED:
             return
         is_of_another = directory.topic_id not in (None, topic_id)
         end = directory.end_offset
@@ -204,17 +206,37 @@ class Checkpoints:
         is_waiting = state in (State.NO_ROOM_TO_OPEN, State.OPENING)
         is_short = (former & ~PERHAPS_LOST) > end and not is_waiting
         is_unreadable = state in (State.UNREADABLE, State.UNIDENTIFIED)
+        is_certain = (is_short or is_unreadable) and not is_of_another
+        has_lost_flushed = bool(former & LOST) or name in self._storage.missing
+        is_damaged = is_certain and (is_unreadable or has_lost_flushed)
+        has_lost_power = self._storage.last_use.has_lost_power
+        is_complete = me in (*image.isr, *image.elr)
+        matters = is_complete or image.leader == NO_NODE or state is State.UNIDENTIFIED
+        # After a blackout, a leader may only seem to be left: its broker has yet to be fenced.
+        if not (matters or (is_damaged and has_lost_power)):
+            return
         is_there = state in UNCHECKED and not is_of_another
         may_lack = former & PERHAPS_LOST or self._may_lack_writes
-        if (is_short or is_unreadable) and not is_of_another:
+        if is_certain:
             _log.error(
                 "committed records were lost: this replica must fetch them again",
                 partition=name,
                 end_offset=end,
             )
-            self._losses.report(topic_id, image.partition)
-        elif is_complete and (not is_there or may_lack):
-            self._losses.report(topic_id, image.partition, perhaps=True)
+        elif not is_complete or (is_there and not may_lack):
+            return
+        is_explained = has_lost_power and not is_damaged and (is_certain or self._may_lack_writes)
+        self._losses.report(
+            topic_id,
+            image.partition,
+            perhaps=not is_certain,
+            power_failure=self._active_before(image.replicas) if is_explained else None,
+        )
+
+    def _active_before(self, replicas: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
+        """Those of the replicas whose brokers may have been active when the last process ended."""
+        active = self._storage.last_use.active_brokers
+        return tuple(replica for replica in replicas if active is None or replica in active)
 
     def on_losses_received(self) -> None:
         """The controllers have all reports of losses."""
@@ -237,6 +259,33 @@ class Checkpoints:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._interval_ms / 1_000):
                     await is_due.wait()
+
+    def on_active_brokers(self, broker_ids: Iterable[NodeId]) -> None:
+        """These brokers are active now."""
+        active = tuple(sorted(broker_ids))
+        if active != self._active_brokers:
+            self._active_brokers = active
+            self._active_brokers_changed.set()
+
+    async def save_active_brokers(self) -> None:
+        """Write the active brokers whenever they change, until cancelled.
+
+        If all brokers lose power, the controllers remove them from the ISRs one after the other. So
+        only the brokers can tell which replicas were in sync until then.
+        """
+        write = self._storage.last_use.write_active_brokers
+        while True:
+            await self._active_brokers_changed.wait()
+            await self.losses_reported.wait()
+            self._active_brokers_changed.clear()
+            try:
+                await asyncio.to_thread(write, self._active_brokers)
+            except OSError as error:
+                self._failures.failed("active brokers", error=error)
+                await asyncio.sleep(self._interval_ms / 1_000)
+                self._active_brokers_changed.set()
+            else:
+                self._failures.succeeded("active brokers")
 
     async def save(self, partitions: Iterable[Partition]) -> None:
         """Write high watermarks and log start offsets now. Calls that wait together share one
@@ -286,8 +335,9 @@ class Checkpoints:
 
     async def _write(self, current: tuple[Offsets, Offsets]) -> None:
         def write() -> None:
-            self._storage.last_use.write_boot_id()
             self._storage.write_checkpoint(begun)
+            # Last: the old high watermarks and a new boot id together would be a sign of damage.
+            self._storage.last_use.write_boot_id()
 
         if self._losses.are_all_received:
             begun = self._begin(*current)

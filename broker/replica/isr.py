@@ -14,6 +14,7 @@ from typing import Protocol
 
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, NodeId, TopicId
+from klamm.common.metadata.records import LogEnd
 
 BROKER_EPOCH_UNKNOWN = -1
 """In place of a member's broker epoch: the controller does not check it."""
@@ -84,6 +85,8 @@ class LossReports(Protocol):
         leader_epoch: Epoch | None = None,
         *,
         perhaps: bool = False,
+        power_failure: tuple[NodeId, ...] | None = None,
+        last_epoch: Epoch | None = None,
     ) -> None:
         """Report that a replica lacks committed records. Repeated until a controller has received
         it.
@@ -93,5 +96,15 @@ class LossReports(Protocol):
                 own replica.
             perhaps: It is only known that the end of the log may be missing, because it was not
                 flushed.
+            power_failure: Set if a power failure explains the loss: the replicas whose brokers were
+                active then.
+            last_epoch: In a report about the leader: the epoch of this replica's last batch.
         """
+        ...
+
+    def report_end(
+        self, topic_id: TopicId, partition: int, leader_epoch: Epoch, end: LogEnd
+    ) -> None:
+        """Report where this broker's log ends, in a leader epoch without a leader. It does not
+        arrive before the losses that were reported earlier."""
         ...

@@ -6,6 +6,7 @@
     <id>.incarnation        that a later registration was made    when `broker-epoch` is written
                             with this disk, by a start that failed
     boot-id                 that unflushed records may be lost    when the controllers know that
+    active-brokers          who else may have those records       when the controllers know that
     .kafka_cleanshutdown    that all records were flushed         before the first write to a log
 
 A start may fail at any step, so no file goes before it has served, or another one says the same.
@@ -20,14 +21,17 @@ from contextlib import suppress
 from pathlib import Path
 from uuid import UUID
 
+from klamm.common.ids import NodeId
 from klamm.common.log import checkpoint
 from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
+from klamm.common.log.checksummed_text import decode_lines, encode_lines
 from klamm.common.log.files import Files
 from klamm.common.request_limits import INCARNATIONS_MAX
 from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 
+ACTIVE_BROKERS = "active-brokers"
 BOOT_ID = "boot-id"
 BROKER_EPOCH = "broker-epoch"
 INCARNATION_SUFFIX = ".incarnation"
@@ -57,6 +61,10 @@ class LastUse:
         """The last broker epoch in which the directory was used, before this process."""
         self.may_lack_writes = False
         """Whether the machine went down while the broker ran, or the directory was copied then."""
+        self.has_lost_power = False
+        """Whether the machine went down while the broker ran."""
+        self.active_brokers: tuple[NodeId, ...] | None = None
+        """The brokers that were active when the last process ended; None if that is unknown."""
         self.is_all_durable = False
         """Whether all that the last process has written is certainly there."""
         self.is_epoch_unknown = False
@@ -66,7 +74,8 @@ class LastUse:
         """Read the files. Changes nothing.
 
         Args:
-            boot_id: Identifies this boot of the machine, and this copy of the directory.
+            boot_id: Identifies this boot of the machine and, after a slash, this copy of the
+                directory.
             entries: The names in the directory.
             has_logs: Whether there are directories of partitions.
 
@@ -80,7 +89,11 @@ class LastUse:
         self.broker_epoch = max(written_epoch, self.clean_shutdown_epoch)
         self._incarnation_ids = self._read_incarnation_ids(entries)
         is_clean = self.clean_shutdown_epoch != NO_BROKER_EPOCH
-        self.may_lack_writes = has_logs and not is_clean and boot_id != self._written_boot_id
+        former_boot = self._written_boot_id.partition("/")[0]
+        self.has_lost_power = not is_clean and former_boot not in ("", boot_id.partition("/")[0])
+        is_elsewhere = has_logs and not is_clean and boot_id != self._written_boot_id
+        self.may_lack_writes = self.has_lost_power or is_elsewhere
+        self.active_brokers = self._read_active_brokers()
         self.is_all_durable = is_clean or boot_id == self._written_boot_id != ""
         is_missing = self.broker_epoch == NO_BROKER_EPOCH and not self._incarnation_ids
         self.is_epoch_unknown = is_missing or self.broker_epoch == DAMAGED_EPOCH
@@ -135,6 +148,12 @@ class LastUse:
                 self._write(BOOT_ID, f"{self._boot_id}\n".encode())
                 self._written_boot_id = self._boot_id
 
+    def write_active_brokers(self, broker_ids: Iterable[NodeId]) -> None:
+        """Raises: OSError."""
+        line = " ".join(map(str, broker_ids))
+        with self._writing:
+            self._write(ACTIVE_BROKERS, encode_lines(f"{line}\n".encode()))
+
     def write_clean_shutdown(self, epoch: int) -> None:
         """Raises: OSError."""
         self._write(CLEAN_SHUTDOWN, _epoch_file(epoch))
@@ -148,6 +167,13 @@ class LastUse:
             return epoch
         _log.warning("a file is damaged and will be replaced. Check the disk", file=path)
         return if_damaged
+
+    def _read_active_brokers(self) -> tuple[NodeId, ...] | None:
+        try:
+            words = decode_lines(self._read(ACTIVE_BROKERS)).split()
+            return tuple(NodeId(int(word)) for word in words)
+        except ValueError:
+            return None
 
     def _read_incarnation_ids(self, entries: Iterable[str]) -> list[UUID]:
         found: list[tuple[int, UUID]] = []

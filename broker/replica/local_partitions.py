@@ -16,6 +16,7 @@ from broker.replica import directory_state
 from broker.replica.checkpoints import Checkpoints, offsets_of
 from broker.replica.context import ReplicaContext
 from broker.replica.directory_state import (
+    COMING,
     NOT_CREATED,
     NOT_OPENED,
     OFFLINE,
@@ -37,10 +38,11 @@ from klamm.common.errors import (
     StorageError,
     lacks_descriptor,
 )
-from klamm.common.ids import NO_EPOCH, TopicId, TopicPartition
+from klamm.common.ids import LOG_START, NO_EPOCH, Offset, TopicId, TopicPartition
 from klamm.common.log.files import NO_ROOM
 from klamm.common.log.log import Log
 from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage
+from klamm.common.metadata.records import LogEnd
 from klamm.common.net import descriptors
 from klamm.common.telemetry.logs import logger
 
@@ -154,6 +156,28 @@ class LocalPartitions:
         for topic_id, partition in self._offline(image):
             if partition.leader == self._context.me:
                 self._context.losses.report(topic_id, partition.partition, perhaps=True)
+
+    def report_end(
+        self, name: TopicPartition, assignment: Assignment, broker_epoch: Offset
+    ) -> None:
+        """Tell the controllers where the log of a partition without a leader ends, unless they know
+        it. A log that is about to be opened or created is left for a later call."""
+        me = self._context.me
+        topic_id, image = assignment
+        directory = self.directory(name)
+        reporters = ((end.replica, end.broker_epoch) for end in image.recovery.ends)
+        if (me, broker_epoch) in reporters or directory.state in COMING:
+            return
+        end = LogEnd(me, broker_epoch, NO_EPOCH, LOG_START, LOG_START, is_damaged=True)
+        partition = self._in_use.get(name)
+        if partition is not None and partition.usable:
+            end = end._replace(
+                last_epoch=directory.last_epoch,
+                offset=directory.end_offset,
+                high_watermark=max(partition.high_watermark, partition.former_high_watermark),
+                is_damaged=partition.log.damaged_from is not None,
+            )
+        self._context.losses.report_end(topic_id, name.partition, image.leader_epoch, end)
 
     def _offline(self, image: MetadataImage) -> list[Assignment]:
         assignments = (self.assignment(name, image) for name in self.unused(OFFLINE))

@@ -97,7 +97,7 @@ _DAMAGED_CHECKPOINT = (
 _UNREADABLE = "'A partition whose files cannot be read' in docs/how-to/manage-partitions.md"
 
 _PARTITION_DIRECTORY = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249})-(?P<number>0|[1-9][0-9]{0,8})")
-_DELETED_DIRECTORY = re.compile(rf".+-[0-9]+\.[0-9a-f]{{32}}{DELETE_SUFFIX}")
+_DELETED_DIRECTORY = re.compile(rf"(?P<name>.+-[0-9]+)\.[0-9a-f]{{32}}{DELETE_SUFFIX}")
 """Names that match neither are not the broker's, and are left alone."""
 
 _YOUNGER_MARK = re.compile(rf"(?P<id>[0-9a-f]{{32}}){re.escape(checkpoint.RECREATED_SUFFIX)}")
@@ -187,6 +187,8 @@ class PartitionStorage:
         self._flushed_written: tuple[bytes, ...] | None = ()
         """The lines on the disk; None if they are not known. A start that fails before it has read
         the file has nothing to write."""
+        self.missing: frozenset[TopicPartition] = frozenset()
+        """The logs that had flushed records, and whose directories `load` has not found."""
         self.progress = ""
         """How far `load` has come, as a phrase for people."""
         self._checked_bytes = 0
@@ -223,11 +225,11 @@ class PartitionStorage:
         self._load_last_use(boot_id, entries)
         _read_offsets(self._log_starts)
         _read_offsets(self._recovery_points)
-        absent = dict.fromkeys(self._recovery_points.offsets)
         found: dict[TopicPartition, Stored] = {}
         self.strays.load(entries)
         flushed, data_config = self._read_flushed(), log_config(config)
         self._flushed_written = None
+        self._forget_absent(entries)
         for at, entry in enumerate(entries):
             self.progress = f"{at} of {len(entries)} directories opened, "
             self._on_checked(0)
@@ -239,7 +241,6 @@ class PartitionStorage:
             if match is None:
                 continue
             name = TopicPartition(match["topic"], int(match["number"]))
-            absent.pop(name, None)
             if entry in flushed:
                 known, line = flushed[entry]
                 stored = self._reopen(name, known, data_config)
@@ -258,9 +259,20 @@ class PartitionStorage:
             else:
                 found[name] = opened
         self.progress = ""
+        return found
+
+    def _forget_absent(self, entries: Sequence[str]) -> None:
+        """Drop the recovery points of logs without a directory, and note which are `missing`."""
+        present = set(entries)
+        deleted = {match["name"] for match in map(_DELETED_DIRECTORY.fullmatch, entries) if match}
+        absent = [name for name in self._recovery_points.offsets if str(name) not in present]
+        self.missing = frozenset(
+            name
+            for name in absent
+            if self.recovery_point(name) > LOG_START and _short_name(name) not in deleted
+        )
         for name in absent:
             self.on_gone(name)
-        return found
 
     def _load_last_use(self, boot_id: str, entries: Sequence[str]) -> None:
         has_logs = any(map(_PARTITION_DIRECTORY.fullmatch, entries))
@@ -283,7 +295,7 @@ class PartitionStorage:
     def _remove_left(self, path: Path) -> None:
         """Delete what the last process has left of a deleted partition."""
         try:
-            self._remove_tree(path)
+            self.remove(path)
         except OSError as error:  # The next start tries it again.
             _log.warning("failed to delete", path=path, error=error)
 
@@ -544,6 +556,10 @@ class PartitionStorage:
                 self._revoked.append((name, files))
 
     def remove(self, path: Path) -> None:
+        """Remove a directory that was set aside. Raises: OSError."""
+        with unless_disk_is_full():
+            # A recovery point without any directory would show that a later topic's log is lost.
+            self._recovery_points.write()
         self._remove_tree(path)
 
     def read_high_watermarks(self) -> dict[TopicPartition, Offset] | None:

@@ -108,13 +108,16 @@ def _out_of_line(
 def in_sync_on(
     view: View, broker: NodeId, *, or_eligible: bool = False
 ) -> Iterator[tuple[TopicId, PartitionImage]]:
-    """The partitions that have `broker` in their ISR, or among their eligible replicas.
+    """The partitions that have `broker` in their ISR; with `or_eligible`, also those that have it
+    among their eligible replicas, or whose recovery awaits it.
 
     Topics come in the reverse order of a failover, so that one that it has left is found at once.
     """
     for topic in reversed(list(view.image.topics.by_id.values())):
         for partition in topic.partitions:
-            if broker in partition.isr or (or_eligible and broker in partition.elr):
+            if broker in partition.isr or (
+                or_eligible and (broker in partition.elr or broker in partition.recovery.awaited)
+            ):
                 yield topic.topic_id, partition
 
 

@@ -10,16 +10,17 @@ the partition's replicas, from the first of these groups that has one:
     1. The ISR.
     2. Eligible leader replicas. While the ISR is smaller than min.insync.replicas, the high
        watermark does not advance: a replica that leaves the ISR then has all committed records.
-    3. If both are empty: the last known leader, provided that it has lost no more than what was not
-       flushed when its machine went down.
-    4. Only with unclean.leader.election.enable, or on request: any other replica.
+    3. If power failures have emptied both: the replicas with the longest log (`unclean_recovery`).
+    4. If something else has: the last known leader, unless it is known to have lost records.
+    5. Only with unclean.leader.election.enable, or on request: any replica, at once. The longest
+       log that was reported comes first.
 
-In case 4, committed records may be lost, and the record of the change says so: `unclean`. Then
-other replicas delete what the leader lacks. In case 3 they do not: one that has more committed
-records reports that, and the partition is offline until somebody decides (`losses`).
+In case 5, and in case 3 if records are known to be lost, the record of the change says `unclean`.
+Then other replicas delete what the leader lacks. Otherwise they do not: one that has more committed
+records reports that (`losses`).
 
 If the only replica of a partition gets another log directory, there is nothing to decide: it leads
-with whatever it has, by case 3, and that counts as unclean (`Changes.accept_loss`).
+with whatever it has, by case 4, and that counts as unclean (`Changes.accept_loss`).
 
 The leader epoch is raised when the leader changes or a replica is removed, but not when the ISR
 shrinks (as in Kafka since metadata.version 3.6-IV0). It is also raised when a replica has lost
@@ -29,13 +30,21 @@ records, so that the leader forgets what that one has acknowledged.
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
+from controller.plan import unclean_recovery
 from controller.plan.assignment import Assignment, excluding
+from controller.plan.unclean_recovery import UNKNOWN_LENGTH, Brokers
 from controller.plan.view import View
 from klamm.common.config.dynamic_keys import MIN_INSYNC, UNCLEAN_ELECTION
 from klamm.common.config.topic import TopicConfig
 from klamm.common.ids import NO_NODE, NodeId, TopicId
 from klamm.common.metadata.image import PartitionImage, TopicImage
-from klamm.common.metadata.records import PartitionChange, PartitionChangeRecord, ResourceType
+from klamm.common.metadata.records import (
+    NO_RECOVERY,
+    PartitionChange,
+    PartitionChangeRecord,
+    ResourceType,
+    UncleanRecovery,
+)
 
 CONFIGS = frozenset({MIN_INSYNC, UNCLEAN_ELECTION})
 """Topic configs that affect elections."""
@@ -91,15 +100,24 @@ class Update(NamedTuple):
     """Those of `incomplete` that certainly lack some."""
     assignment: Assignment | None = None
     """A new assignment of replicas; None: unchanged."""
+    recovery: UncleanRecovery | None = None
+    """What is known of the logs now; None: unchanged."""
+
+
+class _Election(NamedTuple):
+    leader: NodeId
+    is_unclean: bool = False
+    """Committed records may be lost, and that is accepted."""
+    is_recovery: bool = False
 
 
 def change_to(
-    partition: PartitionImage, update: Update, may_lead: MayLead, rules: Rules
+    partition: PartitionImage, update: Update, may_lead: MayLead, rules: Rules, brokers: Brokers
 ) -> PartitionChange | None:
     """The change to record so that the partition gets this ISR, and a leader that fits it; None if
     nothing changes."""
     return _common_change(partition, update, may_lead, rules) or _any_change(
-        partition, update, may_lead, rules
+        partition, update, may_lead, rules, brokers
     )
 
 
@@ -121,22 +139,25 @@ def _common_change(
 
 
 def _any_change(
-    partition: PartitionImage, update: Update, may_lead: MayLead, rules: Rules
+    partition: PartitionImage, update: Update, may_lead: MayLead, rules: Rules, brokers: Brokers
 ) -> PartitionChange | None:
     updated = _update_replicas(partition, update)
-    after, is_unclean = _elect(updated, may_lead, rules)
+    after, election = _elect(updated, may_lead, rules, brokers)
     removed = excluding(partition.replicas, after.replicas)
     keeps_epoch = not removed and not (update.lost and after.leader != NO_NODE)
+    keeps_a_leader = NO_NODE not in (partition.leader, after.leader)
     change = PartitionChange(
         partition=partition.partition,
         isr=None if after.isr == partition.isr else after.isr,
         leader=None if after.leader == partition.leader and keeps_epoch else after.leader,
         replicas=None if after.replicas == partition.replicas else after.replicas,
         elr=None if after.elr == partition.elr else after.elr,
-        unclean=is_unclean,
+        unclean=election.is_unclean,
         lost=None if after.lost == partition.lost else after.lost,
         adding=None if after.adding == partition.adding else after.adding,
         removing=None if after.removing == partition.removing else after.removing,
+        recovery=None if keeps_a_leader or after.recovery == partition.recovery else after.recovery,
+        recovered=election.is_recovery,
     )
     return None if change == PartitionChange(partition=partition.partition) else change
 
@@ -152,25 +173,30 @@ def _update_replicas(partition: PartitionImage, update: Update) -> PartitionImag
     removed = excluding(partition.replicas, after.replicas)
     complete = dict.fromkeys((*partition.elr, *partition.isr))
     lost = dict.fromkeys((*partition.lost, *update.lost))
+    recovery = partition.recovery if update.recovery is None else update.recovery
     return after._replace(
         isr=isr,
+        recovery=unclean_recovery.without(recovery, removed) if removed else recovery,
         elr=excluding(complete, (*isr, *update.incomplete, *removed)),
         lost=excluding(lost, (*isr, *removed)),
     )
 
 
 def _elect(
-    partition: PartitionImage, may_lead: MayLead, rules: Rules
-) -> tuple[PartitionImage, bool]:
-    """Elect a leader. Returns the partition, and whether committed records may be lost.
+    partition: PartitionImage, may_lead: MayLead, rules: Rules, brokers: Brokers
+) -> tuple[PartitionImage, _Election]:
+    """Elect a leader. Returns the partition, and how the leader was found.
 
     No replica is eligible beside an ISR of `min.insync.replicas`, which may commit records alone,
     or beside a leader that may lack records.
     """
-    leader = _elect_complete(partition, may_lead)
-    may_lack = leader == NO_NODE
-    if may_lack:
-        leader = _elect_incomplete(partition, may_lead, is_any_allowed=rules.unclean)
+    election = _Election(_elect_complete(partition, may_lead))
+    may_lack = election.leader == NO_NODE
+    if may_lack and rules.unclean:
+        election = _elect_any(partition, may_lead, brokers)
+    elif may_lack:
+        election = _elect_incomplete(partition, may_lead, brokers)
+    leader = election.leader
     is_elected = leader != NO_NODE
     isr = (leader,) if is_elected and leader not in partition.isr else partition.isr
     is_full = len(isr) >= min(rules.min_insync, len(partition.replicas))
@@ -180,8 +206,7 @@ def _elect(
         elr=() if is_full or (may_lack and is_elected) else excluding(partition.elr, isr),
         lost=excluding(partition.lost, isr),
     )
-    is_loss_accepted = rules.unclean or partition.awaits_unclean_election
-    return after, may_lack and is_elected and is_loss_accepted
+    return after, election
 
 
 def _elect_complete(partition: PartitionImage, may_lead: MayLead) -> NodeId:
@@ -195,20 +220,35 @@ def _elect_complete(partition: PartitionImage, may_lead: MayLead) -> NodeId:
     return NO_NODE
 
 
-def _elect_incomplete(
-    partition: PartitionImage, may_lead: MayLead, *, is_any_allowed: bool
-) -> NodeId:
-    """Elect a leader that may lack committed records: the last known leader, if no replica with all
-    of them is left, not even on a broker that is down; or any replica, if that is allowed."""
-    last, lost = partition.last_known_leader, partition.lost
+def _elect_incomplete(partition: PartitionImage, may_lead: MayLead, brokers: Brokers) -> _Election:
+    """Elect a leader that may lack committed records, if no replica with all of them is left, not
+    even on a broker that is down."""
+    recovery = partition.recovery
+    if unclean_recovery.is_under_way(partition) and unclean_recovery.is_supported(
+        partition, brokers
+    ):
+        leader = unclean_recovery.elect(partition, brokers, may_lead)
+        if leader == NO_NODE:
+            return _Election(NO_NODE)
+        return _Election(leader, unclean_recovery.loses_records(recovery, leader), is_recovery=True)
+    last = partition.last_known_leader
     is_alone = not partition.isr and not partition.elr
-    if is_alone and last in partition.replicas and last not in lost and may_lead(last):
-        return last
-    if not is_any_allowed:
-        return NO_NODE
-    # Replicas that have lost records come last, since they may have lost all.
-    replicas = sorted(partition.replicas, key=lambda replica: (replica in lost, replica != last))
-    return next((replica for replica in replicas if may_lead(replica)), NO_NODE)
+    if is_alone and may_lead(last) and unclean_recovery.may_last_leader_return(partition):
+        return _Election(last, is_unclean=partition.awaits_unclean_election)
+    return _Election(NO_NODE)
+
+
+def _elect_any(partition: PartitionImage, may_lead: MayLead, brokers: Brokers) -> _Election:
+    """Elect the best of the replicas that may lead now, whatever it lacks."""
+    lengths = unclean_recovery.lengths(partition, brokers)
+
+    def rank(replica: NodeId) -> tuple[unclean_recovery.Length, bool, bool]:
+        # Without a reported end, a replica that has lost records may have lost all.
+        is_last = replica == partition.last_known_leader
+        return lengths.get(replica, UNKNOWN_LENGTH), replica not in partition.lost, is_last
+
+    leader = max(filter(may_lead, partition.replicas), key=rank, default=NO_NODE)
+    return _Election(leader, is_unclean=leader != NO_NODE)
 
 
 def after_config(
@@ -265,7 +305,8 @@ class Changes:
         rules: Rules | None = None,
     ) -> PartitionChange | None:
         """Add the result of `change_to` for a partition."""
-        change = change_to(partition, update, may_lead, rules or self.rules(topic_id))
+        rules = rules or self.rules(topic_id)
+        change = change_to(partition, update, may_lead, rules, self._view.image.brokers)
         if change is not None:
             self._by_topic.setdefault(topic_id, {})[partition.partition] = change
         return change
@@ -274,7 +315,13 @@ class Changes:
         """Let the only replica of a partition lead again once its broker is unfenced, whichever
         records it has then."""
         change = PartitionChange(
-            partition.partition, isr=(), leader=NO_NODE, elr=(), lost=(), unclean=True
+            partition.partition,
+            isr=(),
+            leader=NO_NODE,
+            elr=(),
+            lost=(),
+            unclean=True,
+            recovery=None if partition.recovery == NO_RECOVERY else NO_RECOVERY,
         )
         self._by_topic.setdefault(topic_id, {})[partition.partition] = change
 

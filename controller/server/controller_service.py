@@ -135,6 +135,7 @@ class ControllerService(ControllerServiceServicer):
                 NodeId(request.broker_id),
                 Offset(request.broker_epoch),
                 requests.lost_replicas(request),
+                requests.log_ends(request),
                 COMMIT_TIMEOUT_MS,
             )
         except KlammError as error:

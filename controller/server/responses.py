@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from controller.plan import unclean_recovery
 from klamm.common.config.topic import KAFKA_DEFAULTS, TopicConfig
 from klamm.common.config.topic_keys import TOPIC_KEYS
 from klamm.common.ids import NO_NODE, NodeId
@@ -182,14 +183,25 @@ def offline_reason(topic_name: str, of: PartitionImage) -> str:
     if complete := (*of.isr, *of.elr):
         names = " or ".join(str(node_id) for node_id in complete)
         return f"only broker {names} has all committed records, and it is not active: start it"
-    if of.last_known_leader not in (NO_NODE, *of.lost):
-        return f"broker {of.last_known_leader} was the last leader and is not active: start it"
-    names = " and ".join(str(node_id) for node_id in of.lost) or "all"
-    return (
-        f"no replica has all committed records: broker {names} lost some because its disk was "
-        "replaced or damaged. `kafka-leader-election --bootstrap-server … --election-type unclean "
+    way_out = (
+        "`kafka-leader-election --bootstrap-server … --election-type unclean "
         f"--topic {topic_name} --partition {of.partition}` elects another replica; any records it "
         "is missing will be lost"
+    )
+    if unclean_recovery.is_under_way(of):
+        reported = {end.replica for end in of.recovery.ends}
+        silent = [replica for replica in of.recovery.awaited if replica not in reported]
+        names = " and ".join(map(str, silent or of.recovery.awaited))
+        return (
+            "after a power failure, the replica with the longest log will lead. That needs "
+            f"broker {names} to be running. If a broker cannot come back, {way_out}"
+        )
+    if unclean_recovery.may_last_leader_return(of):
+        return f"broker {of.last_known_leader} was the last leader and is not active: start it"
+    names = " and ".join(map(str, of.lost or unclean_recovery.unfit(of))) or "all"
+    return (
+        f"no replica has all committed records: broker {names} lost some because its disk was "
+        f"replaced or damaged. {way_out}"
     )
 
 

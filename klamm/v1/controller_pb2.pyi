@@ -515,13 +515,14 @@ Global___AlterPartitionResult: _TypeAlias = AlterPartitionResult  # noqa: Y015
 
 @_typing.final
 class ReportLostReplicasRequest(_message.Message):
-    """Reports up to 10,000 replicas that have lost committed records."""
+    """Reports up to 10,000 replicas that have lost committed records, and as many ends of logs."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     BROKER_ID_FIELD_NUMBER: _builtins.int
     BROKER_EPOCH_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
+    LOG_ENDS_FIELD_NUMBER: _builtins.int
     broker_id: _builtins.int
     """node.id of the broker that reports."""
     broker_epoch: _builtins.int
@@ -530,20 +531,61 @@ class ReportLostReplicasRequest(_message.Message):
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___LostReplica]:
         """One per partition."""
 
+    @_builtins.property
+    def log_ends(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReportedLogEnd]:
+        """At most one per partition. They are applied after the losses."""
+
     def __init__(
         self,
         *,
         broker_id: _builtins.int = ...,
         broker_epoch: _builtins.int = ...,
         replicas: _abc.Iterable[Global___LostReplica] | None = ...,
+        log_ends: _abc.Iterable[Global___ReportedLogEnd] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "replicas", b"replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "log_ends", b"log_ends", "replicas", b"replicas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReportLostReplicasRequest: _TypeAlias = ReportLostReplicasRequest  # noqa: Y015
+
+@_typing.final
+class ReportedLogEnd(_message.Message):
+    """The end of the caller's log of a partition that has no leader."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.bytes
+    """The topic's id; 16 bytes."""
+    partition: _builtins.int
+    """Partition number."""
+    leader_epoch: _builtins.int
+    """The leader epoch in which the partition has no leader. In any other, the report is ignored."""
+    @_builtins.property
+    def end(self) -> _records_pb2.LogEnd:
+        """The end. It is ignored unless it has the caller's id and broker epoch."""
+
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.bytes = ...,
+        partition: _builtins.int = ...,
+        leader_epoch: _builtins.int = ...,
+        end: _records_pb2.LogEnd | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["end", b"end"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "leader_epoch", b"leader_epoch", "partition", b"partition", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportedLogEnd: _TypeAlias = ReportedLogEnd  # noqa: Y015
 
 @_typing.final
 class LostReplica(_message.Message):
@@ -555,6 +597,8 @@ class LostReplica(_message.Message):
     PARTITION_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     PERHAPS_FIELD_NUMBER: _builtins.int
+    POWER_FAILURE_FIELD_NUMBER: _builtins.int
+    LAST_LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     """The topic's id; 16 bytes."""
     partition: _builtins.int
@@ -564,10 +608,17 @@ class LostReplica(_message.Message):
     high watermark. Absent: the replica is the caller's own.
     """
     perhaps: _builtins.bool
-    """True: the last records may not have reached the disk, because the machine went down while the
-    broker ran. The replica can lead again if it was the last leader and no other replica has more
-    records.
+    """True: the log may lack its last records, but nothing shows that it does. The replica can lead
+    again if it was the last leader and no other replica has more records.
     """
+    last_leader_epoch: _builtins.int
+    """With leader_epoch: the leader epoch of the last batch in the caller's log, or -1 if it has none."""
+    @_builtins.property
+    def power_failure(self) -> _records_pb2.BrokerList:
+        """Present: the caller's machine has lost power, and its log lacks at most what was not flushed.
+        The list has the replicas whose brokers were active then, as far as the caller knows.
+        """
+
     def __init__(
         self,
         *,
@@ -575,14 +626,25 @@ class LostReplica(_message.Message):
         partition: _builtins.int = ...,
         leader_epoch: _builtins.int | None = ...,
         perhaps: _builtins.bool = ...,
+        power_failure: _records_pb2.BrokerList | None = ...,
+        last_leader_epoch: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_last_leader_epoch", b"_last_leader_epoch", "_leader_epoch", b"_leader_epoch", "_power_failure", b"_power_failure", "last_leader_epoch", b"last_leader_epoch", "leader_epoch", b"leader_epoch", "power_failure", b"power_failure"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch", "partition", b"partition", "perhaps", b"perhaps", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_leader_epoch", b"_last_leader_epoch", "_leader_epoch", b"_leader_epoch", "_power_failure", b"_power_failure", "last_leader_epoch", b"last_leader_epoch", "leader_epoch", b"leader_epoch", "partition", b"partition", "perhaps", b"perhaps", "power_failure", b"power_failure", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__last_leader_epoch: _TypeAlias = _typing.Literal["last_leader_epoch"]  # noqa: Y015
+    _WhichOneofArgType__last_leader_epoch: _TypeAlias = _typing.Literal["_last_leader_epoch", b"_last_leader_epoch"]  # noqa: Y015
     _WhichOneofReturnType__leader_epoch: _TypeAlias = _typing.Literal["leader_epoch"]  # noqa: Y015
     _WhichOneofArgType__leader_epoch: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch"]  # noqa: Y015
+    _WhichOneofReturnType__power_failure: _TypeAlias = _typing.Literal["power_failure"]  # noqa: Y015
+    _WhichOneofArgType__power_failure: _TypeAlias = _typing.Literal["_power_failure", b"_power_failure"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__last_leader_epoch) -> _WhichOneofReturnType__last_leader_epoch | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__leader_epoch) -> _WhichOneofReturnType__leader_epoch | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__power_failure) -> _WhichOneofReturnType__power_failure | None: ...
 
 Global___LostReplica: _TypeAlias = LostReplica  # noqa: Y015
 

@@ -72,6 +72,7 @@ class ControllerServiceServicer(object):
     def ReportLostReplicas(self, request, context):
         """Reports replicas that have lost committed records. They are removed from the ISRs, and can no
         longer lead. A certain loss raises the partition's leader epoch, even if its leader stays.
+        Also reports where logs without a leader end, so that the longest can be elected (KIP-966).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

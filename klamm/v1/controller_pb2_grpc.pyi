@@ -44,6 +44,7 @@ class ControllerServiceStub:
     ReportLostReplicas: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ReportLostReplicasRequest, _controller_pb2.ReportLostReplicasResponse]
     """Reports replicas that have lost committed records. They are removed from the ISRs, and can no
     longer lead. A certain loss raises the partition's leader epoch, even if its leader stays.
+    Also reports where logs without a leader end, so that the longest can be elected (KIP-966).
     """
     AllocateProducerIds: _grpc.UnaryUnaryMultiCallable[_controller_pb2.AllocateProducerIdsRequest, _controller_pb2.AllocateProducerIdsResponse]
     """Allocates a block of producer ids to a broker."""
@@ -64,6 +65,7 @@ class ControllerServiceAsyncStub(ControllerServiceStub):
     ReportLostReplicas: _aio.UnaryUnaryMultiCallable[_controller_pb2.ReportLostReplicasRequest, _controller_pb2.ReportLostReplicasResponse]  # type: ignore[assignment]
     """Reports replicas that have lost committed records. They are removed from the ISRs, and can no
     longer lead. A certain loss raises the partition's leader epoch, even if its leader stays.
+    Also reports where logs without a leader end, so that the longest can be elected (KIP-966).
     """
     AllocateProducerIds: _aio.UnaryUnaryMultiCallable[_controller_pb2.AllocateProducerIdsRequest, _controller_pb2.AllocateProducerIdsResponse]  # type: ignore[assignment]
     """Allocates a block of producer ids to a broker."""
@@ -105,6 +107,7 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_controller_pb2.ReportLostReplicasResponse, _abc.Awaitable[_controller_pb2.ReportLostReplicasResponse]]:
         """Reports replicas that have lost committed records. They are removed from the ISRs, and can no
         longer lead. A certain loss raises the partition's leader epoch, even if its leader stays.
+        Also reports where logs without a leader end, so that the longest can be elected (KIP-966).
         """
 
     @_abc_1.abstractmethod

@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16klamm/v1/records.proto\x12\x08klamm.v1\"\xaa\x06\n\x0eMetadataRecord\x12\x39\n\x0fregister_broker\x18\x01 \x01(\x0b\x32\x1e.klamm.v1.RegisterBrokerRecordH\x00\x12=\n\x11unregister_broker\x18\x02 \x01(\x0b\x32 .klamm.v1.UnregisterBrokerRecordH\x00\x12N\n\x1a\x62roker_registration_change\x18\x03 \x01(\x0b\x32(.klamm.v1.BrokerRegistrationChangeRecordH\x00\x12&\n\x05topic\x18\x04 \x01(\x0b\x32\x15.klamm.v1.TopicRecordH\x00\x12.\n\tpartition\x18\x05 \x01(\x0b\x32\x19.klamm.v1.PartitionRecordH\x00\x12;\n\x10partition_change\x18\x06 \x01(\x0b\x32\x1f.klamm.v1.PartitionChangeRecordH\x00\x12\x33\n\x0cremove_topic\x18\x07 \x01(\x0b\x32\x1b.klamm.v1.RemoveTopicRecordH\x00\x12(\n\x06\x63onfig\x18\x08 \x01(\x0b\x32\x16.klamm.v1.ConfigRecordH\x00\x12\x33\n\x0cproducer_ids\x18\t \x01(\x0b\x32\x1b.klamm.v1.ProducerIdsRecordH\x00\x12\x35\n\rfeature_level\x18\n \x01(\x0b\x32\x1c.klamm.v1.FeatureLevelRecordH\x00\x12%\n\x05no_op\x18\x0b \x01(\x0b\x32\x14.klamm.v1.NoOpRecordH\x00\x12\x33\n\x0c\x63lient_quota\x18\x0e \x01(\x0b\x32\x1b.klamm.v1.ClientQuotaRecordH\x00\x12\x42\n\x14\x61\x63\x63\x65ss_control_entry\x18\x0f \x01(\x0b\x32\".klamm.v1.AccessControlEntryRecordH\x00\x12\x44\n\x15user_scram_credential\x18\x10 \x01(\x0b\x32#.klamm.v1.UserScramCredentialRecordH\x00\x42\x08\n\x06record\"O\n\x08\x45ndpoint\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04host\x18\x02 \x01(\t\x12\x0c\n\x04port\x18\x03 \x01(\r\x12\x19\n\x11security_protocol\x18\x04 \x01(\t\"F\n\x10SupportedFeature\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tmin_level\x18\x02 \x01(\r\x12\x11\n\tmax_level\x18\x03 \x01(\r\"\x84\x02\n\x14RegisterBrokerRecord\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x16\n\x0eincarnation_id\x18\x02 \x01(\x0c\x12%\n\tendpoints\x18\x03 \x03(\x0b\x32\x12.klamm.v1.Endpoint\x12\x11\n\x04rack\x18\x04 \x01(\tH\x00\x88\x01\x01\x12\x10\n\x08log_dirs\x18\x05 \x03(\x0c\x12\x19\n\x0c\x62roker_epoch\x18\x06 \x01(\x03H\x01\x88\x01\x01\x12,\n\x08\x66\x65\x61tures\x18\x07 \x03(\x0b\x32\x1a.klamm.v1.SupportedFeature\x12\x12\n\nhistory_id\x18\x08 \x01(\x0c\x42\x07\n\x05_rackB\x0f\n\r_broker_epoch\"A\n\x16UnregisterBrokerRecord\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\"\xa9\x01\n\x1e\x42rokerRegistrationChangeRecord\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\x13\n\x06\x66\x65nced\x18\x03 \x01(\x08H\x00\x88\x01\x01\x12#\n\x16in_controlled_shutdown\x18\x04 \x01(\x08H\x01\x88\x01\x01\x42\t\n\x07_fencedB\x19\n\x17_in_controlled_shutdown\"-\n\x0bTopicRecord\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x0c\n\x04name\x18\x02 \x01(\t\"\xde\x02\n\x0cNewPartition\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x10\n\x08replicas\x18\x02 \x03(\x05\x12\x0b\n\x03isr\x18\x03 \x03(\x05\x12\x0e\n\x06leader\x18\x04 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x05 \x01(\x05\x12\x17\n\x0fpartition_epoch\x18\x06 \x01(\x05\x12 \n\x18\x65ligible_leader_replicas\x18\x07 \x03(\x05\x12\x1e\n\x11last_known_leader\x18\x08 \x01(\x05H\x00\x88\x01\x01\x12!\n\x14unclean_leader_epoch\x18\t \x01(\x05H\x01\x88\x01\x01\x12\x15\n\rlost_replicas\x18\n \x03(\x05\x12\x17\n\x0f\x61\x64\x64ing_replicas\x18\x0b \x03(\x05\x12\x19\n\x11removing_replicas\x18\x0c \x03(\x05\x42\x14\n\x12_last_known_leaderB\x17\n\x15_unclean_leader_epoch\"O\n\x0fPartitionRecord\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12*\n\npartitions\x18\x02 \x03(\x0b\x32\x16.klamm.v1.NewPartition\" \n\nBrokerList\x12\x12\n\nbroker_ids\x18\x01 \x03(\x05\"\xf1\x03\n\x0fPartitionChange\x12\x11\n\tpartition\x18\x01 \x01(\r\x12&\n\x03isr\x18\x02 \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x00\x88\x01\x01\x12\x13\n\x06leader\x18\x03 \x01(\x11H\x01\x88\x01\x01\x12+\n\x08replicas\x18\x04 \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x02\x88\x01\x01\x12;\n\x18\x65ligible_leader_replicas\x18\x05 \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x03\x88\x01\x01\x12\x0f\n\x07unclean\x18\x06 \x01(\x08\x12\x30\n\rlost_replicas\x18\x07 \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x04\x88\x01\x01\x12\x32\n\x0f\x61\x64\x64ing_replicas\x18\x08 \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x05\x88\x01\x01\x12\x34\n\x11removing_replicas\x18\t \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x06\x88\x01\x01\x42\x06\n\x04_isrB\t\n\x07_leaderB\x0b\n\t_replicasB\x1b\n\x19_eligible_leader_replicasB\x10\n\x0e_lost_replicasB\x12\n\x10_adding_replicasB\x14\n\x12_removing_replicas\"U\n\x15PartitionChangeRecord\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12*\n\x07\x63hanges\x18\x02 \x03(\x0b\x32\x19.klamm.v1.PartitionChange\"%\n\x11RemoveTopicRecord\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\"\x85\x01\n\x0c\x43onfigRecord\x12\x33\n\rresource_type\x18\x01 \x01(\x0e\x32\x1c.klamm.v1.ConfigResourceType\x12\x15\n\rresource_name\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\t\x12\x12\n\x05value\x18\x04 \x01(\tH\x00\x88\x01\x01\x42\x08\n\x06_value\"-\n\x0fQuotaEntityPart\x12\x0c\n\x04type\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"i\n\x11\x43lientQuotaRecord\x12)\n\x06\x65ntity\x18\x01 \x03(\x0b\x32\x19.klamm.v1.QuotaEntityPart\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\x12\n\x05value\x18\x03 \x01(\x01H\x00\x88\x01\x01\x42\x08\n\x06_value\"V\n\x11ProducerIdsRecord\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\x18\n\x10next_producer_id\x18\x03 \x01(\x03\"1\n\x12\x46\x65\x61tureLevelRecord\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05level\x18\x02 \x01(\r\"\xb7\x01\n\x18\x41\x63\x63\x65ssControlEntryRecord\x12\x15\n\rresource_type\x18\x01 \x01(\r\x12\x15\n\rresource_name\x18\x02 \x01(\t\x12\x14\n\x0cpattern_type\x18\x03 \x01(\r\x12\x11\n\tprincipal\x18\x04 \x01(\t\x12\x0c\n\x04host\x18\x05 \x01(\t\x12\x11\n\toperation\x18\x06 \x01(\r\x12\x12\n\npermission\x18\x07 \x01(\r\x12\x0f\n\x07removed\x18\x08 \x01(\x08\"\x86\x01\n\x19UserScramCredentialRecord\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x11\n\tmechanism\x18\x02 \x01(\r\x12\x0c\n\x04salt\x18\x03 \x01(\x0c\x12\x12\n\nstored_key\x18\x04 \x01(\x0c\x12\x12\n\nserver_key\x18\x05 \x01(\x0c\x12\x12\n\niterations\x18\x06 \x01(\r\"\x0c\n\nNoOpRecord\"P\n\x12LeaderChangeRecord\x12\x11\n\tleader_id\x18\x01 \x01(\x05\x12\x0e\n\x06voters\x18\x02 \x03(\x05\x12\x17\n\x0fgranting_voters\x18\x03 \x03(\x05\"X\n\x0cVotersRecord\x12\x1f\n\x06voters\x18\x01 \x03(\x0b\x32\x0f.klamm.v1.Voter\x12\'\n\x07removed\x18\x02 \x03(\x0b\x32\x16.klamm.v1.RemovedVoter\"6\n\x0cRemovedVoter\x12\x10\n\x08voter_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x64irectory_id\x18\x02 \x01(\x0c\"x\n\x14SnapshotHeaderRecord\x12\x0f\n\x07version\x18\x01 \x01(\r\x12\'\n\x1flast_contained_log_timestamp_ms\x18\x02 \x01(\x03\x12&\n\x06\x62\x61\x63kup\x18\x03 \x01(\x0b\x32\x16.klamm.v1.BackupOrigin\"s\n\x0c\x42\x61\x63kupOrigin\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\r\n\x05\x65poch\x18\x03 \x01(\x05\x12\x1a\n\x12taken_timestamp_ms\x18\x04 \x01(\x03\x12\x10\n\x08taken_by\x18\x05 \x01(\x05\"\'\n\x14SnapshotFooterRecord\x12\x0f\n\x07version\x18\x01 \x01(\r\"U\n\x05Voter\x12\x10\n\x08voter_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x64irectory_id\x18\x02 \x01(\x0c\x12$\n\x08\x65ndpoint\x18\x03 \x01(\x0b\x32\x12.klamm.v1.Endpoint*\xc4\x01\n\x12\x43onfigResourceType\x12$\n CONFIG_RESOURCE_TYPE_UNSPECIFIED\x10\x00\x12\x1e\n\x1a\x43ONFIG_RESOURCE_TYPE_TOPIC\x10\x02\x12\x1f\n\x1b\x43ONFIG_RESOURCE_TYPE_BROKER\x10\x04\x12\'\n#CONFIG_RESOURCE_TYPE_CLIENT_METRICS\x10\x10\x12\x1e\n\x1a\x43ONFIG_RESOURCE_TYPE_GROUP\x10 B,\n\x08klamm.v1B\x0cRecordsProtoP\x01Z\x10klamm/v1;klammv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16klamm/v1/records.proto\x12\x08klamm.v1\"\xaa\x06\n\x0eMetadataRecord\x12\x39\n\x0fregister_broker\x18\x01 \x01(\x0b\x32\x1e.klamm.v1.RegisterBrokerRecordH\x00\x12=\n\x11unregister_broker\x18\x02 \x01(\x0b\x32 .klamm.v1.UnregisterBrokerRecordH\x00\x12N\n\x1a\x62roker_registration_change\x18\x03 \x01(\x0b\x32(.klamm.v1.BrokerRegistrationChangeRecordH\x00\x12&\n\x05topic\x18\x04 \x01(\x0b\x32\x15.klamm.v1.TopicRecordH\x00\x12.\n\tpartition\x18\x05 \x01(\x0b\x32\x19.klamm.v1.PartitionRecordH\x00\x12;\n\x10partition_change\x18\x06 \x01(\x0b\x32\x1f.klamm.v1.PartitionChangeRecordH\x00\x12\x33\n\x0cremove_topic\x18\x07 \x01(\x0b\x32\x1b.klamm.v1.RemoveTopicRecordH\x00\x12(\n\x06\x63onfig\x18\x08 \x01(\x0b\x32\x16.klamm.v1.ConfigRecordH\x00\x12\x33\n\x0cproducer_ids\x18\t \x01(\x0b\x32\x1b.klamm.v1.ProducerIdsRecordH\x00\x12\x35\n\rfeature_level\x18\n \x01(\x0b\x32\x1c.klamm.v1.FeatureLevelRecordH\x00\x12%\n\x05no_op\x18\x0b \x01(\x0b\x32\x14.klamm.v1.NoOpRecordH\x00\x12\x33\n\x0c\x63lient_quota\x18\x0e \x01(\x0b\x32\x1b.klamm.v1.ClientQuotaRecordH\x00\x12\x42\n\x14\x61\x63\x63\x65ss_control_entry\x18\x0f \x01(\x0b\x32\".klamm.v1.AccessControlEntryRecordH\x00\x12\x44\n\x15user_scram_credential\x18\x10 \x01(\x0b\x32#.klamm.v1.UserScramCredentialRecordH\x00\x42\x08\n\x06record\"O\n\x08\x45ndpoint\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04host\x18\x02 \x01(\t\x12\x0c\n\x04port\x18\x03 \x01(\r\x12\x19\n\x11security_protocol\x18\x04 \x01(\t\"F\n\x10SupportedFeature\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tmin_level\x18\x02 \x01(\r\x12\x11\n\tmax_level\x18\x03 \x01(\r\"\x84\x02\n\x14RegisterBrokerRecord\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x16\n\x0eincarnation_id\x18\x02 \x01(\x0c\x12%\n\tendpoints\x18\x03 \x03(\x0b\x32\x12.klamm.v1.Endpoint\x12\x11\n\x04rack\x18\x04 \x01(\tH\x00\x88\x01\x01\x12\x10\n\x08log_dirs\x18\x05 \x03(\x0c\x12\x19\n\x0c\x62roker_epoch\x18\x06 \x01(\x03H\x01\x88\x01\x01\x12,\n\x08\x66\x65\x61tures\x18\x07 \x03(\x0b\x32\x1a.klamm.v1.SupportedFeature\x12\x12\n\nhistory_id\x18\x08 \x01(\x0c\x42\x07\n\x05_rackB\x0f\n\r_broker_epoch\"A\n\x16UnregisterBrokerRecord\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\"\xa9\x01\n\x1e\x42rokerRegistrationChangeRecord\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\x13\n\x06\x66\x65nced\x18\x03 \x01(\x08H\x00\x88\x01\x01\x12#\n\x16in_controlled_shutdown\x18\x04 \x01(\x08H\x01\x88\x01\x01\x42\t\n\x07_fencedB\x19\n\x17_in_controlled_shutdown\"-\n\x0bTopicRecord\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x0c\n\x04name\x18\x02 \x01(\t\"\xdb\x03\n\x0cNewPartition\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x10\n\x08replicas\x18\x02 \x03(\x05\x12\x0b\n\x03isr\x18\x03 \x03(\x05\x12\x0e\n\x06leader\x18\x04 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x05 \x01(\x05\x12\x17\n\x0fpartition_epoch\x18\x06 \x01(\x05\x12 \n\x18\x65ligible_leader_replicas\x18\x07 \x03(\x05\x12\x1e\n\x11last_known_leader\x18\x08 \x01(\x05H\x00\x88\x01\x01\x12!\n\x14unclean_leader_epoch\x18\t \x01(\x05H\x01\x88\x01\x01\x12\x15\n\rlost_replicas\x18\n \x03(\x05\x12\x17\n\x0f\x61\x64\x64ing_replicas\x18\x0b \x03(\x05\x12\x19\n\x11removing_replicas\x18\x0c \x03(\x05\x12\x30\n\x08recovery\x18\r \x01(\x0b\x32\x19.klamm.v1.UncleanRecoveryH\x02\x88\x01\x01\x12\"\n\x15recovery_leader_epoch\x18\x0e \x01(\x05H\x03\x88\x01\x01\x42\x14\n\x12_last_known_leaderB\x17\n\x15_unclean_leader_epochB\x0b\n\t_recoveryB\x18\n\x16_recovery_leader_epoch\"\x89\x01\n\x06LogEnd\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\x19\n\x11last_leader_epoch\x18\x03 \x01(\x11\x12\x12\n\nend_offset\x18\x04 \x01(\x03\x12\x16\n\x0ehigh_watermark\x18\x05 \x01(\x03\x12\x0f\n\x07\x64\x61maged\x18\x06 \x01(\x08\"\x8c\x01\n\x0fUncleanRecovery\x12\x18\n\x10\x61waited_replicas\x18\x01 \x03(\x05\x12\"\n\x08log_ends\x18\x02 \x03(\x0b\x32\x10.klamm.v1.LogEnd\x12\x19\n\x11replaced_replicas\x18\x03 \x03(\x05\x12\x14\n\x07witness\x18\x04 \x01(\x05H\x00\x88\x01\x01\x42\n\n\x08_witness\"O\n\x0fPartitionRecord\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12*\n\npartitions\x18\x02 \x03(\x0b\x32\x16.klamm.v1.NewPartition\" \n\nBrokerList\x12\x12\n\nbroker_ids\x18\x01 \x03(\x05\"\xc3\x04\n\x0fPartitionChange\x12\x11\n\tpartition\x18\x01 \x01(\r\x12&\n\x03isr\x18\x02 \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x00\x88\x01\x01\x12\x13\n\x06leader\x18\x03 \x01(\x11H\x01\x88\x01\x01\x12+\n\x08replicas\x18\x04 \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x02\x88\x01\x01\x12;\n\x18\x65ligible_leader_replicas\x18\x05 \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x03\x88\x01\x01\x12\x0f\n\x07unclean\x18\x06 \x01(\x08\x12\x30\n\rlost_replicas\x18\x07 \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x04\x88\x01\x01\x12\x32\n\x0f\x61\x64\x64ing_replicas\x18\x08 \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x05\x88\x01\x01\x12\x34\n\x11removing_replicas\x18\t \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x06\x88\x01\x01\x12\x30\n\x08recovery\x18\n \x01(\x0b\x32\x19.klamm.v1.UncleanRecoveryH\x07\x88\x01\x01\x12\x11\n\trecovered\x18\x0b \x01(\x08\x42\x06\n\x04_isrB\t\n\x07_leaderB\x0b\n\t_replicasB\x1b\n\x19_eligible_leader_replicasB\x10\n\x0e_lost_replicasB\x12\n\x10_adding_replicasB\x14\n\x12_removing_replicasB\x0b\n\t_recovery\"U\n\x15PartitionChangeRecord\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12*\n\x07\x63hanges\x18\x02 \x03(\x0b\x32\x19.klamm.v1.PartitionChange\"%\n\x11RemoveTopicRecord\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\"\x85\x01\n\x0c\x43onfigRecord\x12\x33\n\rresource_type\x18\x01 \x01(\x0e\x32\x1c.klamm.v1.ConfigResourceType\x12\x15\n\rresource_name\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\t\x12\x12\n\x05value\x18\x04 \x01(\tH\x00\x88\x01\x01\x42\x08\n\x06_value\"-\n\x0fQuotaEntityPart\x12\x0c\n\x04type\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"i\n\x11\x43lientQuotaRecord\x12)\n\x06\x65ntity\x18\x01 \x03(\x0b\x32\x19.klamm.v1.QuotaEntityPart\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\x12\n\x05value\x18\x03 \x01(\x01H\x00\x88\x01\x01\x42\x08\n\x06_value\"V\n\x11ProducerIdsRecord\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\x18\n\x10next_producer_id\x18\x03 \x01(\x03\"1\n\x12\x46\x65\x61tureLevelRecord\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05level\x18\x02 \x01(\r\"\xb7\x01\n\x18\x41\x63\x63\x65ssControlEntryRecord\x12\x15\n\rresource_type\x18\x01 \x01(\r\x12\x15\n\rresource_name\x18\x02 \x01(\t\x12\x14\n\x0cpattern_type\x18\x03 \x01(\r\x12\x11\n\tprincipal\x18\x04 \x01(\t\x12\x0c\n\x04host\x18\x05 \x01(\t\x12\x11\n\toperation\x18\x06 \x01(\r\x12\x12\n\npermission\x18\x07 \x01(\r\x12\x0f\n\x07removed\x18\x08 \x01(\x08\"\x86\x01\n\x19UserScramCredentialRecord\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x11\n\tmechanism\x18\x02 \x01(\r\x12\x0c\n\x04salt\x18\x03 \x01(\x0c\x12\x12\n\nstored_key\x18\x04 \x01(\x0c\x12\x12\n\nserver_key\x18\x05 \x01(\x0c\x12\x12\n\niterations\x18\x06 \x01(\r\"\x0c\n\nNoOpRecord\"P\n\x12LeaderChangeRecord\x12\x11\n\tleader_id\x18\x01 \x01(\x05\x12\x0e\n\x06voters\x18\x02 \x03(\x05\x12\x17\n\x0fgranting_voters\x18\x03 \x03(\x05\"X\n\x0cVotersRecord\x12\x1f\n\x06voters\x18\x01 \x03(\x0b\x32\x0f.klamm.v1.Voter\x12\'\n\x07removed\x18\x02 \x03(\x0b\x32\x16.klamm.v1.RemovedVoter\"6\n\x0cRemovedVoter\x12\x10\n\x08voter_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x64irectory_id\x18\x02 \x01(\x0c\"x\n\x14SnapshotHeaderRecord\x12\x0f\n\x07version\x18\x01 \x01(\r\x12\'\n\x1flast_contained_log_timestamp_ms\x18\x02 \x01(\x03\x12&\n\x06\x62\x61\x63kup\x18\x03 \x01(\x0b\x32\x16.klamm.v1.BackupOrigin\"s\n\x0c\x42\x61\x63kupOrigin\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\r\n\x05\x65poch\x18\x03 \x01(\x05\x12\x1a\n\x12taken_timestamp_ms\x18\x04 \x01(\x03\x12\x10\n\x08taken_by\x18\x05 \x01(\x05\"\'\n\x14SnapshotFooterRecord\x12\x0f\n\x07version\x18\x01 \x01(\r\"U\n\x05Voter\x12\x10\n\x08voter_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x64irectory_id\x18\x02 \x01(\x0c\x12$\n\x08\x65ndpoint\x18\x03 \x01(\x0b\x32\x12.klamm.v1.Endpoint*\xc4\x01\n\x12\x43onfigResourceType\x12$\n CONFIG_RESOURCE_TYPE_UNSPECIFIED\x10\x00\x12\x1e\n\x1a\x43ONFIG_RESOURCE_TYPE_TOPIC\x10\x02\x12\x1f\n\x1b\x43ONFIG_RESOURCE_TYPE_BROKER\x10\x04\x12\'\n#CONFIG_RESOURCE_TYPE_CLIENT_METRICS\x10\x10\x12\x1e\n\x1a\x43ONFIG_RESOURCE_TYPE_GROUP\x10 B,\n\x08klamm.v1B\x0cRecordsProtoP\x01Z\x10klamm/v1;klammv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -22,8 +22,8 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'klamm.v1.records_pb2', _glo
 if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['DESCRIPTOR']._options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\010klamm.v1B\014RecordsProtoP\001Z\020klamm/v1;klammv1'
-  _globals['_CONFIGRESOURCETYPE']._serialized_start=4007
-  _globals['_CONFIGRESOURCETYPE']._serialized_end=4203
+  _globals['_CONFIGRESOURCETYPE']._serialized_start=4497
+  _globals['_CONFIGRESOURCETYPE']._serialized_end=4693
   _globals['_METADATARECORD']._serialized_start=37
   _globals['_METADATARECORD']._serialized_end=847
   _globals['_ENDPOINT']._serialized_start=849
@@ -39,45 +39,49 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_TOPICRECORD']._serialized_start=1504
   _globals['_TOPICRECORD']._serialized_end=1549
   _globals['_NEWPARTITION']._serialized_start=1552
-  _globals['_NEWPARTITION']._serialized_end=1902
-  _globals['_PARTITIONRECORD']._serialized_start=1904
-  _globals['_PARTITIONRECORD']._serialized_end=1983
-  _globals['_BROKERLIST']._serialized_start=1985
-  _globals['_BROKERLIST']._serialized_end=2017
-  _globals['_PARTITIONCHANGE']._serialized_start=2020
-  _globals['_PARTITIONCHANGE']._serialized_end=2517
-  _globals['_PARTITIONCHANGERECORD']._serialized_start=2519
-  _globals['_PARTITIONCHANGERECORD']._serialized_end=2604
-  _globals['_REMOVETOPICRECORD']._serialized_start=2606
-  _globals['_REMOVETOPICRECORD']._serialized_end=2643
-  _globals['_CONFIGRECORD']._serialized_start=2646
-  _globals['_CONFIGRECORD']._serialized_end=2779
-  _globals['_QUOTAENTITYPART']._serialized_start=2781
-  _globals['_QUOTAENTITYPART']._serialized_end=2826
-  _globals['_CLIENTQUOTARECORD']._serialized_start=2828
-  _globals['_CLIENTQUOTARECORD']._serialized_end=2933
-  _globals['_PRODUCERIDSRECORD']._serialized_start=2935
-  _globals['_PRODUCERIDSRECORD']._serialized_end=3021
-  _globals['_FEATURELEVELRECORD']._serialized_start=3023
-  _globals['_FEATURELEVELRECORD']._serialized_end=3072
-  _globals['_ACCESSCONTROLENTRYRECORD']._serialized_start=3075
-  _globals['_ACCESSCONTROLENTRYRECORD']._serialized_end=3258
-  _globals['_USERSCRAMCREDENTIALRECORD']._serialized_start=3261
-  _globals['_USERSCRAMCREDENTIALRECORD']._serialized_end=3395
-  _globals['_NOOPRECORD']._serialized_start=3397
-  _globals['_NOOPRECORD']._serialized_end=3409
-  _globals['_LEADERCHANGERECORD']._serialized_start=3411
-  _globals['_LEADERCHANGERECORD']._serialized_end=3491
-  _globals['_VOTERSRECORD']._serialized_start=3493
-  _globals['_VOTERSRECORD']._serialized_end=3581
-  _globals['_REMOVEDVOTER']._serialized_start=3583
-  _globals['_REMOVEDVOTER']._serialized_end=3637
-  _globals['_SNAPSHOTHEADERRECORD']._serialized_start=3639
-  _globals['_SNAPSHOTHEADERRECORD']._serialized_end=3759
-  _globals['_BACKUPORIGIN']._serialized_start=3761
-  _globals['_BACKUPORIGIN']._serialized_end=3876
-  _globals['_SNAPSHOTFOOTERRECORD']._serialized_start=3878
-  _globals['_SNAPSHOTFOOTERRECORD']._serialized_end=3917
-  _globals['_VOTER']._serialized_start=3919
-  _globals['_VOTER']._serialized_end=4004
+  _globals['_NEWPARTITION']._serialized_end=2027
+  _globals['_LOGEND']._serialized_start=2030
+  _globals['_LOGEND']._serialized_end=2167
+  _globals['_UNCLEANRECOVERY']._serialized_start=2170
+  _globals['_UNCLEANRECOVERY']._serialized_end=2310
+  _globals['_PARTITIONRECORD']._serialized_start=2312
+  _globals['_PARTITIONRECORD']._serialized_end=2391
+  _globals['_BROKERLIST']._serialized_start=2393
+  _globals['_BROKERLIST']._serialized_end=2425
+  _globals['_PARTITIONCHANGE']._serialized_start=2428
+  _globals['_PARTITIONCHANGE']._serialized_end=3007
+  _globals['_PARTITIONCHANGERECORD']._serialized_start=3009
+  _globals['_PARTITIONCHANGERECORD']._serialized_end=3094
+  _globals['_REMOVETOPICRECORD']._serialized_start=3096
+  _globals['_REMOVETOPICRECORD']._serialized_end=3133
+  _globals['_CONFIGRECORD']._serialized_start=3136
+  _globals['_CONFIGRECORD']._serialized_end=3269
+  _globals['_QUOTAENTITYPART']._serialized_start=3271
+  _globals['_QUOTAENTITYPART']._serialized_end=3316
+  _globals['_CLIENTQUOTARECORD']._serialized_start=3318
+  _globals['_CLIENTQUOTARECORD']._serialized_end=3423
+  _globals['_PRODUCERIDSRECORD']._serialized_start=3425
+  _globals['_PRODUCERIDSRECORD']._serialized_end=3511
+  _globals['_FEATURELEVELRECORD']._serialized_start=3513
+  _globals['_FEATURELEVELRECORD']._serialized_end=3562
+  _globals['_ACCESSCONTROLENTRYRECORD']._serialized_start=3565
+  _globals['_ACCESSCONTROLENTRYRECORD']._serialized_end=3748
+  _globals['_USERSCRAMCREDENTIALRECORD']._serialized_start=3751
+  _globals['_USERSCRAMCREDENTIALRECORD']._serialized_end=3885
+  _globals['_NOOPRECORD']._serialized_start=3887
+  _globals['_NOOPRECORD']._serialized_end=3899
+  _globals['_LEADERCHANGERECORD']._serialized_start=3901
+  _globals['_LEADERCHANGERECORD']._serialized_end=3981
+  _globals['_VOTERSRECORD']._serialized_start=3983
+  _globals['_VOTERSRECORD']._serialized_end=4071
+  _globals['_REMOVEDVOTER']._serialized_start=4073
+  _globals['_REMOVEDVOTER']._serialized_end=4127
+  _globals['_SNAPSHOTHEADERRECORD']._serialized_start=4129
+  _globals['_SNAPSHOTHEADERRECORD']._serialized_end=4249
+  _globals['_BACKUPORIGIN']._serialized_start=4251
+  _globals['_BACKUPORIGIN']._serialized_end=4366
+  _globals['_SNAPSHOTFOOTERRECORD']._serialized_start=4368
+  _globals['_SNAPSHOTFOOTERRECORD']._serialized_end=4407
+  _globals['_VOTER']._serialized_start=4409
+  _globals['_VOTER']._serialized_end=4494
 # @@protoc_insertion_point(module_scope)

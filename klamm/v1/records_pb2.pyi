@@ -398,6 +398,8 @@ class NewPartition(_message.Message):
     LOST_REPLICAS_FIELD_NUMBER: _builtins.int
     ADDING_REPLICAS_FIELD_NUMBER: _builtins.int
     REMOVING_REPLICAS_FIELD_NUMBER: _builtins.int
+    RECOVERY_FIELD_NUMBER: _builtins.int
+    RECOVERY_LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     partition: _builtins.int
     """Partition number."""
     leader: _builtins.int
@@ -410,6 +412,8 @@ class NewPartition(_message.Message):
     """The last leader, if the partition has none now."""
     unclean_leader_epoch: _builtins.int
     """The last leader epoch that began with an unclean election, if there was one."""
+    recovery_leader_epoch: _builtins.int
+    """The last leader epoch that began with an unclean recovery, if there was one."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers that have a replica; the first is the preferred leader."""
@@ -436,6 +440,10 @@ class NewPartition(_message.Message):
     def removing_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Replicas that will be removed when the reassignment is complete."""
 
+    @_builtins.property
+    def recovery(self) -> Global___UncleanRecovery:
+        """What is known of the replicas' logs, if the partition has no leader."""
+
     def __init__(
         self,
         *,
@@ -451,21 +459,115 @@ class NewPartition(_message.Message):
         lost_replicas: _abc.Iterable[_builtins.int] | None = ...,
         adding_replicas: _abc.Iterable[_builtins.int] | None = ...,
         removing_replicas: _abc.Iterable[_builtins.int] | None = ...,
+        recovery: Global___UncleanRecovery | None = ...,
+        recovery_leader_epoch: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_last_known_leader", b"_last_known_leader", "_unclean_leader_epoch", b"_unclean_leader_epoch", "last_known_leader", b"last_known_leader", "unclean_leader_epoch", b"unclean_leader_epoch"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_last_known_leader", b"_last_known_leader", "_recovery", b"_recovery", "_recovery_leader_epoch", b"_recovery_leader_epoch", "_unclean_leader_epoch", b"_unclean_leader_epoch", "last_known_leader", b"last_known_leader", "recovery", b"recovery", "recovery_leader_epoch", b"recovery_leader_epoch", "unclean_leader_epoch", b"unclean_leader_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_known_leader", b"_last_known_leader", "_unclean_leader_epoch", b"_unclean_leader_epoch", "adding_replicas", b"adding_replicas", "eligible_leader_replicas", b"eligible_leader_replicas", "isr", b"isr", "last_known_leader", b"last_known_leader", "leader", b"leader", "leader_epoch", b"leader_epoch", "lost_replicas", b"lost_replicas", "partition", b"partition", "partition_epoch", b"partition_epoch", "removing_replicas", b"removing_replicas", "replicas", b"replicas", "unclean_leader_epoch", b"unclean_leader_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_known_leader", b"_last_known_leader", "_recovery", b"_recovery", "_recovery_leader_epoch", b"_recovery_leader_epoch", "_unclean_leader_epoch", b"_unclean_leader_epoch", "adding_replicas", b"adding_replicas", "eligible_leader_replicas", b"eligible_leader_replicas", "isr", b"isr", "last_known_leader", b"last_known_leader", "leader", b"leader", "leader_epoch", b"leader_epoch", "lost_replicas", b"lost_replicas", "partition", b"partition", "partition_epoch", b"partition_epoch", "recovery", b"recovery", "recovery_leader_epoch", b"recovery_leader_epoch", "removing_replicas", b"removing_replicas", "replicas", b"replicas", "unclean_leader_epoch", b"unclean_leader_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__last_known_leader: _TypeAlias = _typing.Literal["last_known_leader"]  # noqa: Y015
     _WhichOneofArgType__last_known_leader: _TypeAlias = _typing.Literal["_last_known_leader", b"_last_known_leader"]  # noqa: Y015
+    _WhichOneofReturnType__recovery: _TypeAlias = _typing.Literal["recovery"]  # noqa: Y015
+    _WhichOneofArgType__recovery: _TypeAlias = _typing.Literal["_recovery", b"_recovery"]  # noqa: Y015
+    _WhichOneofReturnType__recovery_leader_epoch: _TypeAlias = _typing.Literal["recovery_leader_epoch"]  # noqa: Y015
+    _WhichOneofArgType__recovery_leader_epoch: _TypeAlias = _typing.Literal["_recovery_leader_epoch", b"_recovery_leader_epoch"]  # noqa: Y015
     _WhichOneofReturnType__unclean_leader_epoch: _TypeAlias = _typing.Literal["unclean_leader_epoch"]  # noqa: Y015
     _WhichOneofArgType__unclean_leader_epoch: _TypeAlias = _typing.Literal["_unclean_leader_epoch", b"_unclean_leader_epoch"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__last_known_leader) -> _WhichOneofReturnType__last_known_leader | None: ...
     @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__recovery) -> _WhichOneofReturnType__recovery | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__recovery_leader_epoch) -> _WhichOneofReturnType__recovery_leader_epoch | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__unclean_leader_epoch) -> _WhichOneofReturnType__unclean_leader_epoch | None: ...
 
 Global___NewPartition: _TypeAlias = NewPartition  # noqa: Y015
+
+@_typing.final
+class LogEnd(_message.Message):
+    """Where a replica's log ends while its partition has no leader."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    BROKER_EPOCH_FIELD_NUMBER: _builtins.int
+    LAST_LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    HIGH_WATERMARK_FIELD_NUMBER: _builtins.int
+    DAMAGED_FIELD_NUMBER: _builtins.int
+    broker_id: _builtins.int
+    """node.id of the replica's broker."""
+    broker_epoch: _builtins.int
+    """The broker epoch in which it has reported this. The end does not count in a later one."""
+    last_leader_epoch: _builtins.int
+    """The leader epoch of the log's last batch, or -1 if it has none."""
+    end_offset: _builtins.int
+    """The log end offset."""
+    high_watermark: _builtins.int
+    """The highest high watermark that the replica knows of; above end_offset if it has lost records."""
+    damaged: _builtins.bool
+    """True: the log has a damaged batch, or cannot be used."""
+    def __init__(
+        self,
+        *,
+        broker_id: _builtins.int = ...,
+        broker_epoch: _builtins.int = ...,
+        last_leader_epoch: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        high_watermark: _builtins.int = ...,
+        damaged: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "damaged", b"damaged", "end_offset", b"end_offset", "high_watermark", b"high_watermark", "last_leader_epoch", b"last_leader_epoch"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogEnd: _TypeAlias = LogEnd  # noqa: Y015
+
+@_typing.final
+class UncleanRecovery(_message.Message):
+    """What is known of the logs of a partition without a leader (KIP-966)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    AWAITED_REPLICAS_FIELD_NUMBER: _builtins.int
+    LOG_ENDS_FIELD_NUMBER: _builtins.int
+    REPLACED_REPLICAS_FIELD_NUMBER: _builtins.int
+    WITNESS_FIELD_NUMBER: _builtins.int
+    witness: _builtins.int
+    """The replica for which the recovery runs again: it has committed records that the leader lacked."""
+    @_builtins.property
+    def awaited_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The replicas whose ends the election needs. Empty unless a complete replica has lost power."""
+
+    @_builtins.property
+    def log_ends(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogEnd]:
+        """At most one per replica."""
+
+    @_builtins.property
+    def replaced_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Replicas that were complete or awaited, and are back with an older or another disk."""
+
+    def __init__(
+        self,
+        *,
+        awaited_replicas: _abc.Iterable[_builtins.int] | None = ...,
+        log_ends: _abc.Iterable[Global___LogEnd] | None = ...,
+        replaced_replicas: _abc.Iterable[_builtins.int] | None = ...,
+        witness: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_witness", b"_witness", "witness", b"witness"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_witness", b"_witness", "awaited_replicas", b"awaited_replicas", "log_ends", b"log_ends", "replaced_replicas", b"replaced_replicas", "witness", b"witness"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__witness: _TypeAlias = _typing.Literal["witness"]  # noqa: Y015
+    _WhichOneofArgType__witness: _TypeAlias = _typing.Literal["_witness", b"_witness"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__witness) -> _WhichOneofReturnType__witness | None: ...
+
+Global___UncleanRecovery: _TypeAlias = UncleanRecovery  # noqa: Y015
 
 @_typing.final
 class PartitionRecord(_message.Message):
@@ -534,6 +636,8 @@ class PartitionChange(_message.Message):
     LOST_REPLICAS_FIELD_NUMBER: _builtins.int
     ADDING_REPLICAS_FIELD_NUMBER: _builtins.int
     REMOVING_REPLICAS_FIELD_NUMBER: _builtins.int
+    RECOVERY_FIELD_NUMBER: _builtins.int
+    RECOVERED_FIELD_NUMBER: _builtins.int
     partition: _builtins.int
     """Partition number."""
     leader: _builtins.int
@@ -544,6 +648,8 @@ class PartitionChange(_message.Message):
     """True: the new leader may lack committed records. Replicas with more records truncate their logs
     to match it. If the partition has no leader after this change, that holds for the next one.
     """
+    recovered: _builtins.bool
+    """True: the new leader was elected by an unclean recovery, because it has the longest log."""
     @_builtins.property
     def isr(self) -> Global___BrokerList:
         """The new ISR."""
@@ -568,6 +674,10 @@ class PartitionChange(_message.Message):
     def removing_replicas(self) -> Global___BrokerList:
         """Replicas that will be removed when the reassignment is complete."""
 
+    @_builtins.property
+    def recovery(self) -> Global___UncleanRecovery:
+        """What is known of the replicas' logs. It is dropped when the partition has a leader."""
+
     def __init__(
         self,
         *,
@@ -580,10 +690,12 @@ class PartitionChange(_message.Message):
         lost_replicas: Global___BrokerList | None = ...,
         adding_replicas: Global___BrokerList | None = ...,
         removing_replicas: Global___BrokerList | None = ...,
+        recovery: Global___UncleanRecovery | None = ...,
+        recovered: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_adding_replicas", b"_adding_replicas", "_eligible_leader_replicas", b"_eligible_leader_replicas", "_isr", b"_isr", "_leader", b"_leader", "_lost_replicas", b"_lost_replicas", "_removing_replicas", b"_removing_replicas", "_replicas", b"_replicas", "adding_replicas", b"adding_replicas", "eligible_leader_replicas", b"eligible_leader_replicas", "isr", b"isr", "leader", b"leader", "lost_replicas", b"lost_replicas", "removing_replicas", b"removing_replicas", "replicas", b"replicas"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_adding_replicas", b"_adding_replicas", "_eligible_leader_replicas", b"_eligible_leader_replicas", "_isr", b"_isr", "_leader", b"_leader", "_lost_replicas", b"_lost_replicas", "_recovery", b"_recovery", "_removing_replicas", b"_removing_replicas", "_replicas", b"_replicas", "adding_replicas", b"adding_replicas", "eligible_leader_replicas", b"eligible_leader_replicas", "isr", b"isr", "leader", b"leader", "lost_replicas", b"lost_replicas", "recovery", b"recovery", "removing_replicas", b"removing_replicas", "replicas", b"replicas"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_adding_replicas", b"_adding_replicas", "_eligible_leader_replicas", b"_eligible_leader_replicas", "_isr", b"_isr", "_leader", b"_leader", "_lost_replicas", b"_lost_replicas", "_removing_replicas", b"_removing_replicas", "_replicas", b"_replicas", "adding_replicas", b"adding_replicas", "eligible_leader_replicas", b"eligible_leader_replicas", "isr", b"isr", "leader", b"leader", "lost_replicas", b"lost_replicas", "partition", b"partition", "removing_replicas", b"removing_replicas", "replicas", b"replicas", "unclean", b"unclean"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_adding_replicas", b"_adding_replicas", "_eligible_leader_replicas", b"_eligible_leader_replicas", "_isr", b"_isr", "_leader", b"_leader", "_lost_replicas", b"_lost_replicas", "_recovery", b"_recovery", "_removing_replicas", b"_removing_replicas", "_replicas", b"_replicas", "adding_replicas", b"adding_replicas", "eligible_leader_replicas", b"eligible_leader_replicas", "isr", b"isr", "leader", b"leader", "lost_replicas", b"lost_replicas", "partition", b"partition", "recovered", b"recovered", "recovery", b"recovery", "removing_replicas", b"removing_replicas", "replicas", b"replicas", "unclean", b"unclean"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__adding_replicas: _TypeAlias = _typing.Literal["adding_replicas"]  # noqa: Y015
     _WhichOneofArgType__adding_replicas: _TypeAlias = _typing.Literal["_adding_replicas", b"_adding_replicas"]  # noqa: Y015
@@ -595,6 +707,8 @@ class PartitionChange(_message.Message):
     _WhichOneofArgType__leader: _TypeAlias = _typing.Literal["_leader", b"_leader"]  # noqa: Y015
     _WhichOneofReturnType__lost_replicas: _TypeAlias = _typing.Literal["lost_replicas"]  # noqa: Y015
     _WhichOneofArgType__lost_replicas: _TypeAlias = _typing.Literal["_lost_replicas", b"_lost_replicas"]  # noqa: Y015
+    _WhichOneofReturnType__recovery: _TypeAlias = _typing.Literal["recovery"]  # noqa: Y015
+    _WhichOneofArgType__recovery: _TypeAlias = _typing.Literal["_recovery", b"_recovery"]  # noqa: Y015
     _WhichOneofReturnType__removing_replicas: _TypeAlias = _typing.Literal["removing_replicas"]  # noqa: Y015
     _WhichOneofArgType__removing_replicas: _TypeAlias = _typing.Literal["_removing_replicas", b"_removing_replicas"]  # noqa: Y015
     _WhichOneofReturnType__replicas: _TypeAlias = _typing.Literal["replicas"]  # noqa: Y015
@@ -609,6 +723,8 @@ class PartitionChange(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__leader) -> _WhichOneofReturnType__leader | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__lost_replicas) -> _WhichOneofReturnType__lost_replicas | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__recovery) -> _WhichOneofReturnType__recovery | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__removing_replicas) -> _WhichOneofReturnType__removing_replicas | None: ...
     @_typing.overload

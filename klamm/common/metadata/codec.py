@@ -15,7 +15,7 @@ from uuid import UUID
 from google.protobuf.message import DecodeError
 
 from klamm.common.errors import UnknownRecordError
-from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, NodeId, Offset, TopicId
+from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offset, TopicId
 from klamm.common.log.record_batch import read_records
 from klamm.common.log.records import ControlType, Header, NewRecord, Record, control_type
 from klamm.common.metadata import access_codec
@@ -23,6 +23,7 @@ from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.features import Supported, SupportedFeature, lacking, supported
 from klamm.common.metadata.records import (
     FIRST_HISTORY,
+    NO_RECOVERY,
     AccessControlEntryRecord,
     BrokerRegistrationChangeRecord,
     Cause,
@@ -30,6 +31,7 @@ from klamm.common.metadata.records import (
     ConfigRecord,
     Endpoint,
     FeatureLevelRecord,
+    LogEnd,
     MetadataRecord,
     NoOpRecord,
     PartitionChange,
@@ -41,6 +43,7 @@ from klamm.common.metadata.records import (
     RemoveTopicRecord,
     ResourceType,
     TopicRecord,
+    UncleanRecovery,
     UnregisterBrokerRecord,
     UserScramCredentialRecord,
 )
@@ -346,6 +349,8 @@ def _partitions(record: PartitionRecord) -> pb.MetadataRecord:
             lost_replicas=partition.lost or None,
             adding_replicas=partition.adding or None,
             removing_replicas=partition.removing or None,
+            recovery=None if partition.recovery == NO_RECOVERY else _recovery(partition.recovery),
+            recovery_leader_epoch=_unless(partition.recovery_epoch, NO_EPOCH),
         )
     return message
 
@@ -375,7 +380,49 @@ def _read_partition(message: pb.NewPartition) -> PartitionImage:
             _nodes(message.lost_replicas),
             _nodes(message.adding_replicas),
             _nodes(message.removing_replicas),
+            _read_recovery(message.recovery) if has("recovery") else NO_RECOVERY,
+            message.recovery_leader_epoch if has("recovery_leader_epoch") else NO_EPOCH,
         )
+    )
+
+
+def _recovery(recovery: UncleanRecovery) -> pb.UncleanRecovery:
+    return pb.UncleanRecovery(
+        awaited_replicas=recovery.awaited,
+        log_ends=map(log_end_to_proto, recovery.ends),
+        replaced_replicas=recovery.replaced,
+        witness=_unless(recovery.witness, NO_NODE),
+    )
+
+
+def _read_recovery(message: pb.UncleanRecovery) -> UncleanRecovery:
+    return UncleanRecovery(
+        awaited=_nodes(message.awaited_replicas),
+        ends=tuple(map(log_end_from_proto, message.log_ends)),
+        replaced=_nodes(message.replaced_replicas),
+        witness=NodeId(message.witness) if message.HasField("witness") else NO_NODE,
+    )
+
+
+def log_end_to_proto(end: LogEnd) -> pb.LogEnd:
+    return pb.LogEnd(
+        broker_id=end.replica,
+        broker_epoch=end.broker_epoch,
+        last_leader_epoch=end.last_epoch,
+        end_offset=end.offset,
+        high_watermark=end.high_watermark,
+        damaged=end.is_damaged,
+    )
+
+
+def log_end_from_proto(message: pb.LogEnd) -> LogEnd:
+    return LogEnd(
+        replica=NodeId(message.broker_id),
+        broker_epoch=Offset(message.broker_epoch),
+        last_epoch=Epoch(message.last_leader_epoch),
+        offset=Offset(message.end_offset),
+        high_watermark=Offset(message.high_watermark),
+        is_damaged=message.damaged,
     )
 
 
@@ -394,6 +441,8 @@ def _changes(record: PartitionChangeRecord) -> pb.MetadataRecord:
             lost_replicas=_broker_list(change.lost),
             adding_replicas=_broker_list(change.adding),
             removing_replicas=_broker_list(change.removing),
+            recovery=None if change.recovery is None else _recovery(change.recovery),
+            recovered=change.recovered,
         )
     return message
 
@@ -421,6 +470,8 @@ def _read_change(message: pb.PartitionChange) -> PartitionChange:
         _nodes(message.lost_replicas.broker_ids) if has("lost_replicas") else None,
         _nodes(message.adding_replicas.broker_ids) if has("adding_replicas") else None,
         _nodes(message.removing_replicas.broker_ids) if has("removing_replicas") else None,
+        _read_recovery(message.recovery) if has("recovery") else None,
+        message.recovered,
     )
 
 

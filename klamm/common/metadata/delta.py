@@ -22,6 +22,7 @@ from klamm.common.metadata.image import (
     TopicsImage,
 )
 from klamm.common.metadata.records import (
+    NO_RECOVERY,
     AccessControlEntryRecord,
     BrokerRegistrationChangeRecord,
     ClientQuotaRecord,
@@ -304,8 +305,10 @@ def apply_change(partition: PartitionImage, change: PartitionChange) -> Partitio
     leader, leader_epoch, last = partition.leader, partition.leader_epoch, NO_NODE
     if change.leader is not None:
         leader, leader_epoch = change.leader, Epoch(leader_epoch + 1)
+    recovery = NO_RECOVERY
     if leader == NO_NODE:
         last = partition.last_known_leader if partition.leader == NO_NODE else partition.leader
+        recovery = partition.recovery if change.recovery is None else change.recovery
     return PartitionImage(  # Keywords would take twice as long.
         partition.partition,
         partition.replicas if change.replicas is None else change.replicas,
@@ -319,6 +322,8 @@ def apply_change(partition: PartitionImage, change: PartitionChange) -> Partitio
         partition.lost if change.lost is None else change.lost,
         partition.adding if change.adding is None else change.adding,
         partition.removing if change.removing is None else change.removing,
+        recovery,
+        leader_epoch if change.recovered else partition.recovery_epoch,
     )
 
 

@@ -53,12 +53,21 @@ class SupportedFeature(NamedTuple):
 Supported = tuple[SupportedFeature, ...]
 """The features that a node supports."""
 
+UNCLEAN_RECOVERY = SupportedFeature("klamm.unclean.recovery.version", 1, 1)
+"""A broker that reports the ends of its logs has this in its registration. It is never finalized:
+the controllers look at the brokers of each partition, so an upgrade needs no further step."""
+
 
 def supported() -> Supported:
     """The features that this version supports, by name."""
     return tuple(
         SupportedFeature(name, _LOWEST.get(name, 1), most) for name, most in sorted(KNOWN.items())
     )
+
+
+def of_brokers() -> Supported:
+    """The features with which a broker of this version registers."""
+    return (*supported(), UNCLEAN_RECOVERY)
 
 
 def advertised() -> Supported:

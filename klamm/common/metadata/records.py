@@ -70,6 +70,37 @@ class TopicRecord:
     name: str
 
 
+class LogEnd(NamedTuple):
+    """Where a replica's log ends while its partition has no leader."""
+
+    replica: NodeId
+    broker_epoch: Offset
+    """That in which the broker has reported it. After a later start, the log may be shorter."""
+    last_epoch: Epoch
+    """The leader epoch of the last batch; NO_EPOCH if the log has none."""
+    offset: Offset
+    high_watermark: Offset
+    """The highest one that the replica knows of. It is above `offset` if records were lost."""
+    is_damaged: bool = False
+    """The log has a damaged batch, or cannot be used."""
+
+
+class UncleanRecovery(NamedTuple):
+    """What is known of the logs of a partition without a leader (KIP-966)."""
+
+    awaited: tuple[NodeId, ...] = ()
+    """The replicas whose ends the election needs. Empty unless a complete one has lost power."""
+    ends: tuple[LogEnd, ...] = ()
+    replaced: tuple[NodeId, ...] = ()
+    """Replicas that were complete or awaited, and are back with an older or another disk."""
+    witness: NodeId = NO_NODE
+    """The replica for which the recovery runs again: it has committed records that the leader
+    lacked."""
+
+
+NO_RECOVERY = UncleanRecovery()
+
+
 class PartitionImage(NamedTuple):
     """The state of a partition: in the image, in a snapshot, and when it is created."""
 
@@ -96,6 +127,11 @@ class PartitionImage(NamedTuple):
     removing: tuple[NodeId, ...] = ()
     """Replicas that will be removed at the end of a reassignment. A replica in both lists was to be
     added, until the target changed."""
+    recovery: UncleanRecovery = NO_RECOVERY
+    """NO_RECOVERY while there is a leader."""
+    recovery_epoch: Epoch = NO_EPOCH
+    """The last leader epoch that began with an unclean recovery. A replica that has not followed
+    since may have committed records that the leader lacks."""
 
     @property
     def moves(self) -> bool:
@@ -144,6 +180,10 @@ class PartitionChange(NamedTuple):
     lost: tuple[NodeId, ...] | None = None
     adding: tuple[NodeId, ...] | None = None
     removing: tuple[NodeId, ...] | None = None
+    recovery: UncleanRecovery | None = None
+    """If the partition has a leader after the change, this only tells readers of the log why."""
+    recovered: bool = False
+    """The leader was elected by an unclean recovery."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -27,7 +27,7 @@ from broker.shares.partition_manager import SharePartitions
 from broker.shares.sessions import Member
 from broker.transactions.coordinator import TransactionCoordinator
 from broker.transactions.wiring import Transactions
-from controller.plan.losses import LostReplica
+from controller.plan.losses import LostReplica, ReportedEnd
 from klamm.common import node
 from klamm.common.clock import Clock, RunningClock
 from klamm.common.config.broker import BrokerConfig
@@ -36,7 +36,7 @@ from klamm.common.errors import ApiError, StartError
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId
 from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import EMPTY, BrokerImage, MetadataImage
-from klamm.common.metadata.records import Endpoint
+from klamm.common.metadata.records import Endpoint, LogEnd
 from tests.sim import threads
 from tests.sim.brokers.controllers import PORT, LeaseHeldError, LogReader, host, rack
 from tests.sim.brokers.network import SIZE_BYTES, Link, Reply
@@ -152,6 +152,7 @@ class SimBroker:
         self._dispatcher: Dispatcher | None = None
         self._shares: SharePartitions | None = None
         self._lost: list[LostReplica] = []
+        self._ends: list[ReportedEnd] = []
         self._must_publish_again = False
 
     @property
@@ -181,6 +182,7 @@ class SimBroker:
         self.exit_reason = ""
         self.image = EMPTY
         self._lost = []
+        self._ends = []
         self._has_losses = asyncio.Event()
         self._stop = asyncio.Event()
         # Not a bound method, which a copy of the disk would copy, with the whole world.
@@ -479,8 +481,9 @@ class SimBroker:
             await asyncio.sleep(world.rng.uniform(*HEARS_S))
             with suppress(LeaseHeldError, ApiError):
                 if world.reaches_active(self):
-                    world.controllers.report(self.id, self.uptime, tuple(self._lost))
+                    world.controllers.report(self.id, self.uptime, self._lost, self._ends)
                     self._lost = []
+                    self._ends = []
                     self._has_losses.clear()
                     replicas.checkpoints.on_losses_received()
 
@@ -517,7 +520,7 @@ class SimBroker:
 
     @property
     def are_all_received(self) -> bool:
-        return not self._lost
+        return not self._lost and not self._ends
 
     def report(
         self,
@@ -526,8 +529,17 @@ class SimBroker:
         leader_epoch: Epoch | None = None,
         *,
         perhaps: bool = False,
+        power_failure: tuple[NodeId, ...] | None = None,
+        last_epoch: Epoch | None = None,
     ) -> None:
-        self._lost.append(LostReplica(topic_id, partition, leader_epoch, perhaps))
+        row = LostReplica(topic_id, partition, leader_epoch, perhaps, power_failure, last_epoch)
+        self._lost.append(row)
+        self._has_losses.set()
+
+    def report_end(
+        self, topic_id: TopicId, partition: int, leader_epoch: Epoch, end: LogEnd
+    ) -> None:
+        self._ends.append(ReportedEnd(topic_id, partition, leader_epoch, end))
         self._has_losses.set()
 
     async def _connect(self, host: str, _port: int) -> Link:

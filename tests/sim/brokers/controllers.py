@@ -17,7 +17,7 @@ from controller.plan import (
     topics,
 )
 from controller.plan.brokers import Registration
-from controller.plan.losses import LostReplica
+from controller.plan.losses import LostReplica, ReportedEnd
 from controller.plan.more_partitions import MorePartitions
 from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
@@ -155,9 +155,11 @@ class Controllers:
     def unfence(self, broker: NodeId) -> None:
         self._write(*brokers.unfence(self._view, self.image.brokers[broker]).records)
 
-    def report(self, broker: NodeId, uptime: Offset, lost: tuple[LostReplica, ...]) -> None:
+    def report(
+        self, broker: NodeId, uptime: Offset, lost: list[LostReplica], ends: list[ReportedEnd]
+    ) -> None:
         """Raises: ApiError, LeaseHeldError."""
-        self._write(*losses.report(self._view, broker, uptime, lost).records)
+        self._write(*losses.report(self._view, broker, uptime, tuple(lost), tuple(ends)).records)
 
     def move_leader(self, topic: str, partition: int, to: NodeId) -> None:
         """Elect a certain replica, if it is in the ISR."""

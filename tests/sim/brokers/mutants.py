@@ -28,6 +28,7 @@ from tests.sim.brokers import (
     failover_mutants,
     group_mutants,
     mismatch_mutants,
+    power_mutants,
     replication_mutants,
     share_mutants,
     storage_mutants,
@@ -259,4 +260,5 @@ MUTANTS = (
     *failover_mutants.MUTANTS,
     *mismatch_mutants.MUTANTS,
     *throttle_mutants.MUTANTS,
+    *power_mutants.MUTANTS,
 )

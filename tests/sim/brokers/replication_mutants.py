@@ -120,8 +120,10 @@ def _as_the_leader_says(
     return follower.with_high_watermark(state, min(leader_high_watermark, end_offset))
 
 
-def _only_what_is_sure(view: View, broker: NodeId, epoch: Offset, rows: Any) -> Decision[None]:
-    return _report(view, broker, epoch, tuple(row for row in rows if not row.perhaps))
+def _only_what_is_sure(
+    view: View, broker: NodeId, epoch: Offset, rows: Any, ends: Any
+) -> Decision[None]:
+    return _report(view, broker, epoch, tuple(row for row in rows if not row.perhaps), ends)
 
 
 def _eligible_for_ever(*of: Any) -> partition_leaders.Rules:

@@ -25,7 +25,7 @@ from klamm.common.metadata.image import (
     TopicImage,
     TopicsImage,
 )
-from klamm.common.metadata.records import Endpoint, ResourceType
+from klamm.common.metadata.records import Endpoint, LogEnd, ResourceType
 from klamm.common.persistent_map import Map
 from klamm.common.protocol.api import ApiKey
 from tests.clock import FakeClock
@@ -58,6 +58,9 @@ class Losses:
     def __init__(self) -> None:
         self.are_all_received = True
         self.reported: list[tuple[int, int | None, bool]] = []
+        self.power_failures: dict[int, tuple[NodeId, ...]] = {}
+        """By the number of the partition, as are the ends."""
+        self.ends: dict[int, LogEnd] = {}
 
     def report(
         self,
@@ -66,8 +69,17 @@ class Losses:
         leader_epoch: Epoch | None = None,
         *,
         perhaps: bool = False,
+        power_failure: tuple[NodeId, ...] | None = None,
+        last_epoch: Epoch | None = None,
     ) -> None:
         self.reported.append((partition, leader_epoch, perhaps))
+        if power_failure is not None:
+            self.power_failures[partition] = power_failure
+
+    def report_end(
+        self, topic_id: TopicId, partition: int, leader_epoch: Epoch, end: LogEnd
+    ) -> None:
+        self.ends[partition] = end
 
 
 @dataclass

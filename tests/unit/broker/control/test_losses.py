@@ -7,8 +7,10 @@ from uuid import UUID
 import pytest
 
 from broker.control.losses import LossReports
+from controller.server import requests
 from klamm.common.errors import UnreachableError
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId
+from klamm.common.metadata.records import LogEnd
 from klamm.v1 import controller_pb2 as pb
 from tests.deadline import DEADLINE_S
 
@@ -70,3 +72,18 @@ async def test_losses_are_reported_when_a_controller_responds(world: SilentContr
         for replica in request.replicas
     ]
     assert rows == [(3, None, False), (4, 7, False), (5, None, True)]
+
+
+async def test_a_power_failure_and_an_end_arrive_together(world: SilentControllers) -> None:
+    end = LogEnd(NodeId(1), Offset(5), Epoch(-1), Offset(0), Offset(9), is_damaged=True)
+    world.reports.report(TOPIC, 3, power_failure=(NodeId(1), NodeId(2)))
+    world.reports.report(TOPIC, 4, Epoch(7), last_epoch=Epoch(0))
+    world.reports.report_end(TOPIC, 3, Epoch(2), end)
+    async with asyncio.timeout(DEADLINE_S):
+        await world.settled.wait()
+    (request,) = world.requests
+    assert requests.lost_replicas(request) == (
+        (TOPIC, 3, None, False, (1, 2), None),
+        (TOPIC, 4, 7, False, None, 0),
+    )
+    assert requests.log_ends(request) == ((TOPIC, 3, 2, end),)

@@ -168,6 +168,7 @@ class TestLosses:
             partition_leaders.Update(nodes(2, 3, 1)),
             nodes(2).__contains__,
             partition_leaders.Rules(2),
+            view.image.brokers,
         )
         assert change is not None
         assert change.lost == ()

@@ -21,6 +21,7 @@ from klamm.common.metadata.records import (
     ConfigRecord,
     Endpoint,
     FeatureLevelRecord,
+    LogEnd,
     MetadataRecord,
     NoOpRecord,
     PartitionChange,
@@ -32,6 +33,7 @@ from klamm.common.metadata.records import (
     RemoveTopicRecord,
     ResourceType,
     TopicRecord,
+    UncleanRecovery,
     UnregisterBrokerRecord,
 )
 
@@ -46,6 +48,10 @@ topic_ids = uuids.map(TopicId)
 texts = st.text(max_size=20)
 epochs = st.integers(0, 2**31 - 1).map(Epoch)
 leaders = st.integers(-1, 2**31 - 1).map(NodeId)
+log_ends = st.builds(LogEnd, ids, offsets, leaders, offsets, offsets, st.booleans())
+recoveries = st.builds(
+    UncleanRecovery, id_lists, st.lists(log_ends, max_size=2).map(tuple), id_lists, leaders
+)
 RECORDS = st.one_of(
     st.builds(
         RegisterBrokerRecord,
@@ -84,6 +90,8 @@ RECORDS = st.one_of(
                 lost=id_lists,
                 adding=id_lists,
                 removing=id_lists,
+                recovery=recoveries,
+                recovery_epoch=epochs,
             ),
             max_size=4,
         ).map(tuple),
@@ -97,6 +105,7 @@ RECORDS = st.one_of(
                 partition=st.integers(0, 9_999),
                 isr=st.none() | id_lists,
                 leader=st.none() | leaders,
+                recovery=st.none() | recoveries,
                 replicas=st.none() | id_lists,
                 elr=st.none() | id_lists,
                 unclean=st.booleans(),

@@ -1,0 +1,152 @@
+"""Chooses the leader of a partition whose complete replicas have all lost power (KIP-966).
+
+    a complete replica reports a power failure ──▶ the recovery begins: it awaits that replica, and
+                                                   all whose brokers ran when it lost power
+    brokers report where their logs end ─────────▶ when all that are awaited or active have, the
+                                                   longest log leads
+    a follower has committed records that ───────▶ the recovery runs again, with that log
+    this leader lacks
+
+Logs are compared by the leader epoch of their last batch, and then by their end offset. The
+election counts as unclean if the longest log lacks records that are known to have been committed.
+
+The recovery does not apply if a replica is damaged or has another disk, since that one may have had
+more than all others; nor beside brokers that are too old to report. Then `partition_leaders`
+decides without it.
+
+All its state is in the metadata (`PartitionImage.recovery`), so it needs no timer, and a new active
+controller goes on with it. See docs/decisions/033-eligible-leader-replicas.md.
+"""
+
+from collections.abc import Callable, Collection, Iterable
+
+from controller.plan.assignment import excluding
+from klamm.common.ids import LOG_START, NO_EPOCH, NO_NODE, Epoch, NodeId, Offset
+from klamm.common.metadata.features import UNCLEAN_RECOVERY
+from klamm.common.metadata.image import BrokerImage, PartitionImage
+from klamm.common.metadata.records import LogEnd, UncleanRecovery
+from klamm.common.persistent_map import Map
+
+Brokers = Map[NodeId, BrokerImage]
+
+Length = tuple[Epoch, Offset]
+"""What logs are compared by."""
+
+UNKNOWN_LENGTH: Length = NO_EPOCH, LOG_START
+"""That of a log whose end was not reported: it counts as empty."""
+
+
+# Changes of a recovery.
+
+
+def awaiting(recovery: UncleanRecovery, replicas: Iterable[NodeId]) -> UncleanRecovery:
+    """Begin a recovery that awaits these replicas, or let it await them too."""
+    return recovery._replace(awaited=tuple(sorted({*recovery.awaited, *replicas})))
+
+
+def with_end(recovery: UncleanRecovery, end: LogEnd) -> UncleanRecovery:
+    """Replace the end of a replica. Damage and committed offsets stay known: after another start,
+    its broker may have no sign of them."""
+    for former in recovery.ends:
+        if former.replica == end.replica:
+            end = end._replace(
+                high_watermark=max(end.high_watermark, former.high_watermark),
+                is_damaged=end.is_damaged or former.is_damaged,
+            )
+    others = (other for other in recovery.ends if other.replica != end.replica)
+    return recovery._replace(ends=tuple(sorted((*others, end))))
+
+
+def with_another_disk(recovery: UncleanRecovery, replica: NodeId) -> UncleanRecovery:
+    """Note that a replica which was complete or awaited is back with an older or another disk."""
+    return recovery._replace(
+        awaited=excluding(recovery.awaited, (replica,)),
+        replaced=tuple(sorted({*recovery.replaced, replica})),
+    )
+
+
+def without(recovery: UncleanRecovery, removed: Collection[NodeId]) -> UncleanRecovery:
+    """Forget replicas that a reassignment has removed."""
+    return recovery._replace(
+        awaited=excluding(recovery.awaited, removed),
+        replaced=excluding(recovery.replaced, removed),
+        ends=tuple(end for end in recovery.ends if end.replica not in removed),
+    )
+
+
+# Decisions.
+
+
+def is_supported(partition: PartitionImage, brokers: Brokers) -> bool:
+    """Whether the brokers of all replicas report the ends of their logs."""
+    registered = (brokers[replica] for replica in partition.replicas if replica in brokers)
+    return all(UNCLEAN_RECOVERY in broker.features for broker in registered)
+
+
+def is_under_way(partition: PartitionImage) -> bool:
+    """Whether the recovery chooses the next leader, because nothing but power failures has left the
+    partition without a complete replica."""
+    is_incomplete = not partition.isr and not partition.elr
+    return is_incomplete and bool(partition.recovery.awaited) and not unfit(partition)
+
+
+def unfit(partition: PartitionImage) -> tuple[NodeId, ...]:
+    """The replicas that keep the recovery from applying, because they are damaged or have another
+    disk. One that is down, and was down at the power failure, does not count."""
+    recovery = partition.recovery
+    concerned = {*recovery.awaited, *(end.replica for end in recovery.ends)}
+    damaged = (end.replica for end in recovery.ends if end.is_damaged)
+    return tuple(sorted({*concerned.intersection(partition.lost), *damaged, *recovery.replaced}))
+
+
+def lengths(partition: PartitionImage, brokers: Brokers) -> dict[NodeId, Length]:
+    """The lengths of the logs whose ends count: their brokers have not registered since.
+
+    A log whose records have all expired has no epoch. If it is awaited, it has followed the last
+    leader, so it is compared by its end offset alone.
+    """
+    recovery = partition.recovery
+    ends = [
+        end
+        for end in recovery.ends
+        if end.replica in brokers and brokers[end.replica].broker_epoch == end.broker_epoch
+    ]
+    newest = max((end.last_epoch for end in ends), default=NO_EPOCH)
+    found: dict[NodeId, Length] = {}
+    for end in ends:
+        has_expired = end.last_epoch == NO_EPOCH and end.replica in recovery.awaited
+        found[end.replica] = newest if has_expired else end.last_epoch, end.offset
+    return found
+
+
+def elect(
+    partition: PartitionImage, brokers: Brokers, is_active: Callable[[NodeId], bool]
+) -> NodeId:
+    """The first active replica with the longest log; NO_NODE while the recovery has to wait."""
+    reported = lengths(partition, brokers)
+    needed = (*partition.recovery.awaited, *filter(is_active, partition.replicas))
+    if any(replica not in reported for replica in needed):
+        return NO_NODE
+    longest = max(reported.values())
+    for replica in partition.replicas:
+        if reported.get(replica) == longest and is_active(replica):
+            return replica
+    return NO_NODE
+
+
+def may_last_leader_return(partition: PartitionImage) -> bool:
+    """Whether the last known leader may lead again where the recovery does not apply: nothing shows
+    that it has lost records."""
+    last = partition.last_known_leader
+    own = (end for end in partition.recovery.ends if end.replica == last)
+    is_short = any(end.offset < end.high_watermark for end in own)
+    is_accused = partition.recovery.witness != NO_NODE
+    return last in partition.replicas and not (last in partition.lost or is_short or is_accused)
+
+
+def loses_records(recovery: UncleanRecovery, leader: NodeId) -> bool:
+    """Whether this leader's log is known to lack committed records."""
+    if recovery.witness not in (NO_NODE, leader):
+        return True
+    (own,) = (end for end in recovery.ends if end.replica == leader)
+    return any(own.offset < end.high_watermark for end in recovery.ends)

@@ -1,0 +1,75 @@
+"""Planted bugs in the recovery from power failures."""
+
+from collections.abc import Callable
+from typing import Any
+
+from broker.replica.checkpoints import Checkpoints
+from broker.replica.last_use import LastUse
+from controller.plan import losses, unclean_recovery
+from controller.plan.losses import LostReplica
+from controller.plan.unclean_recovery import Brokers, Length
+from klamm.common.ids import NO_EPOCH, NodeId
+from klamm.common.metadata.image import PartitionImage
+from tests.sim.planting import Mutant, Patch
+
+PROFILE = "power failures"
+
+_lengths = unclean_recovery.lengths
+_on_leaders_loss = losses._on_leaders_loss
+_load = LastUse.load
+
+
+def _all_alike(partition: PartitionImage, brokers: Brokers) -> dict[NodeId, Length]:
+    return dict.fromkeys(_lengths(partition, brokers), unclean_recovery.UNKNOWN_LENGTH)
+
+
+def _by_offset(partition: PartitionImage, brokers: Brokers) -> dict[NodeId, Length]:
+    lengths = _lengths(partition, brokers)
+    return {replica: (NO_EPOCH, offset) for replica, (_, offset) in lengths.items()}
+
+
+def _whenever(changes: Any, row: LostReplica, *more: Any) -> None:
+    _on_leaders_loss(changes, row._replace(last_epoch=None), *more)
+
+
+def _with_power(self: LastUse, *arguments: Any, **named: Any) -> None:
+    _load(self, *arguments, **named)
+    self.has_lost_power = False
+
+
+def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
+    return lambda: [(owner, name, value)]
+
+
+MUTANTS = (
+    Mutant(
+        "power failures count as damage",
+        "a log that has lost unflushed records may not lead, so that a person has to decide",
+        _patch(LastUse, "load", _with_power),
+        PROFILE,
+    ),
+    Mutant(
+        "a shorter log is elected",
+        "the recovery elects the first replica, wherever its log ends",
+        _patch(unclean_recovery, "lengths", _all_alike),
+        PROFILE,
+    ),
+    Mutant(
+        "logs are compared by offset",
+        "the recovery prefers a longer log to one with a later epoch",
+        _patch(unclean_recovery, "lengths", _by_offset),
+        PROFILE,
+    ),
+    Mutant(
+        "fenced replicas are not awaited",
+        "the recovery does not wait for replicas that were fenced first in the same blackout",
+        _patch(Checkpoints, "_active_before", lambda *_: ()),
+        PROFILE,
+    ),
+    Mutant(
+        "the recovery does not run again",
+        "a partition stays offline if a late replica has more than the recovered leader",
+        _patch(losses, "_on_leaders_loss", _whenever),
+        PROFILE,
+    ),
+)

@@ -1,0 +1,242 @@
+"""Who leads after a power failure has left no complete replica (KIP-966's unclean recovery)."""
+
+from uuid import UUID
+
+import pytest
+
+from controller.plan import brokers, leaders, losses
+from controller.plan.brokers import Registration
+from controller.plan.leaders import ElectionType
+from controller.plan.losses import LostReplica, ReportedEnd
+from controller.plan.view import View
+from controller.server.responses import offline_reason
+from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offset
+from klamm.common.metadata import codec, features, snapshot
+from klamm.common.metadata.records import NO_RECOVERY, LogEnd, MetadataRecord
+from tests.unit.controller.plan.views import TOPIC, cluster, nodes, partition, replayed, with_topic
+
+End = tuple[int, int]
+"""The leader epoch of a log's last batch, and its end offset."""
+
+
+class Cluster:
+    """Three brokers, and a partition that has a replica on each."""
+
+    def __init__(self, replicas: tuple[int, ...] = (1, 2, 3)) -> None:
+        self.view = cluster()
+        for broker in (1, 2, 3):
+            self.register(broker)
+            self.unfence(broker)
+        self.view = with_topic(self.view, (replicas, replicas, replicas[0]))
+
+    @property
+    def leader(self) -> int:
+        return partition(self.view).leader
+
+    @property
+    def is_unclean(self) -> bool:
+        return partition(self.view).unclean_epoch == partition(self.view).leader_epoch
+
+    @property
+    def reason(self) -> str:
+        return offline_reason("orders", partition(self.view))
+
+    def write(self, records: tuple[MetadataRecord, ...]) -> None:
+        """Apply records, and go on from a snapshot, as a new active controller might."""
+        image = replayed(self.view, _through_codec(records)).image
+        restored = _through_codec(tuple(snapshot.records(image)))
+        self.view = View().replay(restored, image.provenance)
+
+    def register(self, broker: int, *, disk: int = 90, is_old: bool = False) -> None:
+        end = self.view.image.provenance.offset
+        asked = Registration(
+            broker_id=NodeId(broker),
+            incarnation_id=UUID(int=end),
+            endpoints=self.view.image.brokers[NodeId(broker)].endpoints,
+            rack=None,
+            log_dirs=(DirectoryId(UUID(int=disk + broker)),),
+            features=features.supported() if is_old else features.of_brokers(),
+            previous_broker_epoch=self.epoch_of(broker),
+        )
+        self.write(brokers.register(self.view, asked, end, session_alive=False).records)
+
+    def epoch_of(self, broker: int) -> Offset:
+        return self.view.image.brokers[NodeId(broker)].broker_epoch
+
+    def fence(self, *ids: int) -> None:
+        for broker in ids:
+            self.write(brokers.fence(self.view, nodes(broker)).records)
+
+    def unfence(self, broker: int) -> None:
+        self.write(brokers.unfence(self.view, self.view.image.brokers[NodeId(broker)]).records)
+
+    def report(self, broker: int, *rows: LostReplica, ends: tuple[ReportedEnd, ...] = ()) -> None:
+        epoch = self.epoch_of(broker)
+        self.write(losses.report(self.view, NodeId(broker), epoch, rows, ends).records)
+
+    def end(self, broker: int, end: End, committed: int = 0, damaged: bool = False) -> ReportedEnd:
+        last_epoch, offset = Epoch(end[0]), Offset(end[1])
+        epoch = self.epoch_of(broker)
+        log_end = LogEnd(NodeId(broker), epoch, last_epoch, offset, Offset(committed), damaged)
+        return ReportedEnd(TOPIC, 0, partition(self.view).leader_epoch, log_end)
+
+    def boot(
+        self,
+        broker: int,
+        end: End,
+        *,
+        committed: int = 0,
+        damaged: bool = False,
+        ran: tuple[int, ...] = (1, 2, 3),
+    ) -> None:
+        """A broker starts after a power failure, at which the brokers `ran` were active."""
+        self.register(broker)
+        loss = LostReplica(TOPIC, 0, perhaps=committed <= end[1], power_failure=nodes(*ran))
+        self.report(broker, loss, ends=(self.end(broker, end, committed, damaged),))
+        self.unfence(broker)
+
+    def accuse(self, witness: int, last_epoch: int) -> None:
+        leader_epoch = partition(self.view).leader_epoch
+        self.report(witness, LostReplica(TOPIC, 0, leader_epoch, last_epoch=Epoch(last_epoch)))
+
+    def elect(self) -> None:
+        self.write(leaders.elect(self.view, ElectionType.UNCLEAN, (("orders", 0),)).records)
+
+
+def _through_codec(records: tuple[MetadataRecord, ...]) -> tuple[MetadataRecord, ...]:
+    return tuple(codec.from_proto(codec.to_proto(record)) for record in records)
+
+
+def blackout(replicas: tuple[int, ...] = (1, 2, 3)) -> Cluster:
+    """The brokers are fenced one after the other, so only broker 3 is still eligible."""
+    world = Cluster(replicas)
+    world.fence(1, 2, 3)
+    return world
+
+
+@pytest.mark.parametrize("order", [(1, 2, 3), (3, 2, 1), (2, 3, 1)])
+@pytest.mark.parametrize(
+    ("ends", "leader"),
+    [
+        ([(0, 129), (-1, 0), (-1, 0)], 1),
+        ([(-1, 0), (0, 109), (-1, 0)], 2),
+        ([(0, 30), (0, 30), (0, 31)], 3),
+        ([(0, 90), (1, 40), (0, 50)], 2),
+        ([(0, 5), (-1, 70), (0, 60)], 2),  # All its records have expired.
+    ],
+)
+def test_the_longest_log_leads_when_all_are_back(
+    ends: list[End], leader: int, order: tuple[int, ...]
+) -> None:
+    world = blackout()
+    for broker in order:
+        assert world.leader == NO_NODE
+        world.boot(broker, ends[broker - 1])
+    assert (world.leader, world.is_unclean) == (leader, False)
+    assert partition(world.view).recovery == NO_RECOVERY
+
+
+@pytest.mark.parametrize(("committed", "is_unclean"), [(20, False), (21, True)])
+def test_the_election_is_unclean_if_records_are_known_to_be_lost(
+    committed: int, is_unclean: bool
+) -> None:
+    world = blackout()
+    world.boot(1, (0, 10), committed=committed)
+    world.boot(2, (0, 20))
+    world.boot(3, (0, 5), committed=10)
+    assert (world.leader, world.is_unclean) == (2, is_unclean)
+
+
+def test_an_only_replica_leads_with_what_is_left() -> None:
+    world = blackout((1,))
+    world.boot(1, (0, 10), committed=20)
+    assert (world.leader, world.is_unclean) == (1, True)
+
+
+def test_a_broker_that_was_down_is_not_awaited_but_heard_if_it_runs() -> None:
+    world = blackout()
+    world.boot(3, (0, 5), ran=(3,))
+    assert world.leader == 3
+
+    world = blackout()
+    world.register(1)
+    world.unfence(1)
+    world.boot(3, (0, 5), ran=(3,))
+    assert world.leader == NO_NODE
+    world.report(1, ends=(world.end(1, (0, 9)),))
+    assert world.leader == 1
+
+
+def test_an_end_counts_only_for_its_broker_epoch_but_its_high_watermark_stays() -> None:
+    world = blackout()
+    world.boot(3, (0, 5))
+    world.boot(1, (0, 30), committed=30)
+    world.register(1)  # After a second power failure.
+    world.boot(2, (0, 20))
+    world.unfence(1)
+    assert world.leader == NO_NODE
+    world.report(1, ends=(world.end(1, (0, 10)),))
+    assert (world.leader, world.is_unclean) == (2, True)
+
+
+def test_an_end_of_an_earlier_leader_epoch_is_ignored() -> None:
+    world = Cluster()
+    early = world.end(1, (0, 99))
+    world.fence(1, 2, 3)
+    before = partition(world.view)
+    world.report(1, ends=(early,))
+    assert partition(world.view) == before
+
+
+@pytest.mark.parametrize("harm", ["damaged batch", "lost flushed records", "another disk"])
+def test_damage_needs_a_person_even_after_a_second_blackout(harm: str) -> None:
+    world = blackout()
+    world.boot(3, (0, 5), committed=30)
+    if harm == "another disk":
+        world.register(1, disk=70)
+        world.register(1, disk=90)
+    elif harm == "lost flushed records":
+        world.report(1, LostReplica(TOPIC, 0))
+    world.boot(1, (0, 10), damaged=harm == "damaged batch")
+    world.boot(1, (0, 10))
+    world.boot(2, (0, 20))
+    assert world.leader == NO_NODE
+    assert "broker 1 lost some" in world.reason
+    world.elect()
+    assert (world.leader, world.is_unclean) == (2, True)
+
+
+def test_a_person_need_not_wait_and_gets_the_longest_reported_log() -> None:
+    world = blackout()
+    world.boot(3, (0, 5))
+    world.boot(2, (0, 20))
+    assert "That needs broker 1 to be running" in world.reason
+    world.elect()
+    assert (world.leader, world.is_unclean) == (2, True)
+
+
+@pytest.mark.parametrize(
+    ("has_written", "leader", "is_unclean"), [(False, 1, False), (True, 3, True)]
+)
+def test_the_recovery_runs_again_for_a_late_replica_with_more(
+    has_written: bool, leader: int, is_unclean: bool
+) -> None:
+    world = blackout()
+    world.boot(3, (0, 5), ran=(3,))
+    leaders_end = (partition(world.view).leader_epoch, 6) if has_written else (0, 5)
+    world.register(1)
+    world.unfence(1)
+    world.accuse(1, last_epoch=0)
+    assert world.leader == NO_NODE
+    world.report(3, ends=(world.end(3, leaders_end, committed=leaders_end[1]),))
+    world.report(1, ends=(world.end(1, (0, 9), committed=9),))
+    assert (world.leader, world.is_unclean) == (leader, is_unclean)
+
+
+def test_beside_an_old_broker_the_last_known_leader_leads() -> None:
+    world = blackout()
+    world.register(2, is_old=True)
+    world.boot(1, (0, 20))
+    world.boot(3, (0, 5))
+    assert world.leader == 3
+    assert partition(world.view).unclean_epoch == NO_EPOCH
