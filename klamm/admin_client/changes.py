@@ -12,6 +12,9 @@ if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
 LEADER, ISR, REPLICAS = "leader", "ISR", "replicas"
 PARTITIONS, STATE = "partitions", "state"
 
+END = "log end of broker"
+"""Followed by its id: where its log ended when the partition last had no leader."""
+
 INTERNAL = "__"
 """The names of internal topics begin with this."""
 
@@ -135,6 +138,17 @@ def _changed(record: "pb.PartitionChangeRecord", topics: Mapping[bytes, str]) ->
             yield Value(key, ISR, nodes_text(change.isr.broker_ids))
         if change.HasField("replicas"):
             yield Value(key, REPLICAS, nodes_text(change.replicas.broker_ids))
+        for end in change.recovery.log_ends:
+            yield Value(key, f"{END} {end.broker_id}", _end_text(end))
+
+
+def _end_text(end: "pb.LogEnd") -> str:
+    text = f"offset {end.end_offset}"
+    if end.last_leader_epoch >= 0:
+        text += f" in epoch {end.last_leader_epoch}"
+    if end.high_watermark > end.end_offset:
+        text += f" ({end.high_watermark} were committed)"
+    return f"{text} (damaged)" if end.damaged else text
 
 
 def _resource(config: "pb.ConfigRecord") -> Key:

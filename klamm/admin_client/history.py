@@ -75,7 +75,8 @@ class Decision:
         """
         texts: dict[Key, list[str]] = {}
         for change in sorted(self.changes, key=lambda change: change.key.partition is not None):
-            is_new = change.key.partition is not None and change.before is None
+            is_first = change.key.partition is not None and change.before is None
+            is_new = is_first and not change.field.startswith(changes.END)
             if not is_new and (internal or not _is_internal(change)):
                 texts.setdefault(change.key, []).append(str(change))
         lines = [f"{key}: {', '.join(parts)}" for key, parts in texts.items()]
@@ -142,8 +143,8 @@ class History:
                     self._keep(part, None)
 
     def explain(self, topic: str, partition: int | None = None) -> list[Fact]:
-        """The leader, ISR and replicas of a partition, or of all; the number of partitions; and the
-        configs of the topic.
+        """The leader, ISR, replicas and reported log ends of a partition, or of all; the number of
+        partitions; and the configs of the topic.
 
         Raises:
             ApiError: UNKNOWN_TOPIC_OR_PARTITION.
@@ -184,18 +185,7 @@ class History:
             if first.principal:  # Otherwise, the decision began in the response before.
                 self._cause = first.principal, first.request
             who, why = reason(*self._cause, changed, self._controller)
-        unclean_leaders = {
-            change.leader
-            for event in events
-            for change in event.record.partition_change.changes
-            if change.unclean
-        }
-        if NO_NODE in unclean_leaders:
-            why = Reason(
-                f"{why.what} with a different log directory", reasons.NEW_DISK, why.sources
-            )
-        elif unclean_leaders:
-            why = why._replace(what=f"{why.what}; records may be lost")
+        why = _with_elections(why, events)
         decision = Decision(
             offset=first.offset,
             at_ms=first.timestamp_ms,
@@ -248,7 +238,11 @@ class History:
         elif value is None:
             self._facts.get(key, {}).pop(field, None)
         else:
-            self._facts.setdefault(key, {})[field] = Fact(key, field, value, decision)
+            facts = self._facts.setdefault(key, {})
+            facts[field] = Fact(key, field, value, decision)
+            if (field, value) == (changes.LEADER, changes.node_text(NO_NODE)):
+                for outdated in [name for name in facts if name.startswith(changes.END)]:
+                    del facts[outdated]
 
 
 async def read(
@@ -311,6 +305,18 @@ async def read(
                     return
         except CompactedError as error:
             at = error.first_offset
+
+
+def _with_elections(why: Reason, events: "list[pb.WatchEvent]") -> Reason:
+    """Add to a reason what is special about the leaders that these events have elected."""
+    rows = [change for event in events for change in event.record.partition_change.changes]
+    unclean_leaders = {change.leader for change in rows if change.unclean}
+    if NO_NODE in unclean_leaders:
+        return Reason(f"{why.what} with a different log directory", reasons.NEW_DISK, why.sources)
+    if any(change.recovered for change in rows):
+        what = f"{why.what}; the longest log leads after a power failure"
+        why = Reason(what, reasons.RECOVERY, why.sources)
+    return why._replace(what=f"{why.what}; records may be lost") if unclean_leaders else why
 
 
 def _of_node(event: NodeEvent) -> Decision:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from klamm.admin_client.changes import ISR, REPLICAS, STATE, Change, Key, broker
+from klamm.admin_client.changes import END, ISR, REPLICAS, STATE, Change, Key, broker
 
 NAMES_MAX = 3
 """A sentence names at most this many topics or nodes."""
@@ -17,6 +17,7 @@ STOPS = f"{FAILOVER}#a-broker-shuts-down-gracefully"
 LAGS = f"{FAILOVER}#a-replica-falls-behind"
 
 ELECTION = "docs/explanation/quorum.md#one-leader-per-epoch"
+RECOVERY = "docs/decisions/033-eligible-leader-replicas.md#after-a-power-failure"
 NEW_DISK = "docs/how-to/manage-partitions.md#the-only-replica-gets-a-new-disk"
 
 Source = tuple[Key, str]
@@ -78,6 +79,8 @@ def reason(
             return who, Reason("the preferred replica was back in sync", RETURNS, sources)
         case "Broker", "FenceBroker":
             return who, Reason(f"{who} was not ready")
+        case _, "ReportLostReplicas" if any(change.field.startswith(END) for change in changes):
+            return who, Reason(f"{who} reported where its logs end", RECOVERY)
     known = SENTENCES.get(request, Reason(f"{{who}} sent {request or 'a request'}"))
     states = [change.key for change in changes if change.field == STATE]
     what = known.what.format(

@@ -335,3 +335,29 @@ def test_long_lists_are_shortened() -> None:
     lines = told(history, ("User:alice", "ElectLeaders", [changed(*moves)])).lines()
     assert len(lines) == LINES_MAX + 1
     assert lines[-1] == "… and 10 more"
+
+
+def test_a_recovery_shows_the_end_of_each_replica_until_the_next_outage() -> None:
+    short = records.LogEnd(broker_id=1, last_leader_epoch=-1, high_watermark=12)
+    longest = records.LogEnd(broker_id=2, last_leader_epoch=3, end_offset=9, high_watermark=9)
+    first = records.PartitionChange(recovery=records.UncleanRecovery(log_ends=[short]))
+    both = records.UncleanRecovery(log_ends=[short, longest])
+    elected = records.PartitionChange(leader=2, recovery=both, recovered=True, unclean=True)
+    outage = ("Controller:1", "FenceBroker", [changed(records.PartitionChange(leader=-1))])
+    history = History()
+    events = log(
+        ("User:ann", "CreateTopics", created("orders", ID, 1)),
+        outage,
+        ("Broker:1", "ReportLostReplicas", [changed(first)]),
+        ("Broker:2", "ReportLostReplicas", [changed(elected)]),
+    )
+    *_, last = history.decisions(events)
+    assert last.what == (
+        "broker 2 reported where its logs end; the longest log leads after a power failure; "
+        "records may be lost"
+    )
+    assert last.lines() == ["orders-0: leader none -> 2, log end of broker 2 offset 9 in epoch 3"]
+    values = {fact.field: fact.value for fact in history.explain("orders", 0)}
+    assert values["log end of broker 1"] == "offset 0 (12 were committed)"
+    list(history.decisions(log(outage, begin=10)))
+    assert not any("end" in fact.field for fact in history.explain("orders", 0))
