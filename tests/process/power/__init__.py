@@ -1,0 +1,9 @@
+"""Real power cuts: each node has a file system of its own, which the kernel shuts down.
+
+disks.py    such a file system, and the proof that a cut loses what was not synced
+nodes.py    the processes of a cluster on these disks
+trial.py    clients, the cuts, and what must hold afterwards
+__main__.py the command, which `make soak-power` and tests/process/test_power_cuts.py run
+
+A drive's own cache is not lost, and sectors are not torn; the simulators do the latter.
+"""

@@ -1,0 +1,125 @@
+"""Nodes with both roles, each on a disk of its own, which all lose their power together.
+
+This process must be the first one in namespaces of its own for processes and mounts. Then it can
+kill all others at once, and neither they nor the mounts outlive it.
+"""
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from random import Random
+from uuid import uuid4
+
+from broker import boot_id
+from tests.process.power.disks import Disk, new_disk, run
+from tests.process.running import free_address
+
+COMMANDS = Path(sys.executable).parent
+CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
+WRITTEN_BACK = 0.0, 0.0, 0.1, 0.5
+"""Possible shares of a disk's files that the kernel has written before a cut."""
+LOG_TAIL_CHARACTERS = 3_000
+
+
+class Nodes:
+    """The nodes of one cluster. Create it with `formatted_nodes`."""
+
+    def __init__(self, directory: Path, disks: Mapping[int, Disk]) -> None:
+        self.disks = disks
+        """By node id."""
+        self._directory = directory
+        self._brokers = {node: free_address() for node in disks}
+        self._controllers = {node: free_address() for node in disks}
+        self._processes: dict[int, subprocess.Popen[bytes]] = {}
+
+    @property
+    def bootstrap_servers(self) -> str:
+        return ",".join(self._brokers.values())
+
+    def log_directory(self, node: int) -> Path:
+        """Where the broker of this node keeps its partitions."""
+        return self.disks[node].path / "data" / "broker"
+
+    def format(self, settings: Mapping[str, str]) -> None:
+        """All other settings are the defaults, except for the numbers of replicas."""
+        replicas = len(self.disks)
+        voters = ",".join(f"{node}@{address}" for node, address in self._controllers.items())
+        for node, disk in self.disks.items():
+            listeners = f"PLAINTEXT://{self._brokers[node]},CONTROLLER://{self._controllers[node]}"
+            properties = {
+                "node.id": node,
+                "process.roles": "broker,controller",
+                "log.dirs": disk.path / "data",
+                "listeners": listeners,
+                "controller.listener.names": "CONTROLLER",
+                "controller.quorum.voters": voters,
+                "default.replication.factor": replicas,
+                "offsets.topic.replication.factor": replicas,
+                "min.insync.replicas": min(2, replicas),
+                **settings,
+            }
+            path = self._directory / f"{node}.properties"
+            path.write_text("".join(f"{key}={value}\n" for key, value in properties.items()))
+            run(COMMANDS / "kafka-storage", "format", "-t", CLUSTER_ID, "-c", path)
+
+    def start(self) -> None:
+        """Start all nodes, without waiting for them."""
+        for node in self.disks:
+            command = (COMMANDS / "kafka-server-start", self._directory / f"{node}.properties")
+            with (self._directory / f"{node}.log").open("ab") as log:
+                self._processes[node] = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def check_running(self) -> None:
+        for node, process in self._processes.items():
+            assert process.poll() is None, f"node {node} has exited with {process.returncode}"
+
+    def kill(self) -> None:
+        """Kill all other processes, and wait until they have closed their files."""
+        if os.getpid() != 1:  # Not an assertion, which Python may leave out.
+            raise RuntimeError("this would kill all processes of the machine")
+        with suppress(ProcessLookupError):
+            os.kill(-1, signal.SIGKILL)
+        for process in self._processes.values():
+            process.wait()
+        self._processes.clear()
+        with suppress(ChildProcessError):
+            while True:
+                os.wait()  # The children of the nodes.
+
+    def cut_power(self, rng: Random) -> None:
+        self.kill()
+        for disk in self.disks.values():
+            disk.write_back_some(rng, rng.choice(WRITTEN_BACK))
+            disk.cut_power()
+        # A broker learns from the boot id that its machine has been down.
+        new_boot_id = self._directory / "boot_id"
+        new_boot_id.write_text(f"{uuid4()}\n")
+        if not new_boot_id.samefile(boot_id.LINUX):
+            run("mount", "--bind", new_boot_id, boot_id.LINUX)
+
+    def ends_of_logs(self) -> str:
+        """The last lines that each node has logged."""
+        logs = sorted(self._directory.glob("*.log"))
+        return "\n".join(
+            f"--- {path.name}\n{path.read_text(errors='replace')[-LOG_TAIL_CHARACTERS:]}"
+            for path in logs
+        )
+
+
+@contextmanager
+def formatted_nodes(directory: Path, count: int, settings: Mapping[str, str]) -> Iterator[Nodes]:
+    """Nodes in a new directory, which are not started yet. Raises: UnavailableError."""
+    directory.mkdir()
+    with ExitStack() as stack:
+        disks = {
+            node: stack.enter_context(new_disk(directory / f"disk-{node}"))
+            for node in range(1, count + 1)
+        }
+        nodes = Nodes(directory, disks)
+        stack.callback(nodes.kill)
+        nodes.format(settings)
+        yield nodes
