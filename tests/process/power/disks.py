@@ -37,6 +37,10 @@ class Disk:
     def unmount(self) -> None:
         run("umount", self.path)
 
+    def writes(self) -> int:
+        """How many writes the device has completed."""
+        return int((_in_sysfs(self.path.stat().st_dev) / "stat").read_text().split()[4])
+
     def write_back_all(self) -> None:
         """Write all dirty pages, as Linux does after half a minute."""
         run("sync", "--file-system", self.path)
@@ -52,9 +56,8 @@ class Disk:
         """Lose what is not on the disk, and mount it again. No process may use it."""
         root = os.open(self.path, os.O_RDONLY)
         try:
-            device = os.fstat(root).st_dev
-            loop = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/loop")
-            image = Path((loop / "backing_file").read_text().strip())
+            backing_file = _in_sysfs(os.fstat(root).st_dev) / "loop" / "backing_file"
+            image = Path(backing_file.read_text().strip())
             if not image.samefile(self._image):  # Not an assertion, which Python may leave out.
                 raise RuntimeError(f"{self.path} is not the file system that was made for it")
             fcntl.ioctl(root, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
@@ -101,3 +104,7 @@ def prove_that_cuts_lose_data(path: Path) -> None:
 def run(*command: str | Path) -> None:
     """Raises: OSError, CalledProcessError."""
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+
+
+def _in_sysfs(device: int) -> Path:
+    return Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}")

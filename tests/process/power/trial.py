@@ -7,12 +7,12 @@
 - Clients can go on.
 """
 
-import time
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
+from typing import Any
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -32,8 +32,9 @@ LAST_VALUE = 1_000_000_000
 """Is written after a cut. It is larger than the values of a `Workload`."""
 SMALL_SEGMENTS = {"internal.segment.bytes": "8192"}
 GIVES_UP_SOON = {"message.timeout.ms": "3000"}
-RECOVERY_S_MAX = 5.0
-"""A second cut comes up to this long after the start."""
+RECOVERY_WRITES_MAX = 300
+"""A second cut comes after a disk has done up to this many writes since the start."""
+WRITES_CHECK_S = 0.002
 
 
 class Trial:
@@ -41,7 +42,7 @@ class Trial:
         self._nodes = nodes
         self._rng = rng
         self._flushes_all = flushes_all
-        self._clients = {
+        self._clients: dict[str, Any] = {
             "bootstrap.servers": nodes.bootstrap_servers,
             "reconnect.backoff.max.ms": 500,
             "log_level": 0,
@@ -68,9 +69,7 @@ class Trial:
         created[topic].result(PROCESSES_S)
         acknowledged, durable_offset = self._write_until_cut(topic)
         if cuts_twice:
-            self._nodes.start()
-            time.sleep(self._rng.uniform(0, RECOVERY_S_MAX))
-            self._nodes.cut_power(self._rng)
+            self._cut_during_recovery()
         self.start()
 
         lost = len(check(acknowledged, read_back(self._clients, topic, PARTITIONS)).lost)
@@ -97,6 +96,13 @@ class Trial:
             self._nodes.cut_power(self._rng)
         self._durable[topic] = workload.acknowledged if self._flushes_all else durable
         return workload.acknowledged, 2 if self._flushes_all else 1
+
+    def _cut_during_recovery(self) -> None:
+        disk = self._rng.choice(list(self._nodes.disks.values()))
+        goal = disk.writes() + self._rng.randint(1, RECOVERY_WRITES_MAX)
+        self._nodes.start()
+        until(lambda: disk.writes() >= goal, "writes of a node that starts", WRITES_CHECK_S)
+        self._nodes.cut_power(self._rng)
 
     def _check_clients_go_on(self, topic: str) -> None:
         self._commit(topic, 0)
