@@ -552,8 +552,29 @@ class Blackouts(RecordFaults):
 
     KINDS = (
         *("all_end", "all_end", "end", "stop", "stop", "restart", "restart", "restart"),
-        *("create_again", "create_again", "end_soon", "fail_start", "slow_down"),
+        *("create_again", "create_before_end", "end_soon", "fail_start", "slow_down"),
     )
+
+    def __init__(self, scenario: Scenario) -> None:
+        super().__init__(scenario)
+        self._is_healed = False
+
+    def heal(self) -> None:
+        self._is_healed = True
+        super().heal()
+
+    def _create_before_end(self) -> None:
+        """The power fails when a new topic has its first record, mostly before a checkpoint."""
+        self._restart()
+        self._create_again()
+        self.world.go_on(self._end_after_first_record())
+
+    async def _end_after_first_record(self) -> None:
+        assert isinstance(self.scenario, Records)
+        while not self.scenario.renewing.acked and not self._is_healed:
+            await asyncio.sleep(0.01)
+        if not self._is_healed:
+            self._all_end()
 
     def _loses_power(self, victim: SimBroker) -> bool:
         return self.world.rng.random() < 0.5
