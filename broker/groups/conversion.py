@@ -21,7 +21,12 @@ from broker.groups.consumer_records import (
 )
 from broker.groups.group import Client, GroupKey, GroupRecord, Now
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.consumer_protocol import PROTOCOL_TYPE, assignment, subscription
+from klamm.common.protocol.consumer_protocol import (
+    PROTOCOL_TYPE,
+    assignment,
+    has_user_data,
+    subscription,
+)
 
 
 def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
@@ -29,7 +34,8 @@ def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
 
     Raises:
         ApiError: GROUP_ID_NOT_FOUND: it is not a group of consumers, but for instance of Kafka
-            Connect.
+            Connect; or its assignor gives members data that would be lost, as that of Kafka
+            Streams does.
     """
     epoch = group.generation
     values: list[tuple[int, str, object]] = []
@@ -38,6 +44,13 @@ def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
         subscribed = subscription(member.protocols[0][1]) if member.protocols else None
         if subscribed is None or group.protocol_type != PROTOCOL_TYPE:
             why = f"{group.group_id} is not a consumer group"
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, why)
+        if has_user_data(member.assignment):
+            why = (
+                f"Cannot upgrade classic group {group.group_id} to consumer group because an "
+                "unsupported custom assignor is in use. Please refer to the documentation or "
+                "switch to a default assignor before re-attempting the upgrade."
+            )
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, why)
         # Their leader may have assigned a partition twice.
         assigned = by_name(assignment(member.assignment), now.topics) - taken

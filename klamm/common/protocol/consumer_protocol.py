@@ -57,6 +57,14 @@ def assignment(data: bytes) -> list[TopicPartitions]:
         return []
 
 
+def has_user_data(data: bytes) -> bool:
+    """Whether an assignment has data of its assignor besides the partitions."""
+    try:
+        return bool(_ASSIGNMENT.read(data).user_data)
+    except MalformedFrameError:
+        return False
+
+
 def encode_assignment(partitions: Iterable[TopicPartitions]) -> bytes:
     return _ASSIGNMENT.write(Assignment(assigned_partitions=list(partitions)), 0)
 

@@ -31,7 +31,7 @@ from klamm.common.protocol.messages.offset_delete import (
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
 )
-from klamm.common.protocol.messages.sync_group import SyncGroupRequest
+from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from klamm.common.security.acls import Authorizer
 from klamm.v1 import admin_pb2 as pb
 from tests.unit.broker.api.asking import ask, versions
@@ -288,6 +288,25 @@ async def test_groups_without_consumers_keep_their_protocol(one: OneBroker) -> N
     """For example those of Kafka Connect, which do not share partitions."""
     await join(one, protocol_type="connect")
     assert (await beat(one, **JOINS)).error_code == ErrorCode.GROUP_ID_NOT_FOUND
+
+
+@pytest.mark.parametrize(
+    ("user_data", "code"), [(b"tasks", ErrorCode.GROUP_ID_NOT_FOUND), (b"", ErrorCode.NONE)]
+)
+async def test_a_group_keeps_its_protocol_if_its_assignments_have_user_data(
+    one: OneBroker, user_data: bytes, code: ErrorCode
+) -> None:
+    """The coordinator's assignors could not supply it."""
+    joined = await join(one, protocols=subscription())
+    without_partitions = bytes(6) + len(user_data).to_bytes(4) + user_data
+    own = SyncGroupRequestAssignment(member_id=joined.member_id, assignment=without_partitions)
+    request = SyncGroupRequest(
+        group_id="g", generation_id=1, member_id=joined.member_id, assignments=[own]
+    )
+    assert (await ask(one, ApiKey.SYNC_GROUP, request, 4)).error_code == 0
+    assert (await beat(one, **JOINS)).error_code == code
+    is_undisturbed = await heartbeat(one, joined.member_id, 1) is ErrorCode.NONE
+    assert is_undisturbed is bool(user_data)
 
 
 async def test_classic_members_of_a_new_group_need_an_assignor_in_common(one: OneBroker) -> None:
