@@ -140,15 +140,14 @@ def on_name(operation: AclOperation, kind: AclResourceType) -> Check:
 
 
 def on_topic(operation: AclOperation) -> Check:
-    """Check a topic by name or id. If the user may not describe it, the error is the same as for an
-    unknown id."""
+    """Check a topic by name or id."""
 
     def check(caller: Caller, topic: Any) -> ErrorCode:
         topic_id = getattr(topic, "topic_id", ZERO_UUID)
         if topic_id == ZERO_UUID:
             return caller.check(operation, TOPIC, topic.name or "")
         known = caller.services.image.topics.by_id.get(TopicId(topic_id))
-        if known is None or caller.check(DESCRIBE, TOPIC, known.name):
+        if known is None:
             return ErrorCode.UNKNOWN_TOPIC_ID
         return caller.check(operation, TOPIC, known.name)
 

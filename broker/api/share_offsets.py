@@ -177,12 +177,39 @@ def _on_topic_name(caller: Caller, topic: Any) -> ErrorCode:
     return caller.check(READ, TOPIC, topic.topic_name)
 
 
-def _hide_topics(caller: Caller, _: object, response: Any) -> None:
-    """Omit topics that the user may not see."""
-    for group in response.groups:
-        group.topics = [
-            topic for topic in group.topics if not caller.check(DESCRIBE, TOPIC, topic.topic_name)
-        ]
+def _hide_topics(
+    caller: Caller,
+    request: describing.DescribeShareGroupOffsetsRequest,
+    response: describing.DescribeShareGroupOffsetsResponse,
+) -> None:
+    """If all offsets of a group are requested, omit topics that the user may not see; if such a
+    topic is requested by name, return an error."""
+    for asked, group in zip(request.groups, response.groups, strict=True):
+        visible = []
+        for topic in group.topics:
+            if not (code := caller.check(DESCRIBE, TOPIC, topic.topic_name)):
+                visible.append(topic)
+            elif asked.topics is not None:
+                visible.append(_refused(topic, code))
+        group.topics = visible
+
+
+def _refused(
+    topic: describing.DescribeShareGroupOffsetsResponseTopic, code: ErrorCode
+) -> describing.DescribeShareGroupOffsetsResponseTopic:
+    partitions = [
+        describing.DescribeShareGroupOffsetsResponsePartition(
+            partition_index=row.partition_index,
+            start_offset=NOT_BEGUN,
+            lag=UNKNOWN_LAG,
+            error_code=code,
+            error_message="Topic authorization failed.",
+        )
+        for row in topic.partitions
+    ]
+    return describing.DescribeShareGroupOffsetsResponseTopic(
+        topic_name=topic.topic_name, partitions=partitions
+    )
 
 
 APIS = (

@@ -11,12 +11,12 @@ from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import (
     CREATE,
     DELETE,
+    DESCRIBE,
     DESCRIBE_CONFIGS,
     TOPIC,
     Api,
     Caller,
     Rule,
-    on_name,
     on_topic,
 )
 from klamm.common.errors import ApiError, ErrorCode
@@ -229,6 +229,21 @@ def _may_create(caller: Caller, topic: CreatableTopic) -> ErrorCode:
     return caller.check(CREATE) and caller.check(CREATE, TOPIC, topic.name)
 
 
+def _may_delete(caller: Caller, topic: DeleteTopicState) -> ErrorCode:
+    if topic.topic_id != ZERO_UUID:
+        return on_topic(DELETE)(caller, topic)
+    return _may_delete_named(caller, topic.name or "")
+
+
+def _may_delete_named(caller: Caller, name: str) -> ErrorCode:
+    """A user who may describe a topic is told if it does not exist."""
+    code = caller.check(DELETE, TOPIC, name)
+    if not code or caller.check(DESCRIBE, TOPIC, name):
+        return code
+    exists = caller.services.image.topics.named(name) is not None
+    return code if exists else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+
+
 def _hide_configs(caller: Caller, _: object, response: CreateTopicsResponse) -> None:
     for topic in response.topics:
         code = caller.check(DESCRIBE_CONFIGS, TOPIC, topic.name)
@@ -246,7 +261,7 @@ APIS = (
     Api(
         ApiKey.DELETE_TOPICS,
         delete,
-        Rule(each={"topics": on_topic(DELETE), "topic_names": on_name(DELETE, TOPIC)}),
+        Rule(each={"topics": _may_delete, "topic_names": _may_delete_named}),
         is_change=True,
     ),
 )

@@ -16,6 +16,7 @@ from broker.api.context import RequestContext
 from broker.api.served import APIS
 from klamm.common.config.security import AuthorizerConfig
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicId
 from klamm.common.metadata.access import (
     AccessControlEntry,
     AclOperation,
@@ -23,9 +24,10 @@ from klamm.common.metadata.access import (
     PatternType,
     Permission,
 )
-from klamm.common.metadata.records import FeatureLevelRecord
+from klamm.common.metadata.records import FeatureLevelRecord, TopicRecord
 from klamm.common.persistent_map import Map
 from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages import describe_share_group_offsets as shares
 from klamm.common.protocol.messages.consumer_group_describe import (
     Assignment,
     ConsumerGroupDescribeResponse,
@@ -47,10 +49,11 @@ from klamm.common.protocol.messages.offset_fetch import (
 )
 from klamm.common.security.acls import Authorizer
 from tests.unit.broker.api.asking import ask, message
-from tests.unit.broker.api.one_broker import OneBroker
+from tests.unit.broker.api.one_broker import FakeMetadata, OneBroker
 
 ALICE = "User:alice"
 CLUSTER = "kafka-cluster"
+KNOWN_ID = TopicId(UUID(int=7))
 
 NEEDS: dict[ApiKey, tuple[dict[str, Any], list[str]]] = {
     ApiKey.PRODUCE: (
@@ -379,6 +382,55 @@ def test_an_unknown_topic_id_has_an_error_code_of_its_own() -> None:
     request = message(key, {"groups": [{"group_id": "g", "topics": [{"name": ""}]}]})
     (group,) = checked(None, context(key), request).groups
     assert group.topics[0].partitions[0].error_code == ErrorCode.UNKNOWN_TOPIC_ID
+
+
+@pytest.mark.parametrize(
+    ("key", "topic", "rights", "code"),
+    [
+        # Clients would retry after UNKNOWN_TOPIC_ID.
+        (ApiKey.PRODUCE, {"topic_id": KNOWN_ID}, [], ErrorCode.TOPIC_AUTHORIZATION_FAILED),
+        (ApiKey.PRODUCE, {"topic_id": UUID(int=8)}, [], ErrorCode.UNKNOWN_TOPIC_ID),
+        (ApiKey.DELETE_TOPICS, {"topic_id": KNOWN_ID}, [], ErrorCode.TOPIC_AUTHORIZATION_FAILED),
+        (ApiKey.DELETE_TOPICS, {"name": "t"}, ["t"], ErrorCode.TOPIC_AUTHORIZATION_FAILED),
+        (ApiKey.DELETE_TOPICS, {"name": "u"}, ["u"], ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
+        (ApiKey.DELETE_TOPICS, {"name": "u"}, [], ErrorCode.TOPIC_AUTHORIZATION_FAILED),
+    ],
+)
+def test_a_refusal_tells_no_more_than_kafkas(
+    key: ApiKey, topic: dict[str, Any], rights: list[str], code: ErrorCode
+) -> None:
+    """Only the topic `t` exists. `rights` are the topics that the user may describe."""
+    metadata = FakeMetadata()
+    metadata.write(TopicRecord(name="t", topic_id=KNOWN_ID))
+    produced = {"acks": 1, "topic_data": [{**topic, "partition_data": [{}]}]}
+    request = message(key, produced if key is ApiKey.PRODUCE else {"topics": [topic]})
+    may_describe = authorizer(f"describe topic {name}" for name in rights)
+    handle = restricted(key, lambda *_: pytest.fail("it is not done"), may_describe)
+    response = handle(metadata, context(key), request)
+    assert list(codes(response)) == [code]
+    assert (response.responses[0].name or None) == topic.get("name")
+
+
+@pytest.mark.parametrize("by_name", [True, False])
+def test_share_offsets_of_hidden_topics_are_not_returned(by_name: bool) -> None:
+    key = ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS
+    topics = [{"topic_name": "t", "partitions": [3]}] if by_name else None
+    request = message(key, {"groups": [{"group_id": "g", "topics": topics}]})
+    row = shares.DescribeShareGroupOffsetsResponsePartition(partition_index=3, start_offset=5)
+    found = shares.DescribeShareGroupOffsetsResponseTopic(
+        topic_name="t", topic_id=KNOWN_ID, partitions=[row]
+    )
+    response = shares.DescribeShareGroupOffsetsResponse(
+        groups=[shares.DescribeShareGroupOffsetsResponseGroup(group_id="g", topics=[found])]
+    )
+    checked = restricted(key, lambda *_: response, authorizer(["describe group g"]))
+    (group,) = checked(None, context(key), request).groups
+    told = [
+        (topic.topic_id.int, row.partition_index, row.start_offset, row.error_code)
+        for topic in group.topics
+        for row in topic.partitions
+    ]
+    assert told == ([(0, 3, -1, ErrorCode.TOPIC_AUTHORIZATION_FAILED)] if by_name else [])
 
 
 @pytest.mark.parametrize("has", ["subscribed_topic_names", "assignment", "target_assignment"])
