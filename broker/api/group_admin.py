@@ -198,7 +198,7 @@ def _described_consumer(
         client_host=member.client_host,
         subscribed_topic_names=member.subscribed_topic_names,
         subscribed_topic_regex=member.subscribed_topic_regex or "",
-        assignment=_assignment(current.assigned, topics),
+        assignment=_assignment(current.assigned | current.revoking, topics),
         target_assignment=_assignment(group.targets.get(member_id, NOTHING), topics),
         member_type=0 if member.classic_member_metadata else 1,
     )

@@ -218,6 +218,15 @@ async def test_groups_of_the_new_protocol_are_described_and_deleted(one: OneBrok
     assert (await ask(one, ApiKey.LIST_GROUPS, ListGroupsRequest())).groups == []
 
 
+async def test_a_described_member_has_the_partitions_that_it_is_revoking(one: OneBroker) -> None:
+    epoch = (await begun(one)).member_epoch
+    await begun(one, member_id="n")
+    assert len(numbers(await beat(one, member_epoch=epoch))) == 2
+    request = ConsumerGroupDescribeRequest(group_ids=["g"])
+    first, _ = (await ask(one, ApiKey.CONSUMER_GROUP_DESCRIBE, request)).groups[0].members
+    assert numbers(first) == [0, 1, 2]
+
+
 def subscription(*owned: int) -> list[JoinGroupRequestProtocol]:
     said = Subscription(topics=["t"])
     if owned:
