@@ -34,6 +34,11 @@ from klamm.common.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsResponse,
     AlterUserScramCredentialsResult,
 )
+from klamm.common.protocol.messages.offset_fetch import (
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+    OffsetFetchResponseGroup,
+)
 from klamm.common.protocol.results import Results, results_of
 
 IDENTITY = frozenset(
@@ -74,6 +79,9 @@ UNKNOWN = {
 }
 """What Kafka returns with an error, where that is not the default."""
 
+GROUP_ERROR_VERSION = 2
+"""From this version on, OffsetFetch has an error code for the group."""
+
 
 def code_of(error: BaseException) -> ErrorCode:
     """The error code for an exception. Unexpected ones are bugs, and become
@@ -102,6 +110,8 @@ def error_response(
     match api_key:
         case ApiKey.PRODUCE if request.acks == 0:
             return None
+        case ApiKey.OFFSET_FETCH if version >= GROUP_ERROR_VERSION:
+            return _offset_fetch(request, code)
         case ApiKey.ALTER_REPLICA_LOG_DIRS:
             return _alter_replica_log_dirs(request, code)
         case ApiKey.ALTER_USER_SCRAM_CREDENTIALS:
@@ -150,6 +160,15 @@ def _identity(results: Results) -> Mapping[str, str]:
     names = [field.name for field in results.result.fields if field.name in IDENTITY]
     asked = [field.name for field in results.element.fields] if results.element else [""]
     return {name: name for name in names if name in asked} or dict.fromkeys(names[:1], asked[0])
+
+
+def _offset_fetch(request: OffsetFetchRequest, code: ErrorCode) -> OffsetFetchResponse:
+    """The error of a group comes without its partitions."""
+    groups = [
+        OffsetFetchResponseGroup(group_id=group.group_id, error_code=code)
+        for group in request.groups
+    ]
+    return OffsetFetchResponse(error_code=code, groups=groups)
 
 
 def _alter_replica_log_dirs(request: AlterReplicaLogDirsRequest, code: int) -> object:

@@ -196,6 +196,7 @@ def committed(
 def fetch_offsets(
     services: BrokerServices, context: RequestContext, request: OffsetFetchRequest
 ) -> OffsetFetchResponse:
+    """Return committed offsets. Raises: ApiError: Before version 8, for the request's one group."""
     if context.api_version >= BATCHED_GROUPS_VERSION:
         by_id = context.api_version >= TOPIC_IDS_VERSION
         return OffsetFetchResponse(
@@ -209,27 +210,7 @@ def fetch_offsets(
         if request.topics is None
         else [(topic.name, topic.partition_indexes) for topic in request.topics]
     )
-    try:
-        found = _offsets(services, request.group_id, wanted, request.require_stable)
-    except ApiError as error:
-        return OffsetFetchResponse(
-            error_code=error.code,
-            topics=[
-                OffsetFetchResponseTopic(
-                    name=name,
-                    partitions=[
-                        OffsetFetchResponsePartition(
-                            partition_index=partition,
-                            committed_offset=NOTHING_COMMITTED,
-                            metadata="",
-                            error_code=error.code,
-                        )
-                        for partition in partitions
-                    ],
-                )
-                for name, partitions in wanted or ()
-            ],
-        )
+    found = _offsets(services, request.group_id, wanted, request.require_stable)
     return OffsetFetchResponse(
         topics=[
             OffsetFetchResponseTopic(
@@ -363,6 +344,8 @@ async def delete_offsets(
     gone: list[tuple[str, int]] = []
     topics = []
     try:
+        if not request.group_id:
+            raise ApiError(ErrorCode.INVALID_GROUP_ID, "the group id must not be empty")
         partition = services.groups.partitions.of(request.group_id)
         entry = partition.groups.get(request.group_id)
         if entry is None or isinstance(entry.group, ShareGroup):

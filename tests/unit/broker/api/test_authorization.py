@@ -362,12 +362,13 @@ def test_offsets_of_hidden_topics_are_not_returned(
 def test_a_refused_offset_fetch_returns_an_error_in_every_version(version: int) -> None:
     """Otherwise, the client would begin at the start of the topic."""
     topics = [{"name": "t", "partition_indexes": [3]}]
-    fields = {"group_id": "g", "topics": topics, "groups": [{"group_id": "g"}]}
+    fields = {"group_id": "g", "topics": topics, "groups": [{"group_id": "g", "topics": topics}]}
     request = message(ApiKey.OFFSET_FETCH, fields)
     code = ErrorCode.GROUP_AUTHORIZATION_FAILED
     answer: Any = error_responses.error_response(ApiKey.OFFSET_FETCH, version, request, code)
     asked = {1: [answer.topics and answer.topics[0].partitions[0]], 2: [answer], 8: answer.groups}
     assert [row.error_code for row in asked[version]] == [code]
+    assert version == 1 or not any(group.topics for group in (answer, *answer.groups))
 
 
 def test_an_unknown_topic_id_has_an_error_code_of_its_own() -> None:

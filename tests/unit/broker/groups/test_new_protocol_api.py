@@ -354,6 +354,7 @@ async def test_only_offsets_of_unsubscribed_topics_can_be_deleted(
     one: OneBroker, is_classic: bool
 ) -> None:
     assert await delete(one) == [ErrorCode.GROUP_ID_NOT_FOUND]
+    assert await delete(one, group="") == [ErrorCode.INVALID_GROUP_ID]
     await commit(one)
     if is_classic:
         member_id, epoch, _ = await classic_member(one)
