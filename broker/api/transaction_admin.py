@@ -14,7 +14,7 @@ from broker.api.declaration import (
     visible,
 )
 from broker.groups.topic_patterns import compiled
-from broker.transactions.state import Status, Transaction, by_topic
+from broker.transactions.state import Status, by_topic
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages import describe_transactions, list_transactions
@@ -94,14 +94,10 @@ def list_all(
             for name, known in sorted(found, key=lambda id_and_transaction: id_and_transaction[0])
             if (not states or known.status.title in states)
             and (not producer_ids or known.producer_id in producer_ids)
-            and (request.duration_filter < 0 or _open_ms(known, now_ms) > request.duration_filter)
+            and (request.duration_filter < 0 or now_ms - known.began_ms > request.duration_filter)
             and (pattern is None or pattern.fullmatch(name))
         ],
     )
-
-
-def _open_ms(known: Transaction, now_ms: int) -> int:
-    return now_ms - known.began_ms if known.status is Status.ONGOING else -1
 
 
 def _hide_topics(caller: Caller, request: object, response: DescribeTransactionsResponse) -> None:

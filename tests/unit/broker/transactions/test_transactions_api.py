@@ -688,7 +688,9 @@ async def test_transactions_are_described_and_listed(one: OneBroker) -> None:
     assert await listed(one) == (both, [])
     assert await listed(one, state_filters=["Ongoing", "Odd"]) == (both[1:], ["Odd"])
     assert await listed(one, producer_id_filters=[mine.producer_id]) == (both[1:], [])
-    assert await listed(one, duration_filter=60_000) == ([], [])
+    assert await listed(one, duration_filter=60_000) == (both[:1], []), (
+        "as in Kafka: it began at -1"
+    )
     assert await listed(one, transactional_id_pattern="o.*") == (both[:1], [])
     bad = ListTransactionsRequest(transactional_id_pattern="(")
     answer = await ask(one, ApiKey.LIST_TRANSACTIONS, bad)
