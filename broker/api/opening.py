@@ -39,13 +39,17 @@ def to_open(
     found: dict[Place, Work] = {}
     is_exact, must_be_opened = connection.is_exact, admission.must_be_opened
     partition_of = services.replicas.partition
+    wall_ms = services.clock.wall_ms()
     for topic in request.topic_data:
         for row in topic.partition_data:
             partition = partition_of(topic.name, row.index)
-            if partition is None or not must_be_opened(partition.config, is_exact=is_exact):
+            batch = row.records
+            if partition is None or not isinstance(batch, memoryview) or not len(batch):
                 continue
-            config, batch, wall_ms = partition.config, row.records, services.clock.wall_ms()
-            if isinstance(batch, memoryview) and len(batch):
+            config = partition.config
+            if must_be_opened(config, is_exact=is_exact) or admission.is_too_new(
+                batch, config, wall_ms
+            ):
                 work = partial(admission.prepare, batch, config, wall_ms, is_exact=is_exact)
                 found[topic.name, row.index] = Work(admission.opening_cost(batch), work)
     return found

@@ -47,13 +47,18 @@ def topic(replicas: Replicas, **configs: str) -> Partition:
     return replicas.partition()
 
 
-def produced(
+def produced(replicas: Replicas, *times_ms: int, **batch: Any) -> ErrorCode:
+    """The error code of `response_to`."""
+    return ErrorCode(response_to(replicas, *times_ms, **batch).error_code)
+
+
+def response_to(
     replicas: Replicas,
     *times_ms: int,
     stated_ms: int,
     codec: Compression = Compression.NONE,
     is_exact: bool = False,
-) -> ErrorCode:
+) -> Any:
     """Send a batch whose header states `stated_ms`."""
     batch = bytearray(
         build_batch(
@@ -74,7 +79,7 @@ def produced(
         found = produce.handle(replicas.services, asked, request)
         return await found if isinstance(found, Awaitable) else found
 
-    return ErrorCode(asyncio.run(answer()).responses[0].partition_responses[0].error_code)
+    return asyncio.run(answer()).responses[0].partition_responses[0]
 
 
 def offset_of(replicas: Replicas, timestamp: int) -> int:
@@ -169,3 +174,18 @@ def test_the_append_time_replaces_what_is_stated(replicas: Replicas) -> None:
     assert produced(replicas, NOW_MS - HOUR_MS, stated_ms=NO_TIMESTAMP) is ErrorCode.NONE
     stored = held.log.read(Offset(0), 1)
     assert [record.timestamp_ms for record in read_records(stored)] == [NOW_MS]
+
+
+@pytest.mark.parametrize("is_exact", [False, True])
+@pytest.mark.parametrize(
+    ("side", "wrong_ms"), [("before", NOW_MS - 1_001), ("after", NOW_MS + 1_001)]
+)
+def test_the_response_names_the_records_that_are_out_of_range(
+    replicas: Replicas, side: str, wrong_ms: int, is_exact: bool
+) -> None:
+    topic(replicas, **{f"message_timestamp_{side}_max_ms": "1000"})
+    times_ms = NOW_MS - 1_000, wrong_ms, NO_TIMESTAMP, NOW_MS + 1_000, wrong_ms
+    response = response_to(replicas, *times_ms, stated_ms=max(times_ms), is_exact=is_exact)
+    assert response.error_code == ErrorCode.INVALID_TIMESTAMP
+    assert [record.batch_index for record in response.record_errors] == [1, 4]
+    assert f"message.timestamp.{side}.max.ms=1000" in response.error_message
