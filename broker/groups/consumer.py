@@ -50,6 +50,7 @@ from broker.groups.consumer_records import (
     MemberValue,
 )
 from broker.groups.group import (
+    FIRST_EPOCH,
     NEVER_MS,
     Client,
     Group,
@@ -110,10 +111,10 @@ class ConsumerGroup(Group[MemberValue]):
 
     def __init__(self, group_id: str) -> None:
         super().__init__(group_id)
-        self.epoch = 0
+        self.epoch = FIRST_EPOCH
         self.topics_hash = 0
         """Hash of the subscribed topics with their numbers of partitions."""
-        self.assignment_epoch = 0
+        self.assignment_epoch = FIRST_EPOCH
         """The group epoch for which the target assignment was computed."""
         self.targets: dict[str, Partitions] = {}
         self.current: dict[str, Current] = {}
@@ -131,10 +132,10 @@ class ConsumerGroup(Group[MemberValue]):
     def replay(self, key: GroupKey, value: Any) -> None:
         kind, member_id = key.record_type, key.member_id
         if kind == GROUP:
-            group = value or GroupValue()
+            group = value or GroupValue(epoch=FIRST_EPOCH)
             self.epoch, self.topics_hash = group.epoch, group.metadata_hash
         elif kind == ASSIGNMENT:
-            self.assignment_epoch = 0 if value is None else value.assignment_epoch
+            self.assignment_epoch = FIRST_EPOCH if value is None else value.assignment_epoch
         elif kind == TARGET:
             _put(self.targets, member_id, value)
         elif kind == CURRENT:
@@ -435,9 +436,7 @@ class ConsumerGroup(Group[MemberValue]):
 
     @property
     def _next_epoch(self) -> Change:
-        """Raises the group epoch, once for all changes until the next assignment."""
-        epoch = self.epoch + (self.epoch == self.assignment_epoch)
-        return GROUP, "", GroupValue(epoch=epoch, metadata_hash=self.topics_hash)
+        return GROUP, "", GroupValue(epoch=self.epoch + 1, metadata_hash=self.topics_hash)
 
     def _check_pattern(self, pattern: str | None) -> None:
         """Raises: ApiError: INVALID_REGULAR_EXPRESSION: The group has too many others."""

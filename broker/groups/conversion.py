@@ -19,7 +19,7 @@ from broker.groups.consumer_records import (
     GroupValue,
     MemberValue,
 )
-from broker.groups.group import Client, GroupKey, GroupRecord, Now
+from broker.groups.group import FIRST_EPOCH, Client, GroupKey, GroupRecord, Now
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.protocol.consumer_protocol import (
     PROTOCOL_TYPE,
@@ -37,7 +37,7 @@ def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
             Connect; or its assignor gives members data that would be lost, as that of Kafka
             Streams does.
     """
-    epoch = group.generation
+    epoch = group.generation if group.members else max(group.generation, FIRST_EPOCH)
     values: list[tuple[int, str, object]] = []
     taken: set[Partition] = set()
     for member_id, member in group.members.items():

@@ -25,6 +25,9 @@ from broker.groups.topic_patterns import EVERYTHING, VisibleTopics
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.metadata.image import TopicsImage
 
+FIRST_EPOCH = 1
+"""That of a new consumer or share group, as in Kafka. So its first member gets epoch 2."""
+
 NEVER_MS = 1 << 62
 
 Member = TypeVar("Member")

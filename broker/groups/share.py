@@ -26,7 +26,16 @@ from broker.groups.assignors import (
     metadata_hash,
     shared,
 )
-from broker.groups.group import NEVER_MS, Client, Group, GroupKey, GroupRecord, GroupState, Now
+from broker.groups.group import (
+    FIRST_EPOCH,
+    NEVER_MS,
+    Client,
+    Group,
+    GroupKey,
+    GroupRecord,
+    GroupState,
+    Now,
+)
 from broker.groups.share_records import (
     DELIVERIES,
     GROUP,
@@ -59,7 +68,7 @@ class ShareGroup(Group[ShareMemberValue]):
 
     def __init__(self, group_id: str) -> None:
         super().__init__(group_id)
-        self.epoch = 0
+        self.epoch = FIRST_EPOCH
         self.topics_hash = 0
         self.deliveries: dict[Partition, DeliveriesValue] = {}
 
@@ -73,7 +82,7 @@ class ShareGroup(Group[ShareMemberValue]):
 
     def replay(self, key: GroupKey, value: Any) -> None:
         if key.record_type == GROUP:
-            group = value or ShareGroupValue()
+            group = value or ShareGroupValue(epoch=FIRST_EPOCH)
             self.epoch, self.topics_hash = group.epoch, group.metadata_hash
             return
         where: dict[Any, Any] = self.members

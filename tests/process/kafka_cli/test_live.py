@@ -32,7 +32,7 @@ def test_a_group_with_a_member(
     member.commit(asynchronous=False)
     lines = printed("--describe").splitlines()
     assert [line for line in lines if " 2 2 0 ID /127.0.0.1 till" in line]
-    epochs = "1 orders:0,1 1 orders:0,1" if protocol == "consumer" else "- orders:0,1 - -"
+    epochs = "2 orders:0,1 2 orders:0,1" if protocol == "consumer" else "- orders:0,1 - -"
     assert f"shop ID /127.0.0.1 till 2 {epochs}\n" in printed(
         "--describe", "--members", "--verbose"
     )

@@ -76,10 +76,10 @@ def numbers(answer: Any) -> list[int]:
 @pytest.mark.parametrize("version", versions(HEARTBEAT))
 async def test_a_member_joins_sends_heartbeats_and_leaves(one: OneBroker, version: int) -> None:
     joined = await beat(one, version, **{**JOINS, "member_id": "" if version == 0 else "m"})
-    assert (joined.error_code, joined.member_epoch, numbers(joined)) == (0, 1, [0, 1, 2])
+    assert (joined.error_code, joined.member_epoch, numbers(joined)) == (0, 2, [0, 1, 2])
     me = {"member_id": joined.member_id, "member_epoch": joined.member_epoch}
     again = await beat(one, version, **me)
-    assert (again.error_code, again.member_epoch, again.assignment) == (0, 1, None)
+    assert (again.error_code, again.member_epoch, again.assignment) == (0, 2, None)
     assert (await beat(one, version, **{**me, "member_epoch": -1})).error_code == 0
     assert (await beat(one, version, **me)).error_code == ErrorCode.UNKNOWN_MEMBER_ID
 
@@ -126,17 +126,17 @@ async def test_a_second_member_gets_partitions_when_the_first_has_revoked_them(
 ) -> None:
     await begun(one)
     second = await begun(one, member_id="n", server_assignor="range")
-    assert (second.member_epoch, numbers(second)) == (2, [])
-    first = await beat(one, member_epoch=1)
+    assert (second.member_epoch, numbers(second)) == (3, [])
+    first = await beat(one, member_epoch=2)
     kept = numbers(first)
-    assert (first.member_epoch, len(kept)) == (1, 2)
+    assert (first.member_epoch, len(kept)) == (2, 2)
     topic = first.assignment.topic_partitions[0]
-    assert (await beat(one, member_epoch=1, topic_partitions=[topic])).member_epoch == 2
-    second = await beat(one, member_id="n", member_epoch=2)
+    assert (await beat(one, member_epoch=2, topic_partitions=[topic])).member_epoch == 3
+    second = await beat(one, member_id="n", member_epoch=3)
     assert sorted(kept + numbers(second)) == [0, 1, 2]
-    assert await commit(one, member_id="m", generation_id_or_member_epoch=2) is ErrorCode.NONE
+    assert await commit(one, member_id="m", generation_id_or_member_epoch=3) is ErrorCode.NONE
     # The member may not know the last epoch, but had these partitions all the time (KIP-1251).
-    before: dict[str, Any] = {"member_id": "m", "generation_id_or_member_epoch": 1}
+    before: dict[str, Any] = {"member_id": "m", "generation_id_or_member_epoch": 2}
     for _ in range(2):
         codes = [await commit(one, partition_index=number, **before) for number in range(3)]
         assert codes == [
@@ -178,20 +178,29 @@ async def test_a_regular_expression_matches_only_topics_that_the_member_may_desc
     pattern = {"subscribed_topic_names": None, "subscribed_topic_regex": ".*"}
     assert numbers(await begun(one, **pattern)) == [0, 1, 2]
     allow("u")
-    assert len(numbers(await beat(one, member_epoch=1))) == 8
+    assert len(numbers(await beat(one, member_epoch=2))) == 8
 
 
 async def test_the_next_coordinator_knows_the_group(one: OneBroker) -> None:
     await begun(one, instance_id="i")
-    assert await commit(one, member_id="m", generation_id_or_member_epoch=1) is ErrorCode.NONE
+    assert await commit(one, member_id="m", generation_id_or_member_epoch=2) is ErrorCode.NONE
     await next_coordinator(one)
-    answer = await beat(one, member_epoch=1)
-    assert (answer.error_code, answer.member_epoch, answer.assignment) == (0, 1, None)
+    answer = await beat(one, member_epoch=2)
+    assert (answer.error_code, answer.member_epoch, answer.assignment) == (0, 2, None)
     taken = await beat(one, **{**JOINS, "member_id": "n", "instance_id": "i"})
     assert taken.error_code == ErrorCode.UNRELEASED_INSTANCE_ID
     assert (await beat(one, member_epoch=-2, instance_id="i")).error_code == 0
     back = await begun(one, member_id="n", instance_id="i")
-    assert (back.member_epoch, numbers(back)) == (1, [0, 1, 2])
+    assert (back.member_epoch, numbers(back)) == (2, [0, 1, 2])
+
+
+async def test_epochs_count_as_in_kafka(one: OneBroker) -> None:
+    """Also in a group that had only offsets. Each member that joins or leaves raises the epoch."""
+    await commit(one)
+    assert [(await begun(one, member_id=name)).member_epoch for name in "mno"] == [2, 3, 4]
+    for name in "no":
+        await beat(one, member_id=name, member_epoch=-1)
+    assert (await beat(one, member_epoch=2)).member_epoch == 6
 
 
 async def test_groups_of_the_new_protocol_are_described_and_deleted(one: OneBroker) -> None:
@@ -202,7 +211,7 @@ async def test_groups_of_the_new_protocol_are_described_and_deleted(one: OneBrok
         group_ids=["g", "none", ""], include_authorized_operations=True
     )
     group, none, empty = (await ask(one, ApiKey.CONSUMER_GROUP_DESCRIBE, asked)).groups
-    assert (group.group_state, group.group_epoch, group.assignor_name) == ("Stable", 1, "uniform")
+    assert (group.group_state, group.group_epoch, group.assignor_name) == ("Stable", 2, "uniform")
     (member,) = group.members
     (has,) = member.assignment.topic_partitions
     assert (has.topic_name, has.partitions) == ("t", [0, 1, 2])
