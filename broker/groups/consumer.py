@@ -356,7 +356,7 @@ class ConsumerGroup(Group[MemberValue]):
         response = SyncGroupResponse(
             protocol_type=self.protocol_type,
             protocol_name=name,
-            assignment=classic_assignment(current.assigned, now.topics),
+            assignment=classic_assignment(member, current.assigned, now.topics),
         )
         return Decision((), response)
 
@@ -680,15 +680,17 @@ def by_name(named: Iterable[consumer_protocol.TopicPartitions], topics: TopicsIm
     return _pairs((topic_id, numbers) for topic_id, numbers in ids if topic_id is not None)
 
 
-def classic_assignment(partitions: Partitions, topics: TopicsImage) -> bytes:
-    """An assignment in the format of the classic protocol."""
-    return consumer_protocol.encode_assignment(
+def classic_assignment(member: MemberValue, partitions: Partitions, topics: TopicsImage) -> bytes:
+    """The assignment of a classic member, in the format of its protocol."""
+    named = [
         consumer_protocol.TopicPartitions(
             topic=topics.by_id[TopicId(topic_id)].name, partitions=numbers
         )
         for topic_id, numbers in by_topic(partitions).items()
         if topic_id in topics.by_id
-    )
+    ]
+    subscribed = next((protocol.metadata for protocol in _protocols(member)), b"")
+    return consumer_protocol.encode_assignment(named, subscribed)
 
 
 def _pairs(topics: Iterable[tuple[UUID, Iterable[int]]]) -> Partitions:

@@ -101,7 +101,9 @@ def to_classic(group: ConsumerGroup, now: Now) -> list[GroupRecord]:
                 protocols=tuple(
                     (protocol.name, protocol.metadata) for protocol in classic.supported_protocols
                 ),
-                assignment=classic_assignment(group.current[member_id].assigned, now.topics),
+                assignment=classic_assignment(
+                    member, group.current[member_id].assigned, now.topics
+                ),
             )
     if converted.members:
         converted.protocol = converted.choose_protocol()

@@ -8,7 +8,7 @@ and ConsumerProtocolAssignment.
 
 from collections.abc import Iterable
 
-from klamm.common.protocol.embedded import Embedded
+from klamm.common.protocol.embedded import VERSION_BYTES, Embedded
 from klamm.common.protocol.errors import MalformedFrameError
 from klamm.common.protocol.schema import Bytes, Int32, String, array, message, wire
 
@@ -37,8 +37,9 @@ class Assignment:
     user_data: Bytes | None = None
 
 
-_SUBSCRIPTION = Embedded(Subscription, 3)
-_ASSIGNMENT = Embedded(Assignment, 3)
+_LAST_VERSION = 3
+_SUBSCRIPTION = Embedded(Subscription, _LAST_VERSION)
+_ASSIGNMENT = Embedded(Assignment, _LAST_VERSION)
 
 
 def subscription(metadata: bytes) -> Subscription | None:
@@ -65,8 +66,10 @@ def has_user_data(data: bytes) -> bool:
         return False
 
 
-def encode_assignment(partitions: Iterable[TopicPartitions]) -> bytes:
-    return _ASSIGNMENT.write(Assignment(assigned_partitions=list(partitions)), 0)
+def encode_assignment(partitions: Iterable[TopicPartitions], subscribed: bytes = b"") -> bytes:
+    """Encode an assignment in the version of the member's subscription; by default, version 0."""
+    version = min(int.from_bytes(subscribed[:VERSION_BYTES]), _LAST_VERSION)
+    return _ASSIGNMENT.write(Assignment(assigned_partitions=list(partitions)), version)
 
 
 def encode_subscription(of: Subscription) -> bytes:

@@ -335,7 +335,21 @@ async def test_classic_members_of_a_new_group_need_an_assignor_in_common(one: On
     other.name = "range"
     refused = await join(one, protocols=[other])
     assert refused.error_code == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+    assert (await join(one, protocols=[other], member_id="new")).member_id == ""
     assert (await join(one, protocols=[other, *subscription()])).error_code == 0
+
+
+@pytest.mark.parametrize("version", [0, 3])
+async def test_a_classic_member_is_assigned_in_its_version(one: OneBroker, version: int) -> None:
+    await begun(one)
+    (protocol,) = subscription()
+    if version == 0:  # Without owned partitions, generation and rack.
+        protocol.metadata = bytes(2) + protocol.metadata[2:-10]
+    joined = await join(one, protocols=[protocol])
+    request = SyncGroupRequest(
+        group_id="g", generation_id=joined.generation_id, member_id=joined.member_id
+    )
+    assert (await ask(one, ApiKey.SYNC_GROUP, request, 4)).assignment[:2] == version.to_bytes(2)
 
 
 async def test_members_of_the_classic_protocol_can_leave_a_new_group(one: OneBroker) -> None:
