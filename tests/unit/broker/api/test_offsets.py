@@ -38,11 +38,17 @@ def replicas(tmp_path: Path) -> Replicas:
 
 
 def find(
-    replicas: Replicas, timestamp: int, *, version: int = 9, epoch: int = -1, topic: str = TOPIC
+    replicas: Replicas,
+    timestamp: int,
+    *,
+    version: int = 9,
+    epoch: int = -1,
+    topic: str = TOPIC,
+    replica_id: int = -1,
 ) -> ListOffsetsPartitionResponse:
     asked = ListOffsetsPartition(partition_index=0, current_leader_epoch=epoch, timestamp=timestamp)
     request = ListOffsetsRequest(
-        replica_id=-1, topics=[ListOffsetsTopic(name=topic, partitions=[asked])]
+        replica_id=replica_id, topics=[ListOffsetsTopic(name=topic, partitions=[asked])]
     )
     response = asyncio.run(
         list_offsets.handle(replicas.services, context(ApiKey.LIST_OFFSETS, version), request)
@@ -142,3 +148,12 @@ def end_of(replicas: Replicas, epoch: int) -> EpochEndOffset:
     )
     ((row,),) = (topic.partitions for topic in response.topics)
     return row
+
+
+def test_a_follower_responds_only_to_the_replica_id_for_debugging(replicas: Replicas) -> None:
+    replicas.publish(
+        partition_image(replicas=(ME, TWO), leader=TWO, leader_epoch=4, partition_epoch=4)
+    )
+    assert find(replicas, -1).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert [find(replicas, wanted, replica_id=-2).offset for wanted in (-1, -2, 101)] == [3, 0, 1]
+    assert find(replicas, -1, epoch=3, replica_id=-2).error_code == ErrorCode.FENCED_LEADER_EPOCH
