@@ -5,6 +5,7 @@ salted password itself, which is as sensitive as the password, is stored nowhere
 """
 
 from collections import Counter
+from collections.abc import Iterable
 
 from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
@@ -60,20 +61,28 @@ def describe(
     return DescribeUserScramCredentialsResponse(results=results)
 
 
+def _refusals(altered: Iterable[tuple[str, int]]) -> dict[str, tuple[ErrorCode, str]]:
+    """For these users and mechanisms, each user's first mistake, with Kafka's message."""
+    refused: dict[str, tuple[ErrorCode, str]] = {}
+    seen = set()
+    for name, mechanism in altered:
+        if name in seen:
+            refused.setdefault(name, (ErrorCode.DUPLICATE_RESOURCE, _TWICE))
+        elif not name:
+            refused[name] = ErrorCode.UNACCEPTABLE_CREDENTIAL, "Username must not be empty"
+        elif mechanism not in _KNOWN:
+            refused[name] = ErrorCode.UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism"
+        seen.add(name)
+    return refused
+
+
 async def alter(
     services: BrokerServices, context: RequestContext, request: AlterUserScramCredentialsRequest
 ) -> AlterUserScramCredentialsResponse:
     """Change credentials, only one of each user: Kafka refuses more, even for two mechanisms."""
     altered = [(deletion.name, deletion.mechanism) for deletion in request.deletions]
     altered += [(upsertion.name, upsertion.mechanism) for upsertion in request.upsertions]
-    refused = {
-        name: (ErrorCode.UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism")
-        for name, mechanism in altered
-        if mechanism not in _KNOWN
-    }
-    for name, times in Counter(name for name, _ in altered).items():
-        if times > 1:
-            refused[name] = ErrorCode.DUPLICATE_RESOURCE, _TWICE
+    refused = _refusals(altered)
     credentials = [
         records_pb2.UserScramCredentialRecord(user=deletion.name, mechanism=deletion.mechanism)
         for deletion in request.deletions
