@@ -62,6 +62,7 @@ def describe_response(quorum: quorum_pb2.DescribeQuorumResponse) -> DescribeQuor
         if not (observer.is_reader and observer.node_id in controllers)
     ]
     state = PartitionData(
+        error_message="",
         leader_id=quorum.leader_id,
         leader_epoch=quorum.leader_epoch,
         high_watermark=quorum.high_watermark,
@@ -80,7 +81,9 @@ def describe_response(quorum: quorum_pb2.DescribeQuorumResponse) -> DescribeQuor
         for voter in quorum.voters
     ]
     return DescribeQuorumResponse(
-        topics=[TopicData(topic_name=METADATA_TOPIC, partitions=[state])], nodes=nodes
+        error_message="",
+        topics=[TopicData(topic_name=METADATA_TOPIC, partitions=[state])],
+        nodes=nodes,
     )
 
 
