@@ -15,7 +15,13 @@ from dataclasses import dataclass, field
 from ipaddress import ip_address
 
 from klamm.common.config.keys import ConfigKey, Definer, KeyTable, Scope, Value, field_name, table
-from klamm.common.config.settings import ALL_KEYS, OF_LISTENER, Settings, reason_to_refuse
+from klamm.common.config.settings import (
+    ALL_KEYS,
+    OF_LISTENER,
+    OLD_NAMES,
+    Settings,
+    reason_to_refuse,
+)
 from klamm.common.config.topic import TopicConfig, value_violation
 from klamm.common.config.topic_keys import BROKER_SYNONYMS
 
@@ -93,7 +99,8 @@ def has_effect(name: str) -> bool:
 
 def is_dynamic(name: str) -> bool:
     """Whether the broker key can be changed while brokers run. Unknown ones can, too."""
-    return name in DYNAMIC_KEYS or not (name in ALL_KEYS or name.startswith(OF_LISTENER))
+    is_known = name in ALL_KEYS or name in OLD_NAMES or name.startswith(OF_LISTENER)
+    return name in DYNAMIC_KEYS or not is_known
 
 
 def over(defaults: TopicConfig, *own: Mapping[str, str]) -> TopicConfig:

@@ -59,7 +59,7 @@ HIDDEN = "[hidden]"
 
 OF_LISTENER = "listener.name."
 
-_OLD_NAMES = {"broker.id": "node.id"}
+OLD_NAMES = {"broker.id": "node.id"}
 """Kafka accepts both names."""
 
 _FROM_A_PROVIDER = re.compile(r"\$\{[^}:]+:.+\}")
@@ -165,7 +165,7 @@ def resolve(given: Iterable[Given], problems: Problems) -> Settings:
     by_listener: dict[str, Setting] = {}
     unknown: dict[str, None] = {}
     for source in given:
-        name = _OLD_NAMES.get(source.key, source.key)
+        name = OLD_NAMES.get(source.key, source.key)
         if _FROM_A_PROVIDER.search(source.text):
             shown = _shown(source)
             problems.add(

@@ -140,6 +140,7 @@ def test_defaults_of_topics_can_be_set_on_brokers(name: str) -> None:
         ("1", "compression.gzip.level", "0", "INVALID_REQUEST", "Invalid value 0 for conf"),
         ("1", "max.connections.per.ip.overrides", "x", "INVALID_REQUEST", "Error parsing conf"),
         ("", "broker.rack", "r1", "INVALID_REQUEST", "Cannot update these configs dynamically: [b"),
+        ("1", "broker.id", "2", "INVALID_REQUEST", "Cannot update these configs dynamically"),
         ("1", "listeners", "A://:1", "INVALID_REQUEST", "Cannot update these configs dynamically"),
         ("1", "listener.name.a.ssl.keystore.location", "x", "INVALID_REQUEST", "Cannot update the"),
         ("", "ssl.provider", "x", "INVALID_REQUEST", "Cannot update these configs at default"),
