@@ -5,6 +5,7 @@ Skipped if git does not have the baseline.
 """
 
 import json
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -13,7 +14,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Consumer, KafkaException, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 from klamm.common.telemetry import build
 from klamm.local_cluster.processes.layout import NodeLayout
@@ -23,7 +24,7 @@ from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm, run_kafka_command
 from tests.process.running import Running, running
 from tests.process.test_transactions import APPLICATION
-from tests.process.workload import ATTEMPT_S, Placed, Workload, read_back
+from tests.process.workload import ATTEMPT_S, Placed, Workload, read_back, read_to_the_end
 
 pytestmark = [pytest.mark.long, pytest.mark.process]
 
@@ -200,3 +201,53 @@ def kill_while_it_leads(cluster: Running, traffic: Traffic, node: str) -> None:
     start_and_wait(cluster, node)
     cluster.produce(f"before-{node}", "written")
     assert cluster.records(f"before-{node}") == ["written"]
+
+
+def test_a_log_that_the_baseline_has_compacted_goes_on(tmp_path: Path, versions: Versions) -> None:
+    """It has fillers, a tombstone and markers with horizons, and a checkpoint in the old format."""
+    prepare = partial(source.format_with, versions.baseline)
+    overrides = {"log.cleaner.backoff.ms": "100", "transaction.state.log.num.partitions": "1"}
+    with running(
+        tmp_path / "cluster", overrides, prepare, versions.command, secure=False, controllers=1
+    ) as cluster:
+        cluster.fresh_topic(
+            "table",
+            1,
+            cleanup_policy="compact",
+            segment_ms="1",
+            min_cleanable_dirty_ratio="0",
+            delete_retention_ms="3000",
+        )
+        producer = Producer({**cluster.client_settings, "transactional.id": "writer"})
+        producer.init_transactions(PROCESSES_S)
+
+        def write(key: str, value: str | None, *, is_committed: bool = True) -> None:
+            producer.begin_transaction()
+            producer.produce("table", value, key)
+            producer.flush(PROCESSES_S)
+            (producer.commit_transaction if is_committed else producer.abort_transaction)()
+
+        def is_compacted_to(*expected: tuple[bytes, bytes | None]) -> bool:
+            write("latest", "value")
+            messages = read_to_the_end(cluster.client_settings, "table")
+            rows = [(message.key(), message.value()) for message in messages]
+            return [row for row in rows if row[0] != b"latest"] == [*expected]
+
+        write("deleted", "old")
+        write("kept", "old")
+        write("kept", "new")
+        write("kept", "aborted", is_committed=False)
+        write("deleted", None)
+        until(partial(is_compacted_to, (b"kept", b"new"), (b"deleted", None)), "the baseline")
+        for node in cluster.brokers:
+            cluster.kill(node)
+            versions.upgraded.add(node)
+        shutil.rmtree(source.data_directory(cluster.cluster, "broker-3") / "table-0")
+        for node in cluster.brokers:
+            cluster.start_node(node)
+        for _ in cluster.brokers:
+            cluster.wait_in_sync(PROCESSES_S)
+            until(partial(is_compacted_to, (b"kept", b"new")), "the tombstone to expire")
+            leader = cluster.leader("table", 0)
+            cluster.stop(leader)
+            cluster.start_node(leader)
