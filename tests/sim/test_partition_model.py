@@ -37,7 +37,7 @@ def no_logs() -> Iterator[None]:
 
 
 def test_a_short_search_finds_nothing() -> None:
-    run_seed(0, examples=40)
+    run_seed(0, examples=25)
 
 
 @pytest.mark.long

@@ -32,6 +32,29 @@ END_S = 90.0
 JUDGE_S = 2 * END_S
 """The same with its last checks. Their clients try again for ever."""
 
+SETTINGS = {
+    "replica_selector_class": RACK_AWARE,
+    "replica_lag_time_max_ms": "1000",
+    "replica_fetch_wait_max_ms": "200",
+    "replica_socket_timeout_ms": "1000",
+    "replica_high_watermark_checkpoint_interval_ms": "500",
+    "log_flush_offset_checkpoint_interval_ms": "1500",
+    "log_cleaner_backoff_ms": "300",
+    "log_retention_check_interval_ms": "400",
+    "transaction_abort_timed_out_transaction_cleanup_interval_ms": "200",
+    "group_initial_rebalance_delay_ms": "0",
+    "group_min_session_timeout_ms": "100",
+    "group_consumer_heartbeat_interval_ms": "200",
+    "group_consumer_session_timeout_ms": "1500",
+    "group_share_min_heartbeat_interval_ms": "200",
+    "group_share_heartbeat_interval_ms": "200",
+    "group_share_min_session_timeout_ms": "1500",
+    "group_share_session_timeout_ms": "1500",
+    "group_share_min_record_lock_duration_ms": "1000",
+    "group_share_max_delivery_count_limit": "25",
+}
+"""Those of all brokers, with `_` for `.`."""
+
 
 class BrokersWorld:
     def __init__(self, loop: SimulatedLoop) -> None:
@@ -61,28 +84,7 @@ class BrokersWorld:
         self._errors.append(error)
 
     def config(self, node_id: NodeId) -> BrokerConfig:
-        return BrokerConfig.for_tests(
-            node_id=str(node_id),
-            replica_selector_class=RACK_AWARE,
-            replica_lag_time_max_ms="1000",
-            replica_fetch_wait_max_ms="200",
-            replica_socket_timeout_ms="1000",
-            replica_high_watermark_checkpoint_interval_ms="500",
-            log_flush_offset_checkpoint_interval_ms="1500",
-            log_cleaner_backoff_ms="300",
-            log_retention_check_interval_ms="400",
-            transaction_abort_timed_out_transaction_cleanup_interval_ms="200",
-            group_initial_rebalance_delay_ms="0",
-            group_min_session_timeout_ms="100",
-            group_consumer_heartbeat_interval_ms="200",
-            group_consumer_session_timeout_ms="1500",
-            group_share_min_heartbeat_interval_ms="200",
-            group_share_heartbeat_interval_ms="200",
-            group_share_min_session_timeout_ms="1500",
-            group_share_session_timeout_ms="1500",
-            group_share_min_record_lock_duration_ms="1000",
-            group_share_max_delivery_count_limit="25",
-        )
+        return BrokerConfig.for_tests(node_id=str(node_id), **SETTINGS)
 
     def connects(self, one: SimBroker | SimController, other: SimBroker | SimController) -> bool:
         """Whether both nodes respond to pings from each other."""

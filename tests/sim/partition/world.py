@@ -268,6 +268,13 @@ class World:
         self._node(broker).checkpoint()
 
     @step
+    def tick(self) -> None:
+        """Flush the logs for which `flush.ms` requires that."""
+        for node in self.cluster.replicas:
+            if node.replica is not None and node.partition.begins_flush(self.clock.monotonic_ms()):
+                node.partition.log.flush()
+
+    @step
     def keep_up(self) -> None:
         """Retention and compaction on all brokers, also on those that are away."""
         for node in self.cluster.nodes.values():
