@@ -1,16 +1,25 @@
 """Reads a replica as Kafka's consumer does, and compares what it gets with the model."""
 
 from dataclasses import dataclass, field
+from types import SimpleNamespace
+from typing import Any
 
 from broker.api import list_offsets
 from broker.long_work import LongWork
 from broker.replica.context import FetchRow
+from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from klamm.common.ids import Offset
 from klamm.common.log.record_batch import iter_batches, read_records
 from klamm.common.log.records import ControlType, Record, control_type
-from klamm.common.protocol.messages.list_offsets import ListOffsetsPartition
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.list_offsets import (
+    ListOffsetsPartition,
+    ListOffsetsRequest,
+    ListOffsetsTopic,
+)
 from tests.sim.partition.model import NO_PRODUCER, Kind, Model
+from tests.unit.broker.api.worlds import TOPIC, context
 
 LIST_OFFSETS_VERSION = 9
 MAX_TIMESTAMP = -3
@@ -115,7 +124,7 @@ def _check_keys(model: Model, consumed: Consumed, stable: int) -> None:
             assert last.offset in offsets, f"{record} is back, though {last} came later"
 
 
-async def check_lookups(partition: Partition) -> None:
+async def check_lookups(replicas: ReplicaManager, partition: Partition) -> None:
     """Each lookup by time on the leader finds what a consumer would find by reading the log."""
     consumed = consume(partition, is_committed_only=False)
     records = sorted(consumed.records + consumed.markers, key=lambda record: record.offset)
@@ -127,15 +136,20 @@ async def check_lookups(partition: Partition) -> None:
     }
     if partition.high_watermark == partition.log.end_offset:
         expected[MAX_TIMESTAMP] = max(timed, key=lambda record: record.timestamp_ms, default=None)
-    long_work = LongWork()
-    for wanted, record in expected.items():
-        asked = ListOffsetsPartition(partition_index=0, timestamp=wanted)
-        for is_committed_only in (False, True):
-            offset, timestamp_ms, _ = await list_offsets._find(
-                long_work, partition, LIST_OFFSETS_VERSION, asked, False, is_committed_only
-            )
+    services: Any = SimpleNamespace(replicas=replicas, long_work=LongWork())
+    rows = [ListOffsetsPartition(partition_index=0, timestamp=wanted) for wanted in expected]
+    for is_committed_only in (False, True):
+        request = ListOffsetsRequest(
+            replica_id=-1,
+            isolation_level=int(is_committed_only),
+            topics=[ListOffsetsTopic(name=TOPIC, partitions=rows)],
+        )
+        asked = context(ApiKey.LIST_OFFSETS, LIST_OFFSETS_VERSION)
+        (topic,) = (await list_offsets.handle(services, asked, request)).topics
+        for (wanted, record), row in zip(expected.items(), topic.partitions, strict=True):
+            assert not row.error_code, f"the lookup of {wanted} fails: {row}"
             if record is None or record.offset >= _bound(partition, is_committed_only):
-                assert offset == -1, f"the lookup of {wanted} finds offset {offset}"
+                assert row.offset == -1, f"the lookup of {wanted} finds offset {row.offset}"
             else:
-                found = offset, timestamp_ms
+                found = row.offset, row.timestamp
                 assert found == record[:2], f"the lookup of {wanted} finds {found}, not {record}"

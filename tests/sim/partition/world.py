@@ -235,7 +235,7 @@ class World:
         partition = self.cluster.leader.partition
         consumer.check_reads(self.model, partition, start, max_bytes)
         if partition.high_watermark >= self.model.committed and self._knows_high_watermark:
-            self.cluster.loop.run(consumer.check_lookups(partition))
+            self.cluster.loop.run(consumer.check_lookups(self.cluster.leader.manager, partition))
 
     @property
     def _knows_high_watermark(self) -> bool:
