@@ -24,7 +24,8 @@ from klamm.cli import output
 from klamm.cli.connection import Connection
 from klamm.cli.moves import Move
 from klamm.common.config.throttles import Side, ThrottledReplicas
-from klamm.common.errors import ApiError, KlammError
+from klamm.common.config.topic import TOPIC_CONFIG_VALUE_CHARACTERS_MAX
+from klamm.common.errors import ApiError, CommandError, KlammError
 from klamm.common.ids import TopicPartition
 
 Copies = Mapping[TopicPartition, reassignments.Move]
@@ -94,7 +95,11 @@ def taken_over(cluster: Cluster, partitions: Collection[TopicPartition]) -> Thro
 
 
 def imposed(cluster: Cluster, copies: Copies, rate: int) -> tuple[Throttle, Changes]:
-    """Throttle these moves, which may be in progress already, to `rate` bytes per second."""
+    """Throttle these moves, which may be in progress already, to `rate` bytes per second.
+
+    Raises:
+        CommandError: A topic's list would be too long.
+    """
     throttle = taken_over(cluster, copies)
     wanted = _entries(copies)
     added = {entry for entry in wanted if not cluster.is_listed(entry)}
@@ -102,9 +107,18 @@ def imposed(cluster: Cluster, copies: Copies, rate: int) -> tuple[Throttle, Chan
     brokers = sorted({entry.broker for entry in wanted} & cluster.rates.keys())
     former_rates = {broker: in_moves.get(broker, cluster.rates[broker]) for broker in brokers}
     rates: Values = dict.fromkeys(NO_RATES, str(rate))
+    lists = _changed_lists(cluster, added, is_added=True)
+    for topic, values in lists.items():
+        for key, value in values.items():
+            if len(value or "") > TOPIC_CONFIG_VALUE_CHARACTERS_MAX:
+                raise CommandError(
+                    f"{topic} has too many moves for a throttle: {key} can have at most "
+                    f"{TOPIC_CONFIG_VALUE_CHARACTERS_MAX} characters. Move its partitions in "
+                    "parts, by naming them as TOPIC:PARTITION."
+                )
     return (
         Throttle(throttle.entries | added, throttle.former_rates | former_rates),
-        Changes(_changed_lists(cluster, added, is_added=True), dict.fromkeys(brokers, rates)),
+        Changes(lists, dict.fromkeys(brokers, rates)),
     )
 
 
@@ -228,8 +242,12 @@ def _release(connection: Connection, throttle: Throttle, selected: set[str]) -> 
     if changes.topics or changes.brokers:
         output.note("The throttle was removed.")
     for broker in sorted(throttle.former_rates.keys() - changes.brokers.keys()):
-        why = "moves in progress need it" if broker in cluster.rates else "it is not available"
-        output.note(f"Broker {broker} keeps its rate, because {why}.")
+        if broker in cluster.rates:
+            output.note(f"Broker {broker} keeps its rate, because moves in progress need it.")
+        else:
+            output.note(
+                f"Broker {broker} is not available. When it is back, {_LIFT} removes its rate."
+            )
     others = {entry.partition for entry in cluster.entries() - throttle.entries}
     if left := sorted({partition.topic for partition in others - cluster.copies.keys()} & selected):
         output.note(f"An earlier throttle is still set on {', '.join(left)}: {_LIFT} removes it.")

@@ -9,6 +9,7 @@ from klamm.admin_client.reassignments import Move, Replica
 from klamm.cli.copy_progress import WINDOW_S, CopyProgress, Sizes
 from klamm.cli.throttle import NO_RATES, Changes, Cluster, Values, imposed, lifted, released
 from klamm.common.config.throttles import Side, ThrottledReplicas
+from klamm.common.errors import CommandError
 from klamm.common.ids import TopicPartition
 
 ORDERS = {TopicPartition("orders", 0): Move(frozenset({1}), frozenset({2}))}
@@ -43,6 +44,13 @@ def after(cluster: Cluster, changes: Changes) -> Cluster:
 def test_sources_are_throttled_as_leaders_and_destinations_as_followers() -> None:
     _, changes = imposed(PLAIN, ORDERS, 5)
     assert changes == Changes({"orders": lists("0:1", "0:2")}, {1: rates(5), 2: rates(5)})
+
+
+def test_a_list_that_would_be_too_long_is_refused() -> None:
+    move = Move(frozenset({1, 2, 3}), frozenset({4}))
+    imposed(PLAIN, {TopicPartition("orders", number): move for number in range(1_500)}, 5)
+    with pytest.raises(CommandError, match=r"orders has too many moves.* 32767 characters"):
+        imposed(PLAIN, {TopicPartition("orders", number): move for number in range(2_000)}, 5)
 
 
 def test_a_move_that_copies_nothing_is_not_throttled() -> None:
