@@ -72,8 +72,8 @@ class LossReports:
 
     @property
     def are_all_received(self) -> bool:
-        """Whether the controllers have received all reports."""
-        return not self._waiting
+        """Whether the controllers have received all reports of losses."""
+        return not any(isinstance(row, _Loss) for row in self._waiting)
 
     def report(
         self,

@@ -21,7 +21,7 @@ from broker.replica.directory_state import NOT_CREATED, UNCHECKED, Assignment, D
 from broker.replica.isr import LossReports
 from broker.replica.partition import Partition
 from broker.replica.storage import Checkpoint, Mark, Offsets, PartitionStorage, Stored
-from klamm.common.ids import LOG_START, NO_NODE, NodeId, Offset, TopicPartition
+from klamm.common.ids import LOG_START, NO_NODE, NodeId, Offset, TopicId, TopicPartition
 from klamm.common.metadata.image import TopicImage
 from klamm.common.metadata.strays import summarize_by_topic
 from klamm.common.telemetry.logs import RepeatedFailures, logger
@@ -84,6 +84,8 @@ class Checkpoints:
         self._former: dict[TopicPartition, Offset] = {}
         """The high watermarks that were on the disk at the start; with LOST or PERHAPS_LOST set
         for logs that have lost records."""
+        self._damaged: set[tuple[TopicPartition, TopicId]] = set()
+        """The logs that have lost more than a power failure explains, until `take_damage`."""
         self._starts: Offsets = {}
         """Log start offsets that are larger than the first offset on the disk, because of
         DeleteRecords."""
@@ -119,6 +121,13 @@ class Checkpoints:
         """Returns the partition's high watermark before the start, or `default`, and removes it
         from this object."""
         return Offset(self._former.pop(name, default) % PERHAPS_LOST)
+
+    def take_damage(self, name: TopicPartition, topic_id: TopicId) -> bool:
+        """Returns whether the checks of the start have found that flushed records are gone, and
+        removes that from this object."""
+        is_damaged = (name, topic_id) in self._damaged
+        self._damaged.discard((name, topic_id))
+        return is_damaged
 
     def take_start(self, name: TopicPartition) -> Offset:
         """Returns the partition's log start offset before the start, if earlier records are still
@@ -209,11 +218,12 @@ class Checkpoints:
         is_certain = (is_short or is_unreadable) and not is_of_another
         has_lost_flushed = bool(former & LOST) or name in self._storage.missing
         is_damaged = is_certain and (is_unreadable or has_lost_flushed)
+        if is_damaged:
+            self._damaged.add((name, topic_id))
         has_lost_power = self._storage.last_use.has_lost_power
         is_complete = me in (*image.isr, *image.elr)
         matters = is_complete or image.leader == NO_NODE or state is State.UNIDENTIFIED
-        # After a blackout, a leader may only seem to be left: its broker has yet to be fenced.
-        if not (matters or (is_damaged and has_lost_power)):
+        if not matters:
             return
         is_there = state in UNCHECKED and not is_of_another
         may_lack = former & PERHAPS_LOST or self._may_lack_writes

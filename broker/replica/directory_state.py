@@ -78,8 +78,8 @@ NOT_OPENED = frozenset({State.NO_ROOM_TO_OPEN, State.OPENING, State.UNREADABLE, 
 UNCHECKED = frozenset({State.LOADED, State.SUSPENDED})
 """The states of an open log that has not been compared with the metadata yet."""
 
-COMING = (NOT_CREATED - {State.CREATION_FAILED}) | {State.NO_ROOM_TO_OPEN, State.OPENING}
-"""The states from which an assigned partition gets its log by itself."""
+COMING = frozenset({State.ABSENT, State.RENAMED, State.NO_ROOM_TO_OPEN, State.OPENING})
+"""The states in which the end of an assigned partition's log is not known yet."""
 
 OFFLINE = NOT_OPENED | {State.NO_ROOM_TO_CREATE, State.CREATION_FAILED}
 """The states in which clients get KAFKA_STORAGE_ERROR, and another replica should lead."""

@@ -75,7 +75,7 @@ class LossReports(Protocol):
 
     @property
     def are_all_received(self) -> bool:
-        """Whether the controllers have received all reports."""
+        """Whether the controllers have received all reports of losses."""
         ...
 
     def report(

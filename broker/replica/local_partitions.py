@@ -168,14 +168,15 @@ class LocalPartitions:
         reporters = ((end.replica, end.broker_epoch) for end in image.recovery.ends)
         if (me, broker_epoch) in reporters or directory.state in COMING:
             return
-        end = LogEnd(me, broker_epoch, NO_EPOCH, LOG_START, LOG_START, is_damaged=True)
+        is_damaged = directory.state is not State.NO_ROOM_TO_CREATE
+        end = LogEnd(me, broker_epoch, NO_EPOCH, LOG_START, LOG_START, is_damaged)
+        if directory.topic_id == topic_id:
+            end = end._replace(last_epoch=directory.last_epoch, offset=directory.end_offset)
         partition = self._in_use.get(name)
         if partition is not None and partition.usable:
             end = end._replace(
-                last_epoch=directory.last_epoch,
-                offset=directory.end_offset,
                 high_watermark=max(partition.high_watermark, partition.former_high_watermark),
-                is_damaged=partition.log.damaged_from is not None,
+                is_damaged=partition.was_damaged or partition.log.damaged_from is not None,
             )
         self._context.losses.report_end(topic_id, name.partition, image.leader_epoch, end)
 
@@ -363,6 +364,7 @@ class LocalPartitions:
             self._context,
             self._checkpoints.take_start(name),
         )
+        partition.was_damaged = self._checkpoints.take_damage(name, stored.topic_id)
         self._unused.pop(name, None)
         self._in_use[name] = partition
         self._by_topic.setdefault(name.topic, {})[name.partition] = partition

@@ -57,11 +57,12 @@ def with_end(recovery: UncleanRecovery, end: LogEnd) -> UncleanRecovery:
     return recovery._replace(ends=tuple(sorted((*others, end))))
 
 
-def with_another_disk(recovery: UncleanRecovery, replica: NodeId) -> UncleanRecovery:
-    """Note that a replica which was complete or awaited is back with an older or another disk."""
+def with_unfit(recovery: UncleanRecovery, replica: NodeId) -> UncleanRecovery:
+    """Note that a replica which was complete or awaited is back with damage, or with an older or
+    another disk."""
     return recovery._replace(
         awaited=excluding(recovery.awaited, (replica,)),
-        replaced=tuple(sorted({*recovery.replaced, replica})),
+        unfit=tuple(sorted({*recovery.unfit, replica})),
     )
 
 
@@ -69,7 +70,7 @@ def without(recovery: UncleanRecovery, removed: Collection[NodeId]) -> UncleanRe
     """Forget replicas that a reassignment has removed."""
     return recovery._replace(
         awaited=excluding(recovery.awaited, removed),
-        replaced=excluding(recovery.replaced, removed),
+        unfit=excluding(recovery.unfit, removed),
         ends=tuple(end for end in recovery.ends if end.replica not in removed),
     )
 
@@ -92,11 +93,10 @@ def is_under_way(partition: PartitionImage) -> bool:
 
 def unfit(partition: PartitionImage) -> tuple[NodeId, ...]:
     """The replicas that keep the recovery from applying, because they are damaged or have another
-    disk. One that is down, and was down at the power failure, does not count."""
+    disk. One that was down at the power failure, and not eligible, does not count."""
     recovery = partition.recovery
-    concerned = {*recovery.awaited, *(end.replica for end in recovery.ends)}
-    damaged = (end.replica for end in recovery.ends if end.is_damaged)
-    return tuple(sorted({*concerned.intersection(partition.lost), *damaged, *recovery.replaced}))
+    damaged = {end.replica for end in recovery.ends if end.is_damaged}
+    return tuple(sorted({*damaged.intersection(recovery.awaited), *recovery.unfit}))
 
 
 def lengths(partition: PartitionImage, brokers: Brokers) -> dict[NodeId, Length]:
@@ -127,21 +127,27 @@ def elect(
     needed = (*partition.recovery.awaited, *filter(is_active, partition.replicas))
     if any(replica not in reported for replica in needed):
         return NO_NODE
-    longest = max(reported.values())
+    damaged = {end.replica for end in partition.recovery.ends if end.is_damaged}
+    intact = {replica: length for replica, length in reported.items() if replica not in damaged}
+    longest = max(intact.values())
     for replica in partition.replicas:
-        if reported.get(replica) == longest and is_active(replica):
+        if intact.get(replica) == longest and is_active(replica):
             return replica
     return NO_NODE
 
 
 def may_last_leader_return(partition: PartitionImage) -> bool:
     """Whether the last known leader may lead again where the recovery does not apply: nothing shows
-    that it has lost records."""
+    that it has lost records, such as another replica's longer log after a power failure."""
     last = partition.last_known_leader
-    own = (end for end in partition.recovery.ends if end.replica == last)
-    is_short = any(end.offset < end.high_watermark for end in own)
-    is_accused = partition.recovery.witness != NO_NODE
-    return last in partition.replicas and not (last in partition.lost or is_short or is_accused)
+    recovery = partition.recovery
+    if last not in partition.replicas or last in partition.lost or recovery.witness != NO_NODE:
+        return False
+    for own in (end for end in recovery.ends if end.replica == last):
+        longest = max((end.last_epoch, end.offset) for end in recovery.ends)
+        is_outdone = bool(recovery.awaited) and (own.last_epoch, own.offset) < longest
+        return own.offset >= own.high_watermark and not is_outdone
+    return True
 
 
 def loses_records(recovery: UncleanRecovery, leader: NodeId) -> bool:

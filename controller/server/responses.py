@@ -198,7 +198,7 @@ def offline_reason(topic_name: str, of: PartitionImage) -> str:
         )
     if unclean_recovery.may_last_leader_return(of):
         return f"broker {of.last_known_leader} was the last leader and is not active: start it"
-    names = " and ".join(map(str, of.lost or unclean_recovery.unfit(of))) or "all"
+    names = " and ".join(map(str, unclean_recovery.unfit(of) or of.lost)) or "all"
     return (
         f"no replica has all committed records: broker {names} lost some because its disk was "
         f"replaced or damaged. {way_out}"

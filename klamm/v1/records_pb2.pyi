@@ -413,7 +413,9 @@ class NewPartition(_message.Message):
     unclean_leader_epoch: _builtins.int
     """The last leader epoch that began with an unclean election, if there was one."""
     recovery_leader_epoch: _builtins.int
-    """The last leader epoch that began with an unclean recovery, if there was one."""
+    """The last leader epoch that began with an unclean recovery, unless a replica that was not complete
+    has been elected in another way since.
+    """
     @_builtins.property
     def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers that have a replica; the first is the preferred leader."""
@@ -508,7 +510,7 @@ class LogEnd(_message.Message):
     high_watermark: _builtins.int
     """The highest high watermark that the replica knows of; above end_offset if it has lost records."""
     damaged: _builtins.bool
-    """True: the log has a damaged batch, or cannot be used."""
+    """True: the log has a damaged batch, has lost flushed records, or cannot be used."""
     def __init__(
         self,
         *,
@@ -535,7 +537,7 @@ class UncleanRecovery(_message.Message):
 
     AWAITED_REPLICAS_FIELD_NUMBER: _builtins.int
     LOG_ENDS_FIELD_NUMBER: _builtins.int
-    REPLACED_REPLICAS_FIELD_NUMBER: _builtins.int
+    UNFIT_REPLICAS_FIELD_NUMBER: _builtins.int
     WITNESS_FIELD_NUMBER: _builtins.int
     witness: _builtins.int
     """The replica for which the recovery runs again: it has committed records that the leader lacked."""
@@ -548,20 +550,20 @@ class UncleanRecovery(_message.Message):
         """At most one per replica."""
 
     @_builtins.property
-    def replaced_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Replicas that were complete or awaited, and are back with an older or another disk."""
+    def unfit_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Replicas that were complete or awaited, and are back with damage or an older or another disk."""
 
     def __init__(
         self,
         *,
         awaited_replicas: _abc.Iterable[_builtins.int] | None = ...,
         log_ends: _abc.Iterable[Global___LogEnd] | None = ...,
-        replaced_replicas: _abc.Iterable[_builtins.int] | None = ...,
+        unfit_replicas: _abc.Iterable[_builtins.int] | None = ...,
         witness: _builtins.int | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_witness", b"_witness", "witness", b"witness"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_witness", b"_witness", "awaited_replicas", b"awaited_replicas", "log_ends", b"log_ends", "replaced_replicas", b"replaced_replicas", "witness", b"witness"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_witness", b"_witness", "awaited_replicas", b"awaited_replicas", "log_ends", b"log_ends", "unfit_replicas", b"unfit_replicas", "witness", b"witness"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__witness: _TypeAlias = _typing.Literal["witness"]  # noqa: Y015
     _WhichOneofArgType__witness: _TypeAlias = _typing.Literal["_witness", b"_witness"]  # noqa: Y015

@@ -390,7 +390,7 @@ def _recovery(recovery: UncleanRecovery) -> pb.UncleanRecovery:
     return pb.UncleanRecovery(
         awaited_replicas=recovery.awaited,
         log_ends=map(log_end_to_proto, recovery.ends),
-        replaced_replicas=recovery.replaced,
+        unfit_replicas=recovery.unfit,
         witness=_unless(recovery.witness, NO_NODE),
     )
 
@@ -399,7 +399,7 @@ def _read_recovery(message: pb.UncleanRecovery) -> UncleanRecovery:
     return UncleanRecovery(
         awaited=_nodes(message.awaited_replicas),
         ends=tuple(map(log_end_from_proto, message.log_ends)),
-        replaced=_nodes(message.replaced_replicas),
+        unfit=_nodes(message.unfit_replicas),
         witness=NodeId(message.witness) if message.HasField("witness") else NO_NODE,
     )
 

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import TypeVar, assert_never
 
 from klamm.common.frozen import replace as copied
-from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.common.metadata.image import (
     BrokerImage,
     ConfigResource,
@@ -306,6 +306,11 @@ def apply_change(partition: PartitionImage, change: PartitionChange) -> Partitio
     if change.leader is not None:
         leader, leader_epoch = change.leader, Epoch(leader_epoch + 1)
     recovery = NO_RECOVERY
+    recovery_epoch = partition.recovery_epoch
+    if change.recovered:
+        recovery_epoch = leader_epoch
+    elif leader != NO_NODE and leader not in partition.isr and leader not in partition.elr:
+        recovery_epoch = NO_EPOCH
     if leader == NO_NODE:
         last = partition.last_known_leader if partition.leader == NO_NODE else partition.leader
         recovery = partition.recovery if change.recovery is None else change.recovery
@@ -323,7 +328,7 @@ def apply_change(partition: PartitionImage, change: PartitionChange) -> Partitio
         partition.adding if change.adding is None else change.adding,
         partition.removing if change.removing is None else change.removing,
         recovery,
-        leader_epoch if change.recovered else partition.recovery_epoch,
+        recovery_epoch,
     )
 
 

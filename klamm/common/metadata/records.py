@@ -82,7 +82,7 @@ class LogEnd(NamedTuple):
     high_watermark: Offset
     """The highest one that the replica knows of. It is above `offset` if records were lost."""
     is_damaged: bool = False
-    """The log has a damaged batch, or cannot be used."""
+    """The log has a damaged batch, has lost flushed records, or cannot be used."""
 
 
 class UncleanRecovery(NamedTuple):
@@ -91,8 +91,9 @@ class UncleanRecovery(NamedTuple):
     awaited: tuple[NodeId, ...] = ()
     """The replicas whose ends the election needs. Empty unless a complete one has lost power."""
     ends: tuple[LogEnd, ...] = ()
-    replaced: tuple[NodeId, ...] = ()
-    """Replicas that were complete or awaited, and are back with an older or another disk."""
+    unfit: tuple[NodeId, ...] = ()
+    """Replicas that were complete or awaited, and are back with damage or with an older or another
+    disk."""
     witness: NodeId = NO_NODE
     """The replica for which the recovery runs again: it has committed records that the leader
     lacked."""
@@ -131,7 +132,8 @@ class PartitionImage(NamedTuple):
     """NO_RECOVERY while there is a leader."""
     recovery_epoch: Epoch = NO_EPOCH
     """The last leader epoch that began with an unclean recovery. A replica that has not followed
-    since may have committed records that the leader lacks."""
+    since may have committed records that the leader lacks. NO_EPOCH again once a replica that was
+    not complete is elected in another way."""
 
     @property
     def moves(self) -> bool:

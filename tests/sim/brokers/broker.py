@@ -520,7 +520,7 @@ class SimBroker:
 
     @property
     def are_all_received(self) -> bool:
-        return not self._lost and not self._ends
+        return not self._lost
 
     def report(
         self,

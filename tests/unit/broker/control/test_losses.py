@@ -87,3 +87,10 @@ async def test_a_power_failure_and_an_end_arrive_together(world: SilentControlle
         (TOPIC, 4, 7, False, None, 0),
     )
     assert requests.log_ends(request) == ((TOPIC, 3, 2, end),)
+
+
+def test_an_end_that_is_under_way_holds_up_no_checkpoint() -> None:
+    reports = SilentControllers().reports
+    end = LogEnd(NodeId(1), Offset(5), Epoch(0), Offset(9), Offset(9))
+    reports.report_end(TOPIC, 3, Epoch(2), end)
+    assert reports.are_all_received

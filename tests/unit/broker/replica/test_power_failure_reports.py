@@ -70,12 +70,14 @@ async def test_an_end_that_the_controllers_know_is_not_reported_again() -> None:
     assert replicas.losses.ends == {0: end}
 
 
-async def test_the_former_high_watermark_is_reported_when_the_leader_turns_out_dead() -> None:
-    replicas = await start(await with_half_lost())
+@pytest.mark.parametrize("was_flushed", [False, True])
+async def test_a_loss_is_still_reported_when_the_leader_turns_out_dead(was_flushed: bool) -> None:
+    replicas = await start(await with_half_lost(was_flushed=was_flushed))
     replicas.publish(partition_image(leader=TWO, leader_epoch=2, isr=(TWO,)))
     assert not replicas.losses.reported
     replicas.publish(partition_image(leader=NO_NODE, leader_epoch=3, isr=()))
-    assert replicas.losses.ends[0].high_watermark == 2
+    end = replicas.losses.ends[0]
+    assert (end.high_watermark, end.is_damaged) == (2, was_flushed)
 
 
 async def test_with_a_damaged_list_all_brokers_may_have_run() -> None:

@@ -12,7 +12,13 @@ from controller.plan.view import View
 from controller.server.responses import offline_reason
 from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offset
 from klamm.common.metadata import codec, features, snapshot
-from klamm.common.metadata.records import NO_RECOVERY, LogEnd, MetadataRecord
+from klamm.common.metadata.records import (
+    NO_RECOVERY,
+    ConfigRecord,
+    LogEnd,
+    MetadataRecord,
+    ResourceType,
+)
 from tests.unit.controller.plan.views import TOPIC, cluster, nodes, partition, replayed, with_topic
 
 End = tuple[int, int]
@@ -188,16 +194,14 @@ def test_an_end_of_an_earlier_leader_epoch_is_ignored() -> None:
     assert partition(world.view) == before
 
 
-@pytest.mark.parametrize("harm", ["damaged batch", "lost flushed records", "another disk"])
+@pytest.mark.parametrize("harm", ["damaged log", "another disk"])
 def test_damage_needs_a_person_even_after_a_second_blackout(harm: str) -> None:
     world = blackout()
     world.boot(3, (0, 5), committed=30)
     if harm == "another disk":
         world.register(1, disk=70)
         world.register(1, disk=90)
-    elif harm == "lost flushed records":
-        world.report(1, LostReplica(TOPIC, 0))
-    world.boot(1, (0, 10), damaged=harm == "damaged batch")
+    world.boot(1, (0, 10), damaged=harm == "damaged log")
     world.boot(1, (0, 10))
     world.boot(2, (0, 20))
     assert world.leader == NO_NODE
@@ -240,3 +244,60 @@ def test_beside_an_old_broker_the_last_known_leader_leads() -> None:
     world.boot(3, (0, 5))
     assert world.leader == 3
     assert partition(world.view).unclean_epoch == NO_EPOCH
+
+
+def test_damage_of_an_eligible_replica_counts_although_its_broker_was_down() -> None:
+    world = Cluster()
+    world.write((ConfigRecord(ResourceType.TOPIC, "orders", "min.insync.replicas", "2"),))
+    world.fence(1, 2, 3)
+    world.report(2, LostReplica(TOPIC, 0))
+    world.boot(3, (0, 5), committed=30, ran=(3,))
+    assert world.leader == NO_NODE
+    assert "broker 2 lost some" in world.reason
+
+
+def test_damage_of_a_replica_that_was_neither_in_sync_nor_eligible_does_not_count() -> None:
+    world = blackout()
+    world.boot(1, (0, 99), damaged=True, ran=(1,))
+    world.boot(3, (0, 5), committed=30, ran=(3,))
+    assert (world.leader, world.is_unclean) == (3, True)
+
+
+def test_a_loss_from_before_the_blackout_does_not_stop_the_recovery() -> None:
+    world = Cluster()
+    world.report(2, LostReplica(TOPIC, 0))
+    world.fence(1, 2, 3)
+    world.boot(2, (0, 7))
+    world.boot(1, (0, 60))
+    world.boot(3, (-1, 0))
+    assert world.leader == 1
+
+
+def test_beside_damage_the_last_known_leader_is_not_preferred_to_a_longer_log() -> None:
+    world = blackout()
+    world.boot(2, (0, 7), damaged=True)
+    world.boot(1, (0, 60))
+    world.boot(3, (-1, 0))
+    assert world.leader == NO_NODE
+
+
+def test_an_earlier_recovery_does_not_let_an_older_disk_win() -> None:
+    world = blackout()
+    for broker, offset in ((1, 90), (2, 90), (3, 100)):
+        world.boot(broker, (0, offset))
+    world.fence(1, 2, 3)
+    world.register(3, disk=70)
+    for broker in (3, 1):
+        world.unfence(broker)
+    assert world.leader == 3
+    leaders_end = partition(world.view).leader_epoch, 11
+    world.accuse(1, last_epoch=0)
+    world.report(3, ends=(world.end(3, leaders_end),))
+    world.report(1, ends=(world.end(1, (0, 100), committed=100),))
+    assert world.leader == NO_NODE
+
+
+def test_controllers_of_an_earlier_version_see_that_a_short_log_has_lost_records() -> None:
+    world = blackout()
+    world.boot(3, (0, 5), committed=30)
+    assert partition(world.view).lost == (3,)
