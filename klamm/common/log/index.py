@@ -192,15 +192,20 @@ class _Index:
             at = bisect_right(range(self._unloaded), limit, key=lambda at: entry(at)[column]) - 1
             return entry(at) if at >= 0 else None
 
-    def _remove_from(self, column: int, limit: int) -> None:
-        """Remove the entries whose number in this column is at least `limit`."""
+    def _count_below(self, column: int, limit: int) -> int:
+        """How many entries in memory have a number below `limit` in this column. The last such
+        entry of the index, and all later ones, are loaded for that."""
         if self._unloaded and limit <= self._columns[column][0]:
-            # All are checked: a search in a damaged file could remove the wrong ones.
+            # All are checked: a search in a damaged file could find the wrong ones.
             with self._opened() as file:
                 data = file.read_at(0, self._unloaded * self._ENTRY.size)
             self._columns = self._decode_columns(data + self.encode())
             self._unloaded = 0
-        kept = bisect_left(self._columns[column], limit)
+        return bisect_left(self._columns[column], limit)
+
+    def _remove_from(self, column: int, limit: int) -> None:
+        """Remove the entries whose number in this column is at least `limit`."""
+        kept = self._count_below(column, limit)
         for values in self._columns:
             del values[kept:]
         self._saved = min(self._saved, len(self))
@@ -292,6 +297,16 @@ class TimeIndex(_Index):
         """The last entry with this timestamp or an earlier one. All batches before its own are
         older."""
         return self._entry(self._last_up_to(self._TIMESTAMPS, timestamp_ms))
+
+    def around(self, offset: Offset) -> list[TimeEntry]:
+        """The last entry that `truncate` would keep, and the first that it would remove."""
+        kept = self._count_below(self._OFFSETS, offset - self._base_offset)
+        timestamps, offsets = self._columns
+        return [
+            TimeEntry(timestamps[at], Offset(self._base_offset + offsets[at]))
+            for at in (kept - 1, kept)
+            if 0 <= at < len(timestamps)
+        ]
 
     def truncate(self, to: Offset) -> None:
         """Remove entries of batches that end at or after `to`."""

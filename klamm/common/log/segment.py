@@ -423,6 +423,7 @@ class Segment:
     def truncate(self, position: int, to: Offset) -> None:
         """Truncate the file at `position`, where the batch with offset `to` begins. Durable
         afterwards."""
+        is_index_right = self._is_time_index_right_at(to)
         offset_index, time_index = self._indexes or self._load_indexes()
         self._file.truncate(position)
         self._file.sync()
@@ -434,6 +435,8 @@ class Segment:
             offset_index.truncate(position)
             time_index.truncate(to)
         except CorruptIndexError:
+            is_index_right = False
+        if not is_index_right:
             self.rebuild_indexes()
             return
         # The time index has the largest timestamp up to the last entry of the offset index.
@@ -443,6 +446,20 @@ class Segment:
                 self._youngest = TimeEntry(header.max_timestamp_ms, header.last_offset)
         entry = self._offset_index.last()
         self._bytes_since_entry = position - (0 if entry is None else entry.position)
+
+    def _is_time_index_right_at(self, offset: Offset) -> bool:
+        """Whether the entries before and after this offset match their batches. They decide what
+        the largest timestamp is after a truncation."""
+        try:
+            for entry in self._time_index.around(offset):
+                if not self.base_offset <= entry.last_offset < self.end_offset:
+                    return False
+                header = self.header_at(self.position_of(entry.last_offset))
+                if entry != TimeEntry(header.max_timestamp_ms, header.last_offset):
+                    return False
+        except (CorruptIndexError, CorruptLogError):
+            return False
+        return True
 
     def rollback_append(self, size_bytes: int) -> None:
         """Delete what a failed `append` has left after `size_bytes`. Durable after the next

@@ -15,12 +15,13 @@ from random import Random
 import pytest
 
 from klamm.common.errors import NoSpaceError
-from klamm.common.ids import LOG_START, Offset
+from klamm.common.ids import LOG_START, Epoch, Offset
 from klamm.common.log import segment
 from klamm.common.log.files import Buffer, SystemFiles
 from klamm.common.log.log import Log, LogConfig
 from klamm.common.log.open_segments import OPEN_SEGMENTS_MAX
-from klamm.common.log.record_batch import peek_header
+from klamm.common.log.record_batch import build_batch, peek_header
+from klamm.common.log.records import NewRecord
 from tests.sim.disk import PowerCutError, SimFile, SimFiles
 from tests.unit.klamm.common.log.logs import (
     DIRECTORY,
@@ -290,3 +291,24 @@ def test_searches_are_right_after_power_cuts_at_any_step(seed: int) -> None:
         del batches[log.end_offset :]
         check(log, batches)
     assert offset_for_timestamp(log, NOW_MS + 10_000) is None
+
+
+@pytest.mark.parametrize("position", [12 + 7, 12 + 11], ids=["timestamp", "offset"])
+def test_a_flipped_bit_in_the_time_index_does_not_survive_a_truncation(position: int) -> None:
+    """The second entry is in the middle, where nothing checks it, until it becomes the last one or
+    seems to belong to a batch that is deleted."""
+    files = SimFiles()
+    log = Log.open(files, DIRECTORY, DENSE)
+    batches = [
+        build_batch(
+            [NewRecord(b"x")], base_offset=Offset(at), leader_epoch=Epoch(1), timestamp_ms=time_ms
+        )
+        for at, time_ms in enumerate((100, 200, 300, 150, 150, 150, 150, 150, 400, 500))
+    ]
+    log.append(b"".join(batches))
+    log.close()
+    files.damage(INDEXES[1], position, 4)
+    log = Log.open(files, DIRECTORY, DENSE, clean_shutdown=True)
+    log.truncate_to(Offset(5))
+    assert log.active_segment.max_timestamp_ms == 300
+    check(log, batches[:5])
