@@ -10,14 +10,17 @@ from broker.replica.producer_state import NO_PRODUCER_ID, ProducerEpoch
 from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
 from klamm.common.log.record_batch import (
+    HEADER_BYTES,
     NO_PRODUCER_EPOCH,
     NO_SEQUENCE,
     build_batch,
     iter_batches,
+    read_raw_header,
     read_records,
 )
 from klamm.common.log.records import NewRecord
 from klamm.common.log.verify import find_damage
+from klamm.common.metadata.records import ResourceType
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from klamm.common.protocol.messages.list_offsets import ListOffsetsPartition
@@ -312,11 +315,7 @@ class Client:
                 self.reads_nearby += 1
                 continue
             records = bytes(data.records or b"")
-            # More than clients do: no checksum covers offsets.
-            if (
-                not records
-                or find_damage(records, Offset(offset), epochs_checksummed=False) is None
-            ):
+            if not records or self._are_intact(topic, records, Offset(offset)):
                 found, end = committed_records(records, data.aborted_transactions, offset)
                 if records:
                     *_, (last, _) = iter_batches(records)
@@ -328,6 +327,20 @@ class Client:
             assert not trusts_epochs, f"broker {server} has sent damaged records"
             # A bit has flipped since they were read first. Brokers find it later.
             await asyncio.sleep(self.world.rng.uniform(*AGAIN_S))
+
+    def _are_intact(self, topic: str, records: bytes, start: Offset) -> bool:
+        """More than clients do: no checksum covers offsets. Only compaction leaves gaps."""
+        config = self.world.controllers.image.config(ResourceType.TOPIC, topic)
+        has_gaps = "compact" in config.get("cleanup.policy", "")
+        while (damage := find_damage(records, start, epochs_checksummed=False)) is not None:
+            records = records[damage[0] :]
+            if not has_gaps or len(records) < HEADER_BYTES:
+                return False
+            after_gap = Offset(read_raw_header(records[:HEADER_BYTES]).base_offset)
+            if after_gap <= start:
+                return False
+            start = after_gap
+        return True
 
     def committed_epoch(self, topic: str, index: int) -> int:
         """The leader epoch to commit with the offset to which the partition was read."""
