@@ -169,41 +169,47 @@ class PartitionMachine(RuleBasedStateMachine):
 
     @rule(
         broker=BROKERS,
-        absence=st.sampled_from(("away", "copying", "power")),
-        key=st.sampled_from("abc"),
-        outcome=st.sampled_from(("delete", "abort", "commit")),
-        successor=BROKERS,
-        ms=st.sampled_from((60_000, 1_000, 8 * DAY_MS)),
+        absence=st.sampled_from(("away", "new", "power")),
+        outcome=st.sampled_from(("abort", "delete", "commit")),
+        later_producer=st.sampled_from(TRANSACTIONAL),
+        successor=st.none() | BROKERS,
+        ms=st.sampled_from((8 * DAY_MS, 60_000, 1_000)),
     )
     def miss_the_end(
-        self, broker: int, absence: str, key: str, outcome: str, successor: int, ms: int
+        self,
+        broker: int,
+        absence: str,
+        outcome: str,
+        later_producer: int,
+        successor: int | None,
+        ms: int,
     ) -> None:
-        """A replica has a record, and lacks the tombstone or the marker that follows it."""
+        """A replica, or its snapshot of producers, has a record, and lacks the tombstone or the
+        marker that follows it."""
         world = self.world
         producer = TRANSACTIONAL[0]
-        world.produce(key, producer=NO_PRODUCER if outcome == "delete" else producer)
-        world.replicate()
-        if absence == "copying":
+        if absence == "new":
             world.remove_replica(broker)
             world.add_replica(broker)
-            world.fetch(broker, max_bytes=10_000)
-        elif absence == "away":
-            world.go_away(broker)
-        else:
+        world.produce("a", producer=NO_PRODUCER if outcome == "delete" else producer)
+        world.replicate()
+        if absence == "power":
             world.checkpoint(broker)
+        else:
+            world.go_away(broker)
         if outcome == "delete":
-            world.produce(key.upper())
+            world.produce("A")
         world.end_transaction(producer, is_commit=outcome == "commit")
         for _ in range(3):
             world.wait(ms)
-            world.produce("d", producer=producer)
-            world.end_transaction(producer, is_commit=True)
-            for other in {1, 2, 3} - ({broker} if absence == "copying" else set()):
-                world.fetch(other, times=5, max_bytes=10_000)
+            world.produce("d", producer=later_producer)
+            world.end_transaction(later_producer, is_commit=True)
+            world.replicate()
             world.keep_up()
         if absence == "power":
             world.restart(broker, "power")
-        world.elect(successor)
+        if successor is not None:
+            world.elect(successor)
         world.come_back(broker)
         world.replicate()
 
@@ -224,8 +230,14 @@ class PartitionMachine(RuleBasedStateMachine):
     def restart(self, broker: int, end: End, seed: int, after: int | None) -> None:
         self.world.restart(broker, end, seed, after)
 
-    @rule(stamp=STAMPS)
-    def check_progress(self, stamp: Stamp) -> None:
+    @rule(stamp=STAMPS, is_alone=st.booleans())
+    def check_progress(self, stamp: Stamp, is_alone: bool) -> None:
+        """`is_alone`: Only records with this kind of timestamp remain, if others can be deleted."""
+        if is_alone:
+            self.world.replicate()
+            self.world.delete_records(len(self.world.model.entries))
+            self.world.keep_up()
+            self.world.produce("aB", [stamp])
         deadlines.check_rolls(self.world, stamp)
         deadlines.check_deadlines(self.world, stamp)
         self.world.read()
