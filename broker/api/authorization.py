@@ -62,7 +62,7 @@ def authorized(api: Api, authorizer: Authorizer) -> Api:
     def check_and_handle(
         services: BrokerServices, context: RequestContext, request: Any
     ) -> Answer | Awaitable[Answer]:
-        caller = Caller(authorizer, context.who, services, request)
+        caller = Caller(authorizer, context.who, services, request, context.api_version)
         if rule.whole is not None and (code := rule.whole(caller, request)):
             raise ApiError(code, f"{context.principal} is not authorized")
         refused: list[Any] = []

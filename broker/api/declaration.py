@@ -49,6 +49,7 @@ class Caller:
     who: Requester
     services: BrokerServices
     request: Any
+    api_version: int
 
     def check(
         self,

@@ -261,7 +261,8 @@ async def outcome(key: ApiKey, rights: Iterable[str]) -> set[int]:
 
     handle = restricted(key, succeed, authorizer(rights))
     try:
-        answer = handle(None, context(key), request)
+        with_names = replace(context(key), api_version=12)
+        answer = handle(None, with_names if key is ApiKey.PRODUCE else context(key), request)
         answer = await answer if inspect.isawaitable(answer) else answer
     except ApiError as error:
         return {error.code}
@@ -391,6 +392,7 @@ def test_an_unknown_topic_id_has_an_error_code_of_its_own() -> None:
         # Clients would retry after UNKNOWN_TOPIC_ID.
         (ApiKey.PRODUCE, {"topic_id": KNOWN_ID}, [], ErrorCode.TOPIC_AUTHORIZATION_FAILED),
         (ApiKey.PRODUCE, {"topic_id": UUID(int=8)}, [], ErrorCode.UNKNOWN_TOPIC_ID),
+        (ApiKey.PRODUCE, {"topic_id": UUID(int=0)}, [], ErrorCode.UNKNOWN_TOPIC_ID),
         (ApiKey.DELETE_TOPICS, {"topic_id": KNOWN_ID}, [], ErrorCode.TOPIC_AUTHORIZATION_FAILED),
         (ApiKey.DELETE_TOPICS, {"name": "t"}, ["t"], ErrorCode.TOPIC_AUTHORIZATION_FAILED),
         (ApiKey.DELETE_TOPICS, {"name": "u"}, ["u"], ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
