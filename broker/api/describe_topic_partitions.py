@@ -88,8 +88,8 @@ def _partition(
 ) -> DescribeTopicPartitionsResponsePartition:
     row = rows.partition(partition)
     last: tuple[NodeId, ...] = ()
-    if partition.last_known_leader >= 0 and not (partition.isr or partition.elr):
-        last = partition.recovery.awaited or (partition.last_known_leader,)
+    if partition.last_known_leader >= 0:
+        last = (partition.last_known_leader,)
     return DescribeTopicPartitionsResponsePartition(
         error_code=row.error_code,
         partition_index=row.partition_index,

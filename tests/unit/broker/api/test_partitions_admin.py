@@ -116,7 +116,7 @@ async def test_eligible_leader_replicas_are_described(one: OneBroker) -> None:
     assert (unknown.name, unknown.error_code) == ("none", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
     (row,) = orders.partitions
     assert (row.leader_id, row.error_code) == (-1, ErrorCode.LEADER_NOT_AVAILABLE)
-    assert (row.isr_nodes, row.eligible_leader_replicas, row.last_known_elr) == ([], [1], [])
+    assert (row.isr_nodes, row.eligible_leader_replicas, row.last_known_elr) == ([], [1], [1])
 
 
 async def test_an_invalid_cursor_is_refused(one: OneBroker) -> None:
