@@ -1,4 +1,5 @@
-# Once a week, checks Klamm with the newest versions of all packages, as users of the wheel get them.
+# Once a week, checks Klamm with the newest versions of all packages, as users of the wheel get them,
+# and with Apache Kafka's own tests.
 # See "Dependencies" in CONTRIBUTING.md.
 name: newest
 
@@ -34,3 +35,17 @@ jobs:
         if: matrix.target == 'test'
         run: make kafka-jars
       - run: make CONSTRAINTS= ${{ matrix.target }}
+
+  kafkas-own-tests:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with: {python-version: "3.11"}
+      - uses: actions/setup-java@v4
+        with: {distribution: temurin, java-version: "17"}
+      - run: make client-suites SUITES=kafka
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with: {name: failures, path: build/client-suites/kafka/failures}

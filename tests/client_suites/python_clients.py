@@ -1,14 +1,13 @@
-"""Runs clients' own tests: `make client-suites`, or `SUITES=aiokafka` for one of them.
+"""Runs the own tests of Kafka's Python clients.
 
 They come from GitHub and run with the release from PyPI, both kept in `build/client-suites`, on a
 cluster of Klamm, or on what `BOOTSTRAP=HOST:PORT` names: one broker with the id 1 and the keys of
-`CONFIG`. Ends with 1 if a test fails.
+`CONFIG`.
 """
 
 import os
 import subprocess
-import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -143,14 +142,11 @@ def passes(name: str, suite: Suite, bootstrap: str) -> bool:
     return run.returncode == 0
 
 
-def main() -> None:
+def failing(names: Sequence[str]) -> list[str]:
+    """Run these suites, and return the names of those that fail."""
+    if not names:
+        return []
     with ExitStack() as stack:
         given = os.environ.get("BOOTSTRAP")
         bootstrap = given or stack.enter_context(Cluster(config=CONFIG)).bootstrap_servers
-        chosen = sys.argv[1:] or SUITES
-        failed = [name for name in chosen if not passes(name, SUITES[name], bootstrap)]
-    sys.exit(f"failed: {', '.join(failed)}" if failed else 0)
-
-
-if __name__ == "__main__":
-    main()
+        return [name for name in names if not passes(name, SUITES[name], bootstrap)]
