@@ -148,13 +148,14 @@ public final class Internals {
     }
 
     private static File logDirectory(BrokerServer broker) {
-        return new File(broker.config().logDirs().get(0));
+        return new File(broker.config().logDirs().get(0)).getAbsoluteFile();
     }
 
     private static ReplicaManager replicaManager(BrokerServer broker) {
         return standIn(ReplicaManager.class, (name, call) -> switch (name) {
             case "logManager" -> logManager(broker);
             case "localLog", "getLog" -> Option.apply(log(broker, call.getArgument(0)));
+            case "metadataCache" -> metadataCache(broker);
             case "onlinePartition" -> Option.apply(partition(broker, call.getArgument(0)));
             default -> UNSUPPORTED;
         });

@@ -50,6 +50,7 @@ public final class Rewriter {
         replace(admin, "disableEligibleLeaderReplicas", "{}");
         CtClass unclean = POOL.get("org.apache.kafka.server.UncleanLeaderElectionTest");
         replace(unclean, "disableEligibleLeaderReplicas", "{}");
+        replace(unclean, "waitForNoLeaderAndIsrHasOldLeaderId", "klamm.Wire.awaitNoLeader($1, TOPIC);");
         replace(unclean, "getLeaderElectionCount", "return klamm.Servers.uncleanElections();");
         // Klamm assigns at once, as Kafka does with group.consumer.assignment.interval.ms=0.
         CtClass groups = POOL.get("kafka.server.ConsumerGroupHeartbeatRequestTest");

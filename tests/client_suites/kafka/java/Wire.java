@@ -32,8 +32,10 @@ import org.apache.kafka.image.MetadataDelta;
 import org.apache.kafka.image.MetadataImage;
 import org.apache.kafka.image.MetadataProvenance;
 import org.apache.kafka.metadata.KRaftMetadataCache;
+import org.apache.kafka.metadata.MetadataCache;
 import org.apache.kafka.server.common.KRaftVersion;
 import org.apache.kafka.server.common.MetadataVersion;
+import org.apache.kafka.test.TestUtils;
 
 /** Asks Klamm's brokers, by Kafka's protocol, for what tests read from the objects of Kafka's. */
 public final class Wire {
@@ -84,6 +86,13 @@ public final class Wire {
                 return;
             }
         }
+    }
+
+    /** Waits until partition 0 has no leader. Its last one is eligible then, and not in the ISR. */
+    public static void awaitNoLeader(MetadataCache cache, String topic) throws InterruptedException {
+        TestUtils.waitForCondition(
+            () -> cache.getLeaderAndIsr(topic, 0).filter(state -> state.leader() < 0).isPresent(),
+            topic + " still has a leader");
     }
 
     private static Set<String> topics(BrokerServer broker) {
