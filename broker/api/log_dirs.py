@@ -80,7 +80,7 @@ def describe_log_dirs(
     usable_bytes, total_bytes = services.replicas.room()
     rows = [DescribeLogDirsTopic(name=name, partitions=topics[name]) for name in sorted(topics)]
     result = DescribeLogDirsResult(
-        log_dir=services.config.log_dirs[0],
+        log_dir=str(Path(services.config.log_dirs[0]).absolute()),
         topics=rows,
         total_bytes=total_bytes,
         usable_bytes=usable_bytes,

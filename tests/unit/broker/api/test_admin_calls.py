@@ -100,6 +100,7 @@ async def test_replicas_cannot_move_to_another_log_directory(tmp_path: Path, ver
 async def replicas_stay(one: OneBroker, version: int) -> None:
     await topic(one)
     (here,) = (await ask(one, ApiKey.DESCRIBE_LOG_DIRS, DescribeLogDirsRequest())).results
+    assert Path(here.log_dir).is_absolute()
     moves = [
         AlterReplicaLogDir(path=path, topics=[AlterReplicaLogDirTopic(name="t", partitions=[1, 9])])
         for path in (here.log_dir, "/elsewhere")
