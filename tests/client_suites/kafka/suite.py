@@ -17,6 +17,7 @@ import time
 from collections import deque
 from collections.abc import Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +39,7 @@ JAVA = ("java", "-Xmx2g", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 """The tests mostly wait, so the optimizing compiler would only take time from the nodes."""
 JOBS = 3
 SILENCE_S_MAX = 600.0
-"""A JVM that has neither begun nor ended a test for so long is killed."""
+"""A JVM that has begun no test for so long is killed."""
 ERROR_CHARACTERS_MAX = 500
 
 
@@ -194,11 +195,15 @@ class _Worker:
             self._java = subprocess.Popen(
                 command, cwd=self._directory, stdout=output, stderr=output
             )
-            while self._java.poll() is None and time.monotonic() < self._began_s + SILENCE_S_MAX:
-                time.sleep(0.5)
+            while self._java.poll() is None and (left_s := self._time_left_s()) > 0:
+                with suppress(subprocess.TimeoutExpired):
+                    self._java.wait(left_s)
             calls.shutdown()
         if self._java.returncode != 0:
             sys.exit(f"A JVM has failed or hangs: see {log}. The same command goes on from here.")
+
+    def _time_left_s(self) -> float:
+        return self._began_s + SILENCE_S_MAX - time.monotonic()
 
     def end(self) -> None:
         if self._java is not None:
