@@ -26,6 +26,7 @@ from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
+from klamm.common.turns import Turns
 
 LIST_OFFSETS_VERSION = 9
 
@@ -157,9 +158,11 @@ class SharePartitions:
                     is_stored=is_stored,
                 )
 
-    def expire(self) -> None:
+    async def expire(self) -> None:
         """The clock was advanced: release what was acquired for too long."""
+        turns = Turns()
         for partition in list(self._of.values()):
+            await turns.wait()
             partition.expire()
 
     async def _first_offset(self, group_id: str, partition: Partition) -> Offset:
