@@ -57,12 +57,10 @@ public final class Rewriter {
         replace(groups, "isConsumerAssignmentBatchingEnabled", "return false;");
         CtClass migration = POOL.get("kafka.server.ConsumerProtocolMigrationTest");
         replace(migration, "isConsumerAssignmentBatchingEnabled", "return false;");
-        CtClass shares = POOL.get("kafka.server.ShareGroupHeartbeatRequestTest");
-        replace(shares, "isShareAssignmentBatchingEnabled", "return false;");
 
         List<CtClass> copies = List.of(
             broker, controller, cluster, utils, instance, tls, apiKeys, extensions,
-            admin, unclean, groups, migration, shares);
+            admin, unclean, groups, migration);
         for (CtClass copy : copies) {
             copy.writeFile(arguments[0]);
         }
