@@ -295,7 +295,7 @@ class LastingCuts(Outages):
 
 
 class Falters(Outages):
-    KINDS = ("falter_briefly", "falter", "lose_active_after_return")
+    KINDS = ("falter_briefly", "falter", "lose_active_after_return", "lose_active_after_return")
 
     async def _falter_briefly(self) -> None:
         """The machine's pings end, but its next heartbeat may arrive before it is fenced."""
