@@ -54,7 +54,7 @@ def _run_quorum(seed: int, profile: str) -> None:
 
 QUORUM = Simulator("quorum", _run_quorum, 150, quorum.MUTANTS)
 DRIVER = Simulator("driver", run_driver, 60, driver.MUTANTS)
-BROKERS = Simulator("brokers", run_brokers, 60, brokers.MUTANTS)
+BROKERS = Simulator("brokers", run_brokers, 100, brokers.MUTANTS)
 FLIPS = Simulator("flips", flips.run_case, 96, flip_mutants.MUTANTS)
 REGISTRY = tuple(
     (simulator, mutant)
