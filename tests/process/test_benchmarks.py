@@ -39,7 +39,10 @@ def test_sizing_counts_the_files_of_replicas_and_connections() -> None:
     assert int(controller_files.strip(" |")) > 40
 
 
-@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("tc"), reason="it needs root and tc")
+@pytest.mark.skipif(
+    os.geteuid() != 0 or not shutil.which("tc"),
+    reason="only root can limit links, with tc; .ci/run installs it",
+)
 def test_moves_are_measured_on_limited_links() -> None:
     command = [sys.executable, "-m", "benchmarks.moves", "--only=klamm", "--mb=10", "--batch-kb=16"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
