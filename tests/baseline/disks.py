@@ -12,7 +12,7 @@ The groups `classic` and `consumer` use these protocols. Each has a member, and 
 2 of `plain`. The share group `share` has accepted "one" and "three", and released "two". Each
 transaction has also sent an offset of `plain` for a group with its name.
 
-tests/process/test_baseline_disks.py checks all of this.
+tests/process/operations/test_baseline_disks.py checks all of this.
 """
 
 import json

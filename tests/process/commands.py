@@ -1,6 +1,6 @@
 """Runs commands, mostly in this process, because starting another one takes longer.
 
-test_command_line.py tests the command line as a program of its own.
+tools/test_command_line.py tests the command line as a program of its own.
 """
 
 import io

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.controllers import Quorum
+from tests.process.launcher import Quorum
 from tests.process.running import Running, running
 
 

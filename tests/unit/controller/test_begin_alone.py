@@ -1,5 +1,5 @@
 """When a controller with an empty directory may begin a new cluster; see also
-tests/process/test_members.py."""
+tests/process/controllers/test_members.py."""
 
 from contextlib import closing
 from pathlib import Path

@@ -1,6 +1,6 @@
 """The rules in deploy/prometheus agree with the metrics, their test cases and the how-to.
 
-tests/process/test_alerts.py runs them, if Prometheus is installed.
+tests/process/operations/test_alerts.py runs them, if Prometheus is installed.
 """
 
 import re

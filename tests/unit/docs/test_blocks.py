@@ -1,4 +1,4 @@
-"""Each block in the documentation is run by tests/process/test_doc_pages.py, or says why not."""
+"""Each block in the docs is run by tests/process/tools/test_doc_pages.py, or says why not."""
 
 import pytest
 

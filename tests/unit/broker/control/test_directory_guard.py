@@ -1,6 +1,6 @@
 """A whole broker keeps its partition when its metadata are continued by those of controllers that
 have begun anew. With real controllers, the refused registration nearly always comes first:
-tests/process/test_unknown_brokers.py."""
+tests/process/failures/test_unknown_brokers.py."""
 
 import asyncio
 from collections.abc import AsyncIterator

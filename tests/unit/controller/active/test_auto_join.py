@@ -1,5 +1,5 @@
 """What a controller with auto-join asks the leader for; see also
-tests/process/test_dynamic_quorum.py."""
+tests/process/controllers/test_dynamic_quorum.py."""
 
 from dataclasses import replace
 from uuid import UUID

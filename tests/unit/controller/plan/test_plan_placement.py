@@ -29,7 +29,8 @@ def placed(
 def test_leaders_and_replicas_are_as_even_as_possible(
     racks: int, rack_size: int, factor: int, partitions: int, seed: int
 ) -> None:
-    """tests/process/test_placement_beside_kafka.py compares the loss of a broker with Kafka's."""
+    """tests/process/controllers/test_placement_beside_kafka.py compares the loss of a broker with
+    Kafka's."""
     count = racks * rack_size
     replicas = placed(brokers(count, racks), partitions, min(factor, count), seed)
     leads = Counter(replica[0] for replica in replicas)

@@ -1,6 +1,6 @@
 """The commands and options in examples exist, in the documentation and in the help texts.
 
-tests/process/test_doc_pages.py runs most of them.
+tests/process/tools/test_doc_pages.py runs most of them.
 """
 
 import re

@@ -21,9 +21,9 @@ from klamm.local_cluster.processes.layout import NodeLayout
 from klamm.local_cluster.processes.node_process import python_module
 from tests.baseline import source
 from tests.deadline import PROCESSES_S, until
+from tests.process.clients.test_transactions import APPLICATION
 from tests.process.commands import klamm, run_kafka_command
 from tests.process.running import Running, running
-from tests.process.test_transactions import APPLICATION
 from tests.process.workload import ATTEMPT_S, Placed, Workload, read_back, read_to_the_end
 
 pytestmark = [pytest.mark.long, pytest.mark.process]

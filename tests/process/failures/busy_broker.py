@@ -1,6 +1,6 @@
 """The session of a broker whose event loop a test can block.
 
-    python -m tests.process.busy_broker CLUSTER_ID CONTROLLER...
+    python -m tests.process.failures.busy_broker CLUSTER_ID CONTROLLER...
 
 It prints a line when it holds its connections with pings, and then blocks until its input ends.
 """

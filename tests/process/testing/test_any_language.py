@@ -13,7 +13,7 @@ from tests.process.commands import klamm
 
 pytestmark = [pytest.mark.process, pytest.mark.long]
 
-EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
+EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 COMMANDS = {
     "java": ("mvn -q -B dependency:go-offline", "mvn -q -B test"),
     "go": ("go mod download", "go test -count=1 ./..."),

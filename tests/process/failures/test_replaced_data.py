@@ -10,8 +10,8 @@ import pytest
 
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import kafka_command, klamm
+from tests.process.failures.test_unknown_brokers import data
 from tests.process.running import Running, running
-from tests.process.test_unknown_brokers import data
 
 pytestmark = pytest.mark.process
 

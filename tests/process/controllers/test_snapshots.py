@@ -11,7 +11,13 @@ from confluent_kafka.admin import AdminClient, ConfigResource
 from klamm.admin_client import history
 from klamm.admin_client.history import History
 from tests.deadline import PROCESSES_S
-from tests.process.config_writer import KEY, begins_at, create_topics, open_writer, values
+from tests.process.controllers.config_writer import (
+    KEY,
+    begins_at,
+    create_topics,
+    open_writer,
+    values,
+)
 from tests.process.running import Running, running
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]

@@ -16,7 +16,8 @@ from klamm.local_cluster.processes.certificate_authority import Authority, Certi
 from klamm.testing import Cluster
 from klamm.v1 import admin_pb2 as admin
 from tests.deadline import PROCESSES_S
-from tests.process import test_groups, test_kills
+from tests.process.clients import test_groups
+from tests.process.failures import test_kills
 from tests.process.running import Running
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("secure cluster")]

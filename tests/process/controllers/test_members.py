@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.deadline import PROCESSES_S, until
-from tests.process.controllers import Quorum
+from tests.process.launcher import Quorum
 from tests.process.running import ask_page, free_address
 
 pytestmark = pytest.mark.process

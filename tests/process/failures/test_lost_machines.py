@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 
 from klamm.testing import Cluster
-from tests.process.busy_broker import BROKER_ID
+from tests.process.failures.busy_broker import BROKER_ID
 from tests.process.workload import Workload, check, read_back
 
 pytestmark = pytest.mark.process
@@ -85,7 +85,7 @@ def test_a_broker_whose_event_loop_is_blocked_is_not_fenced(shared: Cluster) -> 
     wait_for_pings(shared)
     local = shared.harness.local
     arguments = local.layout.cluster_id, *local.controller_addresses
-    command = [sys.executable, "-m", "tests.process.busy_broker", *arguments]
+    command = [sys.executable, "-m", "tests.process.failures.busy_broker", *arguments]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as busy:
         assert busy.stdout is not None
         assert busy.stdout.readline() == b"busy\n"

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.deadline import PROCESSES_S
-from tests.process.config_writer import begins_at, create_topics, open_writer, values
+from tests.process.controllers.config_writer import begins_at, create_topics, open_writer, values
 from tests.process.running import Running, running
 from tests.process.small_disks import fill, small_disk
 

@@ -1,6 +1,6 @@
 """Everything that the documentation shows works as written: doc_pages.py says how a page is run.
 
-To run one page: pytest tests/process/test_doc_pages.py -k tutorial-pytest
+To run one page: pytest tests/process/tools/test_doc_pages.py -k tutorial-pytest
 With COMMANDS=DIR, the page uses the commands in this directory, and not those of the tests.
 """
 

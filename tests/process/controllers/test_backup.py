@@ -22,7 +22,7 @@ from klamm.common.log.files import SystemFiles
 from klamm.common.metadata.backup import read
 from klamm.local_cluster.processes.node_process import node_environment
 from tests.deadline import PROCESSES_S, until
-from tests.process.controllers import Quorum, register, registered
+from tests.process.launcher import Quorum, register, registered
 from tests.process.running import free_address
 
 pytestmark = pytest.mark.process

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.deadline import until
-from tests.process.controllers import Quorum, register, registered
+from tests.process.launcher import Quorum, register, registered
 from tests.process.running import free_address
 from tests.unit.controller.recovery.test_restore import ID, SOURCE, prepare
 

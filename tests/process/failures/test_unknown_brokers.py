@@ -1,6 +1,6 @@
 """A broker deletes nothing for controllers that do not know its directory, and has a way back.
 
-test_backup.py has the brokers of a restored cluster.
+controllers/test_backup.py has the brokers of a restored cluster.
 """
 
 import shutil

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 SMALL = ("--partitions", "100", "--imitated", "1000", "--brokers", "20", "--repeats", "1")
 
 pytestmark = [

@@ -1,0 +1,25 @@
+"""The quorum of controllers: its voters, disks, links, APIs and decisions.
+
+test_dynamic_quorum.py          voters that are added and removed with Kafka's commands
+test_growth.py                  a local cluster's quorum grows and shrinks under load
+test_members.py                 controllers that were removed or have lost their disk
+test_hand_over.py               transfers of the leadership
+test_no_vote.py                 a controller without a vote
+test_no_majority.py             what commands and APIs say without a majority
+test_recover.py                 a survivor continues after the loss of the majority
+test_backup.py                  a backup starts a new cluster
+test_disks.py                   damaged and full disks
+test_full_of_segments.py        a disk that is full of old segments
+test_wiped_disks.py             most disks are wiped at once
+test_snapshots.py               nodes that were down while the log was trimmed
+test_narrow_links.py            snapshots on slow links
+test_namespaces.py              linearizability under faults, in network namespaces
+test_namespace_history.py       the check of that test's history
+test_delays.py                  the delays of that test's network
+test_grpc.py                    the gRPC services
+test_python_client.py           `klamm.client`
+test_watch.py                   watches during failovers
+test_decisions_beside_kafka.py  decisions, compared with Apache Kafka's controller
+test_placement_beside_kafka.py  the placement of replicas, compared with Apache Kafka's
+config_writer.py                makes the metadata log long
+"""

@@ -1,0 +1,15 @@
+"""What Klamm offers to the tests of other projects: the fixture, its faults, and the sweep.
+
+test_testing.py          `klamm.testing` and its pytest plugin
+test_application.py      the code under test as a process
+test_advance.py          `kafka.advance`
+test_reset.py            `Cluster.reset`
+test_request_faults.py   faults of requests
+test_consumer_faults.py  faults for consumers
+test_delivery.py         what a killed application processes again
+test_verdict.py          what is said about the data after a test
+test_sweep.py            `pytest --klamm-sweep`
+test_sweep_command.py    `klamm sweep`
+test_http_api.py         the fixture's operations over HTTP
+test_any_language.py     the examples in Java, Go and JavaScript
+"""
