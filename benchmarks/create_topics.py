@@ -56,7 +56,8 @@ def main(arguments: list[str]) -> None:
                 list(threads.map(create, admins, [TOPICS] * CLIENTS))
                 together[name].append(CLIENTS * TOPICS / (time.monotonic() - began))
     for name in clusters:
-        one, many = statistics.median(alone[name]), statistics.median(together[name])
+        one = statistics.median(alone[name])
+        many = statistics.median(together[name])
         print(f"{name:10} one client: {one:.1f} ms; {CLIENTS} clients: {many:.0f} topics a second")
 
 

@@ -74,7 +74,8 @@ class Connection:
     """A connection that sends one request at a time."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader, self._writer = reader, writer
+        self._reader = reader
+        self._writer = writer
 
     @classmethod
     async def open(cls, where: str) -> "Connection":
@@ -150,7 +151,8 @@ def _join(group: str, member_id: str) -> JoinGroupRequest:
 
 
 async def rebalance_s(where: str, count: int) -> float:
-    group, generations = uuid4().hex, dict[str, int]()
+    group = uuid4().hex
+    generations = dict[str, int]()
     began_s = time.perf_counter()
     await asyncio.gather(*(member(where, group, generations, count) for _ in range(count)))
     return time.perf_counter() - began_s
@@ -191,7 +193,8 @@ def first_record_s(where: str, topic: str) -> float:
 
 async def longest_pause_s(where: str, seconds: float) -> float:
     """The longest time until a round of records, one in each partition, was read and committed."""
-    topic, group = f"bench-{uuid4().hex}", uuid4().hex
+    topic = f"bench-{uuid4().hex}"
+    group = uuid4().hex
     admin = AdminClient({"bootstrap.servers": where})
     replicas = min(3, len(admin.list_topics(timeout=TIMEOUT_S).brokers))
     admin.create_topics([NewTopic(topic, PARTITIONS, replicas)])[topic].result(TIMEOUT_S)
@@ -221,7 +224,8 @@ async def longest_pause_s(where: str, seconds: float) -> float:
     one_round()
     described = admin.describe_consumer_groups([group])[group].result(TIMEOUT_S)
     print(f"the coordinator is broker {described.coordinator.id}", flush=True)
-    end_s, longest_s = time.perf_counter() + seconds, 0.0
+    end_s = time.perf_counter() + seconds
+    longest_s = 0.0
     while time.perf_counter() < end_s:
         longest_s = max(longest_s, one_round())
     consumer.close()

@@ -70,7 +70,8 @@ def produce(where: str, topic: str, size: int, megabytes: int = MEGABYTES, **bat
     """Returns MB a second."""
     settings = {"bootstrap.servers": where, "linger.ms": 5, "queue.buffering.max.messages": 500_000}
     settings |= {key.replace("_", "."): value for key, value in batches.items()}
-    producer, value = Producer(settings), b"x" * size
+    producer = Producer(settings)
+    value = b"x" * size
     began = time.monotonic()
     for _ in range(megabytes * 1_000_000 // size):
         while True:

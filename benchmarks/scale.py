@@ -30,10 +30,12 @@ from benchmarks import systems
 from benchmarks.scale_quorums import RETRY_S, Broker, Kafka, Klamm, KlammWithoutPings, Quorum
 from klamm.common.log.record_batch import iter_batches
 
-PARTITIONS_OF_A_TOPIC, TOPICS_OF_A_REQUEST = 100, 50
+PARTITIONS_OF_A_TOPIC = 100
+TOPICS_OF_A_REQUEST = 50
 FOLLOWERS = 3
 """The number of brokers that follow the metadata log."""
-QUIET_CORES, QUIET_WAIT_S = 0.15, 60
+QUIET_CORES = 0.15
+QUIET_WAIT_S = 60
 """A step begins when the controllers use no more than this beyond what they do when idle."""
 
 SYSTEMS: dict[str, type[Quorum]] = {
@@ -75,7 +77,8 @@ class Run:
         self._wrongly_fenced: set[int] = set()
 
     async def measure(self, broker_count: int, partitions: int, lost: int) -> None:
-        quorum, brokers = self._quorum, self.brokers
+        quorum = self._quorum
+        brokers = self.brokers
         quorum.start()
         for broker_id in range(100, 100 + broker_count):
             await self._add_broker(broker_id, follows=len(brokers) < FOLLOWERS)

@@ -48,7 +48,8 @@ DEADLINE_S = 900
 LONG_SESSION_MS = 60_000
 """Longer than any step, so that no session expires while a controller is busy."""
 RETRY_S = 0.02
-FETCH_BYTES, FETCH_WAIT_MS = 1024 * 1024, 500
+FETCH_BYTES = 1024 * 1024
+FETCH_WAIT_MS = 500
 FEATURES = [
     f"{name}.version"
     for name in "metadata kraft group transaction eligible.leader.replicas share streams".split()  # noqa: SIM905
@@ -288,7 +289,8 @@ class Klamm(Quorum):
         )
         stub = controller_pb2_grpc.ControllerServiceStub
         response = await self._exchange(broker, "Session", stub, node, request)
-        broker.is_fenced, broker.may_shut_down = response.is_fenced, response.should_shut_down
+        broker.is_fenced = response.is_fenced
+        broker.may_shut_down = response.should_shut_down
 
     async def fence(self, brokers: Sequence[Broker]) -> None:
         """Klamm fences a broker with the first part of its failover, and lets it shut down only
@@ -407,7 +409,9 @@ class Kafka(Quorum):
 
     async def _send(self, node: int, request: Any) -> Any:
         """Send one of kio's requests, in a flexible version, and return the response."""
-        kind, frame, idle = type(request), io.BytesIO(), self._idle[node]
+        kind = type(request)
+        frame = io.BytesIO()
+        idle = self._idle[node]
         frame.write(struct.pack(">hhihb", kind.__api_key__, kind.__version__, 1, -1, 0))
         entity_writer(kind)(frame, request)
         link = idle.pop() if idle else await asyncio.open_connection(HOST, self.ports[node])
@@ -451,7 +455,8 @@ class Kafka(Quorum):
         )
         response = await self._send(node, request)
         _check([response.error_code])
-        broker.is_fenced, broker.may_shut_down = response.is_fenced, response.should_shut_down
+        broker.is_fenced = response.is_fenced
+        broker.may_shut_down = response.should_shut_down
 
     async def create(self, node: int, names: Sequence[str], partitions: int) -> None:
         schema = import_module("kio.schema.create_topics.v5.request")
@@ -469,7 +474,8 @@ class Kafka(Quorum):
         _check(topic.error_code for topic in response.topics)
 
     async def fetch(self, node: int, broker: Broker) -> bytes:
-        schema, (offset, epoch) = import_module("kio.schema.fetch.v13.request"), broker.log_end
+        schema = import_module("kio.schema.fetch.v13.request")
+        (offset, epoch) = broker.log_end
         partition = schema.FetchPartition(
             partition=0,
             current_leader_epoch=self._leader_epoch,

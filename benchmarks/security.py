@@ -25,7 +25,8 @@ def sent(settings: dict[str, Any], topic: str) -> float:
     """Returns MB a second."""
     producer = Producer({**settings, "queue.buffering.max.messages": 2 * RECORDS})
     producer.list_topics(topic, TIMEOUT_S)
-    record, began = b"x" * RECORD_BYTES, time.monotonic()
+    record = b"x" * RECORD_BYTES
+    began = time.monotonic()
     for _ in range(RECORDS):
         producer.produce(topic, record)
     assert producer.flush(TIMEOUT_S) == 0

@@ -83,7 +83,8 @@ def main() -> None:
                 memory.setdefault(name.split("-")[0], []).append(size)
         figures.append(figure("Klamm 3+3 → first acks=all", took, "≤ 2,000 ms"))
         for kind, sizes in memory.items():
-            median, most = statistics.median(sizes) / MEGABYTE, max(sizes) / MEGABYTE
+            median = statistics.median(sizes) / MEGABYTE
+            most = max(sizes) / MEGABYTE
             notes.append(f"{kind}: {median:.0f} MB a node, at most {most:.0f} MB (target ≤ 60 MB)")
         if available():
             runs = [etcd_once() for _ in range(arguments.runs)]

@@ -81,7 +81,8 @@ def longest_pause_ms(where: str, seconds: float) -> float:
     print(f"the coordinator is broker {coordinator.broker_id}", flush=True)
     commit(producer, topic, 10)
     end_s = time.monotonic() + seconds
-    last_s, longest_s = time.monotonic(), 0.0
+    last_s = time.monotonic()
+    longest_s = 0.0
     while last_s < end_s:
         try:
             commit(producer, topic, 1)
@@ -116,7 +117,8 @@ def main(arguments: list[str]) -> None:
             alone[name] += commit(producers[name][0], topic, TRANSACTIONS)
             together[name].append(commit_together(producers[name], topic))
     for name in clusters:
-        one, rate = statistics.median(alone[name]), statistics.median(together[name])
+        one = statistics.median(alone[name])
+        rate = statistics.median(together[name])
         print(
             f"{name:10} one producer: {one:.1f} ms; {PRODUCERS}: {rate:.0f} transactions a second"
         )

@@ -48,7 +48,8 @@ def tcp_connector(config: BrokerConfig, purpose: str) -> Connect:
     client_id = broker_client_id(config, purpose)
 
     async def connect(host: str, port: int) -> Link:
-        timeout_ms, security = config.replica_socket_timeout_ms, config.inter_broker_security
+        timeout_ms = config.replica_socket_timeout_ms
+        security = config.inter_broker_security
         return await KafkaLink.connect(client_id, host, port, timeout_ms, security)
 
     return connect

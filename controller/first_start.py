@@ -65,7 +65,8 @@ async def use_initial_controllers(
     Raises:
         StartError: The directory cannot be written.
     """
-    voters, path = directory.initial_controllers, directory.path
+    voters = directory.initial_controllers
+    path = directory.path
     if voters is None:
         return config
     try:
@@ -84,7 +85,8 @@ async def use_initial_controllers(
     # The node may have moved since it was formatted. But if it listens on all interfaces, the
     # address that the others were given is better than the name of its machine.
     if len(voters) == 1 or config.listener.host == config.advertised.host:
-        host, port = config.advertised.host, config.advertised.port
+        host = config.advertised.host
+        port = config.advertised.port
         voters = tuple(
             replace(voter, host=host, port=port) if voter.voter_id == config.node_id else voter
             for voter in voters

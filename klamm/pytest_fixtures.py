@@ -171,7 +171,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     if report.when == "call" and report.failed and CLUSTER in item.stash:
         from klamm.sweep.watch import examine_data
 
-        cluster, began_s = item.stash[CLUSTER], item.stash[BEGAN_S]
+        cluster = item.stash[CLUSTER]
+        began_s = item.stash[BEGAN_S]
         if lines := examine_data(cluster):
             report.sections.append(("what went wrong with the data", "\n".join(lines)))
         for application in cluster.harness.applications:
@@ -195,7 +196,8 @@ def _held_for(config: pytest.Config, fixtures: Collection[str]) -> Held | None:
 
 
 def _note(item: pytest.Item, cluster: "Cluster") -> None:
-    item.stash[CLUSTER], item.stash[BEGAN_S] = cluster, time.time()
+    item.stash[CLUSTER] = cluster
+    item.stash[BEGAN_S] = time.time()
 
 
 def _close_applications(cluster: "Cluster", kept: Collection[object]) -> None:
@@ -227,7 +229,8 @@ def _borrowed(session: pytest.Session, asked: dict[str, Any]) -> Iterator["Clust
     Args:
         asked: The arguments of a marker. With any, the cluster is started and stopped here.
     """
-    config, stash = session.config, session.stash
+    config = session.config
+    stash = session.stash
     config.stash[HAS_STARTED] = True
     if port := _port(config):
         if holder := next(iter(config.stash[HELD]), None):

@@ -137,7 +137,8 @@ def commands(given: Sequence[Given], argv: Sequence[str] = ()) -> dict[str, Sequ
 
 def _overrides(config: BrokerConfig) -> dict[str, list[str]]:
     """The additional configuration of each role. Raises: StartError: It had one role before."""
-    directories, base = data_directories(config.settings), log_dirs(config.settings)[0]
+    directories = data_directories(config.settings)
+    base = log_dirs(config.settings)[0]
     has_one_role = Path(base, META_PROPERTIES).exists() and not both_roles.is_marked(Path(base))
     if has_one_role and Path(base) not in map(Path, directories.values()):
         raise StartError(

@@ -30,7 +30,8 @@ def until(condition: Callable[[], object], what: str, every_s: float | None = No
     Raises:
         TimeoutError: The condition was not true in time.
     """
-    began_s, never = time.monotonic(), threading.Event()
+    began_s = time.monotonic()
+    never = threading.Event()
     while not condition():
         if time.monotonic() >= began_s + PROCESSES_S:
             raise TimeoutError(f"timed out waiting for {what}")

@@ -13,7 +13,8 @@ HEADER = ("planted bug", "what the code does wrong", "simulator", "faults", "see
 
 
 def main() -> None:
-    seeds, model_seeds = mutants.recorded(), mutants.recorded(alone.JUDGES)
+    seeds = mutants.recorded()
+    model_seeds = mutants.recorded(alone.JUDGES)
     rows = [
         (
             mutant.name,

@@ -136,7 +136,8 @@ async def delete(
 async def _alter(
     services: BrokerServices, context: RequestContext, wire: pb.AlterAclsRequest
 ) -> pb.AlterAclsResponse:
-    wire.principal, wire.request_id = context.principal, request_id(context)
+    wire.principal = context.principal
+    wire.request_id = request_id(context)
 
     async def call(timeout_ms: int) -> pb.AlterAclsResponse:
         wire.timeout_ms = timeout_ms

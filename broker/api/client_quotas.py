@@ -36,7 +36,9 @@ PARTS_MAX = 10_000
 ALTER_TIMEOUT_MS = 30_000
 """The request has no timeout; this is Kafka's default `request.timeout.ms`."""
 
-EXACT, DEFAULT_ONLY, ANY = 0, 1, 2
+EXACT = 0
+DEFAULT_ONLY = 1
+ANY = 2
 """Kafka's match types."""
 
 Matches = Callable[[str], bool]
@@ -86,7 +88,8 @@ def _components(components: list[ComponentData]) -> dict[str, Matches]:
 
 
 def _match(component: ComponentData) -> Matches:
-    kind, name = component.match_type, component.match
+    kind = component.match_type
+    name = component.match
     if kind not in (EXACT, DEFAULT_ONLY, ANY):
         raise ApiError(ErrorCode.INVALID_REQUEST, f"unknown match type {kind}")
     if (kind == EXACT) == (name is None):

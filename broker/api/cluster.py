@@ -12,7 +12,8 @@ from klamm.common.protocol.messages.describe_cluster import (
     DescribeClusterResponse,
 )
 
-BROKERS, CONTROLLERS = 1, 2
+BROKERS = 1
+CONTROLLERS = 2
 """Kafka's endpoint types."""
 
 

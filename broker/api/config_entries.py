@@ -142,7 +142,8 @@ def _chain(services: BrokerServices, name: str) -> list[_Value]:
     """All values of a broker key. If it is unset by default, there are also those of the keys that
     count then. As Kafka does, omit those that have precedence over the key's own, so that none are
     left if it is unset."""
-    names, settings = (name, *ALTERNATIVES.get(name, ())), services.config.settings.by_key
+    names = (name, *ALTERNATIVES.get(name, ()))
+    settings = services.config.settings.by_key
     chain = [
         _Value(key, own[key], source)
         for own, source in _dynamic(services)

@@ -172,7 +172,8 @@ def list_resources(
 
 
 def _described(services: BrokerServices, resource: DescribeConfigsResource) -> Entries:
-    name, keys = resource.resource_name, resource.configuration_keys or None
+    name = resource.resource_name
+    keys = resource.configuration_keys or None
     match resource.resource_type:
         case ResourceType.TOPIC:
             if (why := topic_names.violation(name)) is not None:
@@ -243,13 +244,15 @@ def _decide(
         _check_is_me(services, resource.resource_name, "Node id")
         loggers.alter(resource.configs, validate_only=validate_only)
     except ApiError as error:
-        answer.error_code, answer.error_message = error.code, error.message
+        answer.error_code = error.code
+        answer.error_message = error.message
     return answer
 
 
 def _check_change(services: BrokerServices, resource: AlterConfigsResource) -> None:
     """Raises: ApiError: This broker refuses the change."""
-    kind, name = resource.resource_type, resource.resource_name
+    kind = resource.resource_type
+    name = resource.resource_name
     if kind not in set(ResourceType):
         raise ApiError(ErrorCode.INVALID_REQUEST, f"Unknown resource type {kind}")
     if len(name) > topic_names.NAME_CHARACTERS_MAX:

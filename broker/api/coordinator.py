@@ -24,7 +24,8 @@ from klamm.common.protocol.messages.find_coordinator import (
 BATCHED_KEYS_VERSION = 4
 """From this version on, requests have several keys (KIP-699)."""
 
-GROUP, TRANSACTION = 0, 1
+GROUP = 0
+TRANSACTION = 1
 
 TOPICS = {GROUP: OFFSETS_TOPIC, TRANSACTION: TRANSACTIONS_TOPIC}
 

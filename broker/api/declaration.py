@@ -25,12 +25,18 @@ ELEMENTS_AT_ONCE = 1_000
 SLOW_ELEMENTS_AT_ONCE = 200
 """For handlers that run as tasks: dozens of these can begin in one iteration of the event loop."""
 
-ALTER, CREATE, DELETE = AclOperation.ALTER, AclOperation.CREATE, AclOperation.DELETE
-DESCRIBE, READ, WRITE = AclOperation.DESCRIBE, AclOperation.READ, AclOperation.WRITE
-ALTER_CONFIGS, DESCRIBE_CONFIGS = AclOperation.ALTER_CONFIGS, AclOperation.DESCRIBE_CONFIGS
+ALTER = AclOperation.ALTER
+CREATE = AclOperation.CREATE
+DELETE = AclOperation.DELETE
+DESCRIBE = AclOperation.DESCRIBE
+READ = AclOperation.READ
+WRITE = AclOperation.WRITE
+ALTER_CONFIGS = AclOperation.ALTER_CONFIGS
+DESCRIBE_CONFIGS = AclOperation.DESCRIBE_CONFIGS
 CLUSTER_ACTION = AclOperation.CLUSTER_ACTION
 
-TOPIC, GROUP = AclResourceType.TOPIC, AclResourceType.GROUP
+TOPIC = AclResourceType.TOPIC
+GROUP = AclResourceType.GROUP
 TRANSACTIONAL_ID = AclResourceType.TRANSACTIONAL_ID
 
 _REFUSALS = {

@@ -51,7 +51,8 @@ async def handle(
 async def _row(
     services: BrokerServices, topic: str, asked: DeleteRecordsPartition, deadline_s: float
 ) -> DeleteRecordsPartitionResult:
-    low_watermark, code = Offset(-1), ErrorCode.NONE
+    low_watermark = Offset(-1)
+    code = ErrorCode.NONE
     try:
         name = TopicPartition(topic, asked.partition_index)
         partition = services.replicas.partition(topic, asked.partition_index)

@@ -33,7 +33,8 @@ async def handle(
     services: BrokerServices, context: RequestContext, request: DescribeTopicPartitionsRequest
 ) -> DescribeTopicPartitionsResponse:
     """Return the requested topics, or all if none are named, beginning at the cursor."""
-    image, cursor = services.metadata.image, request.cursor
+    image = services.metadata.image
+    cursor = request.cursor
     if cursor is not None and cursor.partition_index < 0:
         raise ApiError(ErrorCode.INVALID_REQUEST, "the cursor's partition must not be negative")
     left = max(1, min(request.response_partition_limit, PARTITIONS_MAX))

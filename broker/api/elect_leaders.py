@@ -34,7 +34,8 @@ async def handle(
         for number in topic_partition.partitions
     ]
     wire = _request(request, rows)
-    wire.principal, wire.request_id = context.principal, request_id(context)
+    wire.principal = context.principal
+    wire.request_id = request_id(context)
     if request.topic_partitions is not None and not rows:
         return ElectLeadersResponse()
 

@@ -57,7 +57,9 @@ async def update(
 
 
 def _update(asked: FeatureUpdateKey, version: int) -> pb.FeatureUpdate:
-    name, level, kind = asked.feature, asked.max_version_level, asked.upgrade_type
+    name = asked.feature
+    level = asked.max_version_level
+    kind = asked.upgrade_type
     if version < TYPES_VERSION:
         kind = 2 if asked.allow_downgrade else 1
     if kind not in _TYPES:

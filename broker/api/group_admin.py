@@ -188,7 +188,8 @@ def _described_consumer_group(services: BrokerServices, group_id: str) -> Descri
 def _described_consumer(
     group: ConsumerGroup, member_id: str, topics: TopicsImage
 ) -> DescribedConsumer:
-    member, current = group.members[member_id], group.current[member_id]
+    member = group.members[member_id]
+    current = group.current[member_id]
     return DescribedConsumer(
         member_id=member_id,
         instance_id=member.instance_id,
@@ -313,7 +314,8 @@ def _hide_members(
             for has in (member.assignment, getattr(member, "target_assignment", None)):
                 names.update(topic.topic_name for topic in (has.topic_partitions if has else ()))
         if code := next(filter(None, (caller.check(DESCRIBE, TOPIC, name) for name in names)), 0):
-            group.error_code, group.members = code, []
+            group.error_code = code
+            group.members = []
             group.error_message = "the client is not authorized to describe this group's topics"
 
 

@@ -86,7 +86,8 @@ def commit(
 ) -> OffsetCommitResponse | Awaitable[OffsetCommitResponse]:
     rows: list[OffsetCommitResponseTopic] = []
     taken: dict[tuple[str, int], Committed] = {}
-    by_id, now_ms = context.api_version >= TOPIC_IDS_VERSION, services.clock.wall_ms()
+    by_id = context.api_version >= TOPIC_IDS_VERSION
+    now_ms = services.clock.wall_ms()
     for topic in request.topics:
         answered = []
         name = name_of(services, topic.topic_id) if by_id else topic.name
@@ -102,7 +103,8 @@ def commit(
         )
     answer = OffsetCommitResponse(topics=rows)
     try:
-        epoch, is_old = request.generation_id_or_member_epoch, context.api_version < MEMBERS_VERSION
+        epoch = request.generation_id_or_member_epoch
+        is_old = context.api_version < MEMBERS_VERSION
         partition = check_commit(services, request, epoch, taken, is_old=is_old)
     except ApiError as error:
         return _with_error(answer, error.code)
@@ -353,7 +355,8 @@ async def delete_offsets(
                 ErrorCode.GROUP_ID_NOT_FOUND, f"group {request.group_id!r} does not exist"
             )
         for topic in request.topics:
-            image, reads = services.image.topics.named(topic.name), entry.group.reads(topic.name)
+            image = services.image.topics.named(topic.name)
+            reads = entry.group.reads(topic.name)
             answer = OffsetDeleteResponseTopic(name=topic.name)
             for inner in topic.partitions:
                 row = OffsetDeleteResponsePartition(partition_index=inner.partition_index)
@@ -391,7 +394,8 @@ def _hide_offsets(caller: Caller, request: OffsetFetchRequest, response: Any) ->
                     continue
                 for row in topic.partitions:
                     row.committed_offset = row.committed_leader_epoch = -1
-                    row.metadata, row.error_code = "", code
+                    row.metadata = ""
+                    row.error_code = code
             visible.append(topic)
         group.topics = visible
 

@@ -124,7 +124,8 @@ async def _producers(services: BrokerServices, topic: str, index: int) -> Partit
             raise services.replicas.absence(TopicPartition(topic, index))
         partition.leading()
     except ApiError as error:
-        answer.error_code, answer.error_message = error.code, error.message
+        answer.error_code = error.code
+        answer.error_message = error.message
         return answer
     answer.error_code = ErrorCode.NONE
     # In a thread, because a partition can have a hundred thousand.

@@ -46,7 +46,8 @@ def _operation(config: AlterableConfig) -> str:
 
 
 def _check(config: AlterableConfig, known: Iterable[str]) -> None:
-    name, operation = config.name, _operation(config)
+    name = config.name
+    operation = _operation(config)
     if operation not in ("SET", "DELETE"):
         what = f"{operation} operation is not allowed for the BROKER_LOGGER resource"
         raise ApiError(ErrorCode.INVALID_REQUEST, what)

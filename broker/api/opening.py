@@ -37,7 +37,8 @@ def to_open(
 ) -> dict[Place, Work]:
     """The batches that have to be opened. Empty for most requests."""
     found: dict[Place, Work] = {}
-    is_exact, must_be_opened = connection.is_exact, admission.must_be_opened
+    is_exact = connection.is_exact
+    must_be_opened = admission.must_be_opened
     partition_of = services.replicas.partition
     wall_ms = services.clock.wall_ms()
     for topic in request.topic_data:

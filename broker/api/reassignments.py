@@ -32,7 +32,8 @@ async def alter(
 ) -> AlterPartitionReassignmentsResponse:
     """Change reassignments, and wait until this broker's image includes them."""
     wire = _request(request)
-    wire.principal, wire.request_id = context.principal, request_id(context)
+    wire.principal = context.principal
+    wire.request_id = request_id(context)
 
     async def call(timeout_ms: int) -> pb.AlterPartitionReassignmentsResponse:
         wire.timeout_ms = timeout_ms

@@ -91,7 +91,8 @@ async def alter(
     for upsertion in request.upsertions:
         if upsertion.name in refused:
             continue
-        mechanism, salted = ScramMechanism(upsertion.mechanism), bytes(upsertion.salted_password)
+        mechanism = ScramMechanism(upsertion.mechanism)
+        salted = bytes(upsertion.salted_password)
         kept = scram.credential(
             mechanism, salted, bytes(upsertion.salt), max(0, upsertion.iterations)
         )

@@ -51,7 +51,8 @@ async def describe(
             group = coordinated.find(asked.group_id, ShareGroup)
         except ApiError as error:
             if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
-                answer.error_code, answer.error_message = error.code, error.message
+                answer.error_code = error.code
+                answer.error_message = error.message
                 continue
             group = ShareGroup(asked.group_id)  # As in Kafka, it has no offsets.
         answer.topics = await _offsets(services, group, asked.topics)
@@ -64,7 +65,8 @@ async def _offsets(
     asked: Iterable[describing.DescribeShareGroupOffsetsRequestTopic] | None,
 ) -> list[describing.DescribeShareGroupOffsetsResponseTopic]:
     """For these topics; None: all that the group has read."""
-    topics, known = services.image.topics, group.deliveries
+    topics = services.image.topics
+    known = group.deliveries
     wanted: dict[str, list[int]] = {}
     if asked is not None:
         wanted = {topic.topic_name: topic.partitions for topic in asked}
@@ -130,7 +132,8 @@ async def alter(
             )
             answer.partitions.append(row)
             if image is None or not 0 <= asked.partition_index < len(image.partitions):
-                row.error_code, row.error_message = _NO_PARTITION, _NO_PARTITION_MESSAGE
+                row.error_code = _NO_PARTITION
+                row.error_message = _NO_PARTITION_MESSAGE
             else:
                 offsets[image.topic_id, asked.partition_index] = asked.start_offset
     _check_id(request.group_id)
@@ -150,13 +153,15 @@ async def delete(
     group = coordinated.find(request.group_id, ShareGroup)
     group.check_empty()
     read = {topic_id for topic_id, _ in group.deliveries}
-    gone, responses = set(), []
+    gone = set()
+    responses = []
     for topic in request.topics:
         image = services.image.topics.named(topic.topic_name)
         answer = deleting.DeleteShareGroupOffsetsResponseTopic(topic_name=topic.topic_name)
         responses.append(answer)
         if image is None:
-            answer.error_code, answer.error_message = _NO_PARTITION, _NO_PARTITION_MESSAGE
+            answer.error_code = _NO_PARTITION
+            answer.error_message = _NO_PARTITION_MESSAGE
             continue
         answer.topic_id = image.topic_id
         if image.topic_id in read:

@@ -29,7 +29,8 @@ async def read(
         result = reading.ReadStateResult(topic_id=topic.topic_id)
         results.append(result)
         for row in topic.partitions:
-            partition, epoch = (topic.topic_id, row.partition), row.leader_epoch
+            partition = (topic.topic_id, row.partition)
+            epoch = row.leader_epoch
             answer = reading.PartitionResult(partition=row.partition)
             result.partitions.append(answer)
             try:
@@ -37,9 +38,11 @@ async def read(
                     services, request.group_id, ShareGroup.read_deliveries, partition, epoch
                 )
             except ApiError as error:
-                answer.error_code, answer.error_message = error.code, error.message
+                answer.error_code = error.code
+                answer.error_message = error.message
                 continue
-            answer.state_epoch, answer.start_offset = value.state_epoch, value.start_offset
+            answer.state_epoch = value.state_epoch
+            answer.start_offset = value.start_offset
             answer.state_batches = value.state_batches
     return reading.ReadShareGroupStateResponse(results=results)
 
@@ -69,7 +72,8 @@ async def write(
                     services, request.group_id, ShareGroup.write_deliveries, partition, value
                 )
             except ApiError as error:
-                answer.error_code, answer.error_message = error.code, error.message
+                answer.error_code = error.code
+                answer.error_message = error.message
     return writing.WriteShareGroupStateResponse(results=results)
 
 

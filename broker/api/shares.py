@@ -52,7 +52,9 @@ async def fetch(
     services: BrokerServices, context: RequestContext, request: fetching.ShareFetchRequest
 ) -> fetching.ShareFetchResponse:
     """Acknowledge records, and acquire others."""
-    member, given, shares = _member(request), _given(request), services.shares
+    member = _member(request)
+    given = _given(request)
+    shares = services.shares
     _check_renewal(context, request)
     session = await _session(services, context, request, member, given)
     # Before others are acquired: otherwise, it could concern a record that the member gets now.
@@ -62,7 +64,8 @@ async def fetch(
     for place, error in (await acknowledged).items():
         row = rows.setdefault(place, fetching.PartitionData(partition_index=place[1]))
         if error is not None:
-            row.acknowledge_error_code, row.acknowledge_error_message = error.code, error.message
+            row.acknowledge_error_code = error.code
+            row.acknowledge_error_message = error.message
     if request.share_session_epoch == FINAL_EPOCH:
         _end_session(services, context, member)
     hints = LeaderHints(services.image, context.listener, services.node_id)
@@ -89,7 +92,8 @@ async def _session(
 ) -> ShareSession:
     """The share session of a fetch, with the partitions that it adds or removes. Raises:
     ApiError."""
-    shares, epoch = services.shares, request.share_session_epoch
+    shares = services.shares
+    epoch = request.share_session_epoch
     if epoch == INITIAL_EPOCH:
         if any(given.values()):
             why = "A request that begins a share session cannot acknowledge records."
@@ -123,7 +127,8 @@ async def acknowledge(
     request: acknowledging.ShareAcknowledgeRequest,
 ) -> acknowledging.ShareAcknowledgeResponse:
     """Acknowledge records."""
-    member, epoch = _member(request), request.share_session_epoch
+    member = _member(request)
+    epoch = request.share_session_epoch
     if epoch == INITIAL_EPOCH:
         why = "ShareAcknowledge cannot begin a share session."
         raise ApiError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, why)
@@ -270,7 +275,8 @@ def _by_topic(
         codes = row.error_code, getattr(row, "acknowledge_error_code", ErrorCode.NONE)
         if topic is not None and ErrorCode.NOT_LEADER_OR_FOLLOWER in codes:
             leader, epoch = hints.leader_of(topic.name, index)
-            row.current_leader.leader_id, row.current_leader.leader_epoch = leader, epoch
+            row.current_leader.leader_id = leader
+            row.current_leader.leader_epoch = epoch
     return topics
 
 
@@ -293,7 +299,9 @@ class _Fetch:
         request: fetching.ShareFetchRequest,
         session: ShareSession,
     ) -> None:
-        self._services, self._context, self._request = services, context, request
+        self._services = services
+        self._context = context
+        self._request = request
         self.throttle_ms = 0
         places = list(session.partitions)
         turn = request.share_session_epoch % len(places) if places else 0
@@ -320,7 +328,8 @@ class _Fetch:
             none = {place: _row(place) for place in self._places}
             rows = {**none, **rows}
         size_bytes = sum(len(row.records) for row in rows.values())
-        quotas, now_ms = self._services.quotas, self._services.clock.monotonic_ms()
+        quotas = self._services.quotas
+        now_ms = self._services.clock.monotonic_ms()
         self.throttle_ms = quotas.use(CONSUMER_BYTE_RATE, self._payer, size_bytes, now_ms)
         return rows
 
@@ -328,7 +337,8 @@ class _Fetch:
         self,
     ) -> tuple[dict[Partition, SharePartition], dict[Partition, fetching.PartitionData]]:
         """The partitions of the session that this broker leads, and errors for the others."""
-        partitions, errors = {}, {}
+        partitions = {}
+        errors = {}
         for place in self._places:
             try:
                 _check_readable(self._services, self._context, place)
@@ -362,7 +372,8 @@ class _Fetch:
         """Acquire what there is. None: not enough yet."""
         rows: dict[Partition, fetching.PartitionData] = {}
         reads: list[_Read] = []
-        size_bytes, bytes_max = 0, max(1, self._bytes_max // len(self._places))
+        size_bytes = 0
+        bytes_max = max(1, self._bytes_max // len(self._places))
         for place, partition in partitions.items():
             if size_bytes >= self._bytes_max:
                 break  # Each of them has at least one batch, which can be large.
@@ -381,7 +392,8 @@ class _Fetch:
 
     def _acquire(self, reads: Iterable[_Read]) -> dict[Partition, fetching.PartitionData]:
         rows: dict[Partition, fetching.PartitionData] = {}
-        request, left = self._request, self._request.max_records
+        request = self._request
+        left = self._request.max_records
         is_exact = request.share_acquire_mode == EXACT_MODE
         for place, partition, readable in reads:
             if left <= 0:
@@ -409,7 +421,8 @@ def _row(place: Partition, error: ApiError | None = None) -> fetching.PartitionD
     """The result for a partition without records."""
     row = fetching.PartitionData(partition_index=place[1])
     if error is not None:
-        row.error_code, row.error_message = error.code, error.message
+        row.error_code = error.code
+        row.error_message = error.message
     return row
 
 

@@ -48,7 +48,8 @@ BY_ID_VERSION = 6
 """From this version on, DeleteTopics supports topic ids (KIP-516)."""
 
 
-STRICT_CREATE_VERSION, STRICT_DELETE_VERSION = 6, 5
+STRICT_CREATE_VERSION = 6
+STRICT_DELETE_VERSION = 5
 """From these versions on, clients support THROTTLING_QUOTA_EXCEEDED (KIP-599)."""
 
 
@@ -248,7 +249,8 @@ def _hide_configs(caller: Caller, _: object, response: CreateTopicsResponse) -> 
     for topic in response.topics:
         code = caller.check(DESCRIBE_CONFIGS, TOPIC, topic.name)
         if code and not topic.error_code:
-            topic.configs, topic.topic_config_error_code = None, code
+            topic.configs = None
+            topic.topic_config_error_code = code
 
 
 APIS = (

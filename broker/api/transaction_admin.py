@@ -55,7 +55,8 @@ def _describe(
     answer.transaction_state = known.status.title
     answer.transaction_timeout_ms = known.timeout_ms
     answer.transaction_start_time_ms = known.began_ms
-    answer.producer_id, answer.producer_epoch = known.producer_id, known.epoch
+    answer.producer_id = known.producer_id
+    answer.producer_epoch = known.epoch
     answer.topics = [
         TopicData(topic=topic, partitions=indexes)
         for topic, indexes in by_topic(known.partitions).items()
@@ -67,14 +68,16 @@ def list_all(
     services: BrokerServices, context: RequestContext, request: ListTransactionsRequest
 ) -> ListTransactionsResponse:
     """Return the transactions that this broker coordinates."""
-    now_ms, titles = services.clock.wall_ms(), {status.title for status in Status}
+    now_ms = services.clock.wall_ms()
+    titles = {status.title for status in Status}
     pattern = None
     if request.transactional_id_pattern:
         try:
             pattern = compiled(request.transactional_id_pattern)
         except ApiError as error:
             return ListTransactionsResponse(error_code=error.code)
-    states, producer_ids = set(request.state_filters), set(request.producer_id_filters)
+    states = set(request.state_filters)
+    producer_ids = set(request.producer_id_filters)
     found = [
         (entry.transactional_id, entry.known)
         for partition in services.transactions.coordinator.partitions.loaded()

@@ -36,7 +36,8 @@ class UnderWay:
 
     def on_request(self, size_bytes: int) -> None:
         """The connection's next request is handled now. `size_bytes` includes its size field."""
-        self._request_begin, self._request_end = self._request_end, self._request_end + size_bytes
+        self._request_begin = self._request_end
+        self._request_end = self._request_end + size_bytes
 
     def on_refused(self, topic: str, index: int) -> None:
         """A fault has refused records for this partition with NOT_LEADER_OR_FOLLOWER."""

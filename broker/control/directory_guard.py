@@ -100,7 +100,8 @@ class DirectoryGuard:
         """Ask any controller whether it would refuse a registration. Returns if none responds."""
         if self._accepted is None:
             return
-        request, response = self._with_stored(self._accepted), pb.RegisterBrokerResponse()
+        request = self._with_stored(self._accepted)
+        response = pb.RegisterBrokerResponse()
         with suppress(KlammError):
             response = await self._client.validate_registration(request, CHECK_INTERVAL_MS)
         if response.strays:

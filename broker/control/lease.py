@@ -38,7 +38,8 @@ class LeaderLease:
             lease_offset: None if it grants no lease. Otherwise the end of its metadata log: until
                 the broker has applied that, it may not know that it has lost partitions.
         """
-        self.is_fenced, self._session_end_ms = is_fenced, _NEVER_MS
+        self.is_fenced = is_fenced
+        self._session_end_ms = _NEVER_MS
         if lease_offset is not None:
             self._granted = lease_offset, sent_ms + LEASE_MS
             self.on_applied(self.applied)

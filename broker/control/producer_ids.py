@@ -54,8 +54,10 @@ class ProducerIds:
         if not self._block and not self._ahead:
             await self._wait_block(timeout_ms)
         if not self._block:
-            self._block, self._ahead = self._ahead, range(0)
-        producer_id, self._block = self._block[0], self._block[1:]
+            self._block = self._ahead
+            self._ahead = range(0)
+        producer_id = self._block[0]
+        self._block = self._block[1:]
         if len(self._block) <= PREFETCH_LEFT and not self._ahead:
             self._begin_fetch()
         return producer_id

@@ -55,7 +55,9 @@ async def download(
         UnknownRecordError: The snapshot has a record that this version cannot read.
     """
     clock = clock or SystemClock()
-    reader, rest, position = SnapshotReader(snapshot_id), bytearray(), 0
+    reader = SnapshotReader(snapshot_id)
+    rest = bytearray()
+    position = 0
     chunk_bytes = CHUNK_BYTES_FIRST
     stream: SnapshotStream = MessageStream(node.quorum.FetchSnapshot(), node.address)
     try:

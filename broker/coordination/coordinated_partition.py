@@ -162,7 +162,8 @@ class CoordinatedPartition(ABC, Generic[Change]):
         """Read all records, and wait until they are committed: clients must not be told anything
         that the next leader may not have."""
         log = self.partition.log
-        end, at = log.end_offset, log.log_start_offset
+        end = log.end_offset
+        at = log.log_start_offset
         self.begin_replay()
         while at < end:
             try:

@@ -59,7 +59,8 @@ class CoordinatorMemory:
         if self._used_bytes + size_bytes > limit_bytes:
             now_ms = self._clock.monotonic_ms()
             if self._counted_ms is None or now_ms - self._counted_ms >= COUNT_AGAIN_MS:
-                self._used_bytes, self._counted_ms = self._count(), now_ms
+                self._used_bytes = self._count()
+                self._counted_ms = now_ms
             if self._used_bytes + size_bytes > limit_bytes:
                 why = f"{self._what} use {self._used_bytes} bytes, and the limit is {limit_bytes}"
                 self._refusals.warning("a coordinator has reached its memory limit", reason=why)

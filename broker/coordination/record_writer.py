@@ -109,7 +109,8 @@ class RecordWriter:
 
     def flush(self) -> None:
         """Append the records of `write_soon` now."""
-        soon, self._soon = self._soon, []
+        soon = self._soon
+        self._soon = []
         if soon:
             self._write_together(soon)
 

@@ -62,7 +62,8 @@ class Faults:
     """The faults in force. Replaces handlers in the table that the dispatcher uses."""
 
     def __init__(self, table: MutableMapping[int, Api], services: BrokerServices) -> None:
-        self._table, self._originals = table, dict(table)
+        self._table = table
+        self._originals = dict(table)
         self._authorizer = services.authorizer
         self._sessions = Sessions(services)
         self._link = FaultLink(self.apply, self._sessions.carry_out)
@@ -132,8 +133,10 @@ class Faults:
         is_done = not has_error(answer)
         if isinstance(answer, FetchResponse):
             fetched = fetched_places(services, answer)
-            places, is_done = fetched or places, bool(fetched)
-        api, client_id = context.api_key.title, context.client_id or ""
+            places = fetched or places
+            is_done = bool(fetched)
+        api = context.api_key.title
+        client_id = context.client_id or ""
         self._link.send(RecordedRequest(api, client_id, places, is_done))
         return answer
 
@@ -167,7 +170,8 @@ class _FaultyApi:
     """An API, and the faults that can affect its requests."""
 
     def __init__(self, api: Api, faults: Mapping[int, Fault], link: FaultLink) -> None:
-        self._api, self._happens = api, link.happens
+        self._api = api
+        self._happens = link.happens
         self._of_requests = {n: fault for n, fault in faults.items() if not fault.is_of_response}
         self._of_responses = {n: fault for n, fault in faults.items() if fault.is_of_response}
 
@@ -230,7 +234,8 @@ class _FaultyApi:
                 request.max_wait_ms = 0  # Clients get errors at once.
             answer = await _wait_for_answer(self._carry_out(services, context, request))
         logs.append_markers(services, marked)
-        key, version = context.api_key, context.api_version
+        key = context.api_key
+        version = context.api_version
         for affected, code in causes:
             if key is ApiKey.PRODUCE:
                 _keep_from_being_overtaken(services, context, affected, code)
@@ -302,7 +307,9 @@ class _FaultyApi:
 
     def _refused(self, context: RequestContext, request: Any, fault: Fault) -> Any:
         """The response to a request, or a part of one, with the fault's error."""
-        key, version, code = context.api_key, context.api_version, fault.error
+        key = context.api_key
+        version = context.api_version
+        code = fault.error
         assert code is not None, "it has one"
         response = error_response(key, version, request, code, "a test injected this error")
         if response is None:  # Produce with acks=0

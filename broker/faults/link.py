@@ -35,7 +35,8 @@ class FaultLink:
 
     def __init__(self, apply: Callable[[SetFaults], None], on_sessions: OnSessions) -> None:
         """`apply` replaces the faults in force."""
-        self._apply, self._on_sessions = apply, on_sessions
+        self._apply = apply
+        self._on_sessions = on_sessions
         self._commands: set[asyncio.Task[None]] = set()
         self._numbers = count()
         self._decisions: dict[int, asyncio.Future[bool]] = {}
@@ -49,7 +50,8 @@ class FaultLink:
         Raises:
             OSError: The service does not respond.
         """
-        self._advance, self._look = advance, look
+        self._advance = advance
+        self._look = look
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             reader, self._writer = await asyncio.open_unix_connection(socket, limit=LINE_BYTES_MAX)
             self.send(messages.Hello(node))

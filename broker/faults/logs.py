@@ -39,10 +39,12 @@ APIS = (ApiKey.PRODUCE, ApiKey.LIST_OFFSETS, ApiKey.FETCH)
 BATCH_OFFSETS = 1_000_000_000
 """The offsets that one empty batch takes. The number has to fit into 32 bits."""
 
-REPLICATION_S, POLL_S = 5.0, 0.002
+REPLICATION_S = 5.0
+POLL_S = 0.002
 """How long to wait until followers have the empty batches, and how often to look."""
 
-BATCH_BYTES_MAX, SPLIT_RECORDS_MAX = 1024 * 1024, 1_000
+BATCH_BYTES_MAX = 1024 * 1024
+SPLIT_RECORDS_MAX = 1_000
 """Larger batches are not changed, and batches with more records are not split."""
 
 MARKER = Marker(producer_id=2**62, epoch=0, is_commit=True, coordinator_epoch=0)
@@ -120,7 +122,8 @@ async def _begin_at_large_offset(partition: Partition) -> None:
 
 def _check(services: BrokerServices, partition: Partition, batch: memoryview) -> None:
     """Raises: ApiError: The broker will refuse the batch, so no part of it may be appended."""
-    config, wall_ms = partition.config, services.clock.wall_ms()
+    config = partition.config
+    wall_ms = services.clock.wall_ms()
     admission.admit(admission.prepare(batch, config, wall_ms, is_exact=False), config, wall_ms)
 
 

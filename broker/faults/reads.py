@@ -31,7 +31,8 @@ class Reads:
         positions = self._positions.setdefault(context.connection, {})
         for topic in request.topics:
             for row in topic.partitions:
-                key, offset = (topic.topic_id, topic.topic, row.partition), row.fetch_offset
+                key = (topic.topic_id, topic.topic, row.partition)
+                offset = row.fetch_offset
                 if offset < positions.get(key, offset + 1):
                     name = topic_name(services, topic.topic, topic.topic_id)
                     if name is not None:

@@ -9,7 +9,8 @@ from klamm.common.protocol.results import Results
 
 def merge(results: Results, response: Any, more: Any) -> None:
     """Add the results of `more` to `response`, where each topic gets one row."""
-    rows, inner = getattr(response, results.results), results.inner
+    rows = getattr(response, results.results)
+    inner = results.inner
     for new in getattr(more, results.results):
         same = [row for row in rows if inner and is_same(row, new, inner.results)]
         if inner and same:

@@ -86,7 +86,8 @@ class Sessions:
         return 0
 
     async def _rebalance(self, command: Rebalance) -> int:
-        members, asking = 0, []
+        members = 0
+        asking = []
         topics = command.fetched or set(self._services.image.topics.by_name) - set(command.written)
         for partition in self._services.groups.partitions.loaded():
             for group_id, entry in list(partition.groups.items()):
@@ -133,7 +134,8 @@ class Sessions:
     def _expel(self, group_id: str, member_id: str) -> None:
         """Remove a member from its group. Raises: ApiError: It is not a member at this broker."""
         partition = self._services.groups.partitions.of(group_id)
-        entry, now = partition.groups.get(group_id), partition.now(group_id)
+        entry = partition.groups.get(group_id)
+        now = partition.now(group_id)
         if entry is not None and not isinstance(entry.group, ShareGroup):
             partition.carry_out(entry, entry.group.leave(member_id, None, now), now)
 

@@ -153,7 +153,8 @@ def shared(
         places = -(-len(readers) // count) * count
         readers.sort(key=lambda member: len(given[member]))
         for at, member in enumerate(readers):
-            first, end = -(-places * at // len(readers)), -(-places * (at + 1) // len(readers))
+            first = -(-places * at // len(readers))
+            end = -(-places * (at + 1) // len(readers))
             given[member].update(partitions[place % count] for place in range(first, end))
     return {member: frozenset(partitions) for member, partitions in given.items()}
 

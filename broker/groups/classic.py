@@ -103,7 +103,8 @@ class ClassicGroup(Group[Member]):
 
     def _decision(self) -> Decision[None]:
         decision = Decision(self._records, None, self._answers)
-        self._records, self._answers = [], []
+        self._records = []
+        self._answers = []
         return decision
 
     # What is stored.
@@ -111,10 +112,14 @@ class ClassicGroup(Group[Member]):
     def replay(self, key: GroupKey, value: ClassicGroupValue | None) -> None:
         if value is None:
             return  # There will be another object for the group.
-        self.protocol_type, self.protocol = value.protocol_type or None, value.protocol
-        self.generation, self.leader = value.generation, value.leader
+        self.protocol_type = value.protocol_type or None
+        self.protocol = value.protocol
+        self.generation = value.generation
+        self.leader = value.leader
         self.state_since_ms = value.current_state_timestamp
-        known, self.members, self.static = self.members, {}, {}
+        known = self.members
+        self.members = {}
+        self.static = {}
         for stored in value.members:
             member = known.get(stored.member_id) or _restored(stored, value.protocol or "")
             member.assignment = stored.assignment
@@ -183,7 +188,8 @@ class ClassicGroup(Group[Member]):
         Raises:
             ApiError: It may not.
         """
-        member_id, instance_id = request.member_id, request.group_instance_id
+        member_id = request.member_id
+        instance_id = request.group_instance_id
         is_new = not member_id or member_id in self._pending
         if is_new:
             self._check_size(member_id, now)
@@ -234,7 +240,8 @@ class ClassicGroup(Group[Member]):
             raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the group is preparing to rebalance")
         self._extend_session(member, now)
         self._give_up_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
-        member.syncing, member.must_sync = ticket, False
+        member.syncing = ticket
+        member.must_sync = False
         if self.state is GroupState.COMPLETING and member.member_id == self.leader:
             assignments = {sent.member_id: sent.assignment for sent in request.assignments}
             if self._assigns_nothing:
@@ -409,10 +416,12 @@ class ClassicGroup(Group[Member]):
         now: Now,
     ) -> None:
         """A static member has restarted: it keeps its assignment under a new member id."""
-        old_id, was_leader = member.member_id, member.member_id == self.leader
+        old_id = member.member_id
+        was_leader = member.member_id == self.leader
         self._give_up_join(member, ErrorCode.FENCED_INSTANCE_ID)
         self._give_up_sync(member, ErrorCode.FENCED_INSTANCE_ID)
-        member.member_id, member.client = new_id, client
+        member.member_id = new_id
+        member.client = client
         self._update(member, request)
         self.members = {member.member_id: member for member in self.members.values()}
         self.static[request.group_instance_id or ""] = new_id
@@ -424,7 +433,8 @@ class ClassicGroup(Group[Member]):
             if was_leader and version >= SKIP_ASSIGNMENT_VERSION:
                 joined.skip_assignment = True
             elif was_leader:  # Told that it is the leader, it would compute a new assignment.
-                joined.leader, joined.members = old_id, []
+                joined.leader = old_id
+                joined.members = []
             self._answers.append((ticket, joined))
             self._records.append(self.record(now))
             return
@@ -489,10 +499,12 @@ class ClassicGroup(Group[Member]):
         for member in self.members.values():
             self._give_up_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
         longest_ms = max(member.rebalance_timeout_ms for member in self.members.values())
-        self._phase_end_ms, self._extension_ms = now.ms + longest_ms, 0
+        self._phase_end_ms = now.ms + longest_ms
+        self._extension_ms = 0
         if self.state is GroupState.EMPTY:
             delay_ms = min(now.limits.initial_delay_ms, longest_ms)
-            self._phase_end_ms, self._extension_ms = now.ms + delay_ms, longest_ms - delay_ms
+            self._phase_end_ms = now.ms + delay_ms
+            self._extension_ms = longest_ms - delay_ms
             self._has_grown = False
         self.state = GroupState.PREPARING
 
@@ -512,7 +524,8 @@ class ClassicGroup(Group[Member]):
             longest_ms = max(member.rebalance_timeout_ms for member in self.members.values())
             self._phase_end_ms = now.ms + longest_ms
             return
-        self._phase_end_ms, self._extension_ms = NEVER_MS, 0
+        self._phase_end_ms = NEVER_MS
+        self._extension_ms = 0
         self.generation += 1
         if not self.members:
             self.protocol = self.leader = None
@@ -526,7 +539,9 @@ class ClassicGroup(Group[Member]):
         self.state = GroupState.COMPLETING
         self._phase_end_ms = now.ms + max(member.rebalance_timeout_ms for member in joined)
         for member in joined:
-            ticket, member.joining, member.must_sync = member.joining, None, True
+            ticket = member.joining
+            member.joining = None
+            member.must_sync = True
             self._extend_session(member, now)
             self._answers.append((ticket, self._joined(member)))
 

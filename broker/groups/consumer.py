@@ -84,7 +84,8 @@ SIZE_PER_MS = 25
 """A group of n members and partitions gets a new assignment at most every n / SIZE_PER_MS
 milliseconds, so that this takes at most a tenth of the broker's time."""
 
-JOINING, NO_TOPICS = Current(), TopicsImage()
+JOINING = Current()
+NO_TOPICS = TopicsImage()
 
 Change = tuple[int, str, object | None]
 """The type of a record, the member id or "", and the value; None deletes it."""
@@ -125,21 +126,25 @@ class ConsumerGroup(Group[MemberValue]):
         """When members are removed if they send no heartbeat."""
         self._revocations: dict[str, int] = {}
         """When members are removed if they do not confirm that partitions were revoked."""
-        self._last, self._patterns = _LastAssignment(), TopicPatterns()
+        self._last = _LastAssignment()
+        self._patterns = TopicPatterns()
 
     # What is stored.
 
     def replay(self, key: GroupKey, value: Any) -> None:
-        kind, member_id = key.record_type, key.member_id
+        kind = key.record_type
+        member_id = key.member_id
         if kind == GROUP:
             group = value or GroupValue(epoch=FIRST_EPOCH)
-            self.epoch, self.topics_hash = group.epoch, group.metadata_hash
+            self.epoch = group.epoch
+            self.topics_hash = group.metadata_hash
         elif kind == ASSIGNMENT:
             self.assignment_epoch = FIRST_EPOCH if value is None else value.assignment_epoch
         elif kind == TARGET:
             _put(self.targets, member_id, value)
         elif kind == CURRENT:
-            before, after = self.current.get(member_id, JOINING), value or JOINING
+            before = self.current.get(member_id, JOINING)
+            after = value or JOINING
             for partition in (before.assigned | before.revoking) - after.assigned - after.revoking:
                 if self._owners.get(partition) == member_id:
                     del self._owners[partition]
@@ -231,7 +236,8 @@ class ConsumerGroup(Group[MemberValue]):
             ApiError: UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID, FENCED_MEMBER_EPOCH,
                 UNRELEASED_INSTANCE_ID, GROUP_MAX_SIZE_REACHED, INVALID_REGULAR_EXPRESSION.
         """
-        member_id, epoch = request.member_id, request.member_epoch
+        member_id = request.member_id
+        epoch = request.member_epoch
         if epoch < JOIN_EPOCH:
             response = ConsumerGroupHeartbeatResponse(member_id=member_id, member_epoch=epoch)
             return Decision(self._leave(member_id, request.instance_id, epoch), response)
@@ -242,7 +248,8 @@ class ConsumerGroup(Group[MemberValue]):
         if joins := epoch == JOIN_EPOCH:
             known_id, member = self._joining(member_id, request.instance_id, client, now)
         else:
-            known_id, member = member_id, self.member(member_id, request.instance_id)
+            known_id = member_id
+            member = self.member(member_id, request.instance_id)
             _check_epoch(self._current(member_id), epoch, owned)
         member = _updated(member, request)
         records, current = self._advance(member_id, known_id, member, owned, now, joins=joins)
@@ -267,7 +274,8 @@ class ConsumerGroup(Group[MemberValue]):
     ) -> None:
         """If a member has not received its present epoch yet, it may commit with an earlier one for
         partitions that it has had since then (KIP-1251)."""
-        member, current = self.member(member_id, None), self._current(member_id)
+        member = self.member(member_id, None)
+        current = self._current(member_id)
         is_classic = member.classic_member_metadata is not None
         if is_old and not is_classic:
             why = "members using the consumer protocol require a newer version of OffsetCommit"
@@ -313,11 +321,13 @@ class ConsumerGroup(Group[MemberValue]):
         )
         if subscription is None or not common or request.protocol_type != self.protocol_type:
             raise ApiError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "no protocol in common")
-        member_id, instance_id = request.member_id or new_id, request.group_instance_id
+        member_id = request.member_id or new_id
+        instance_id = request.group_instance_id
         if joins := not request.member_id:
             known_id, member = self._joining(member_id, instance_id, client, now, is_back=True)
         else:
-            known_id, member = member_id, self.member(member_id, instance_id)
+            known_id = member_id
+            member = self.member(member_id, instance_id)
         member = replace(
             member,
             rebalance_timeout_ms=max(request.rebalance_timeout_ms, request.session_timeout_ms),
@@ -378,7 +388,8 @@ class ConsumerGroup(Group[MemberValue]):
     def _classic_member(
         self, member_id: str, instance_id: str | None, generation: int, now: Now
     ) -> tuple[MemberValue, Current]:
-        member, current = self.member(member_id, instance_id), self._current(member_id)
+        member = self.member(member_id, instance_id)
+        current = self._current(member_id)
         if member.classic_member_metadata is None:
             raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"{member_id} uses the consumer protocol")
         if generation != current.epoch:
@@ -390,7 +401,8 @@ class ConsumerGroup(Group[MemberValue]):
 
     def revoke_all(self, now: Now) -> Decision[None]:
         """For tests: members give up all partitions, and then get a new assignment."""
-        self._last.is_revoking, epoch = True, self.epoch + 1
+        self._last.is_revoking = True
+        epoch = self.epoch + 1
         changes: list[Change] = [
             (GROUP, "", GroupValue(epoch=epoch + 1, metadata_hash=self.topics_hash)),
             *((TARGET, member_id, NOTHING) for member_id in self.members),
@@ -407,11 +419,13 @@ class ConsumerGroup(Group[MemberValue]):
                 self._revocations[member_id] = now.ms + max(member.rebalance_timeout_ms, 0)
 
     def _begin_session(self, member_id: str, member: MemberValue, now: Now) -> None:
-        classic, timeout_ms = member.classic_member_metadata, now.limits.session_timeout_ms
+        classic = member.classic_member_metadata
+        timeout_ms = now.limits.session_timeout_ms
         self._sessions[member_id] = now.ms + (classic.session_timeout_ms if classic else timeout_ms)
 
     def _deadline_ms(self, member_id: str) -> int:
-        sessions, revocations = self._sessions, self._revocations
+        sessions = self._sessions
+        revocations = self._revocations
         return min(sessions.get(member_id, NEVER_MS), revocations.get(member_id, NEVER_MS))
 
     @property
@@ -424,7 +438,8 @@ class ConsumerGroup(Group[MemberValue]):
 
     def on_written(self, code: ErrorCode, now: Now) -> Answers:
         if code is not ErrorCode.NONE:  # Forget what the decision has left here.
-            self._last.is_written, self._last.again_ms = False, 0
+            self._last.is_written = False
+            self._last.again_ms = 0
             for member_id in self._sessions.keys() - self.members.keys():
                 del self._sessions[member_id]
         return ()
@@ -511,7 +526,8 @@ class ConsumerGroup(Group[MemberValue]):
         Returns:
             The records, and its new current assignment.
         """
-        known, before = self.members.get(known_id), self._current(known_id)
+        known = self.members.get(known_id)
+        before = self._current(known_id)
         changes: list[Change] = []
         if joins:
             before = replace(before, epoch=0, previous_epoch=0, state=MemberState.STABLE)
@@ -524,7 +540,8 @@ class ConsumerGroup(Group[MemberValue]):
                 changes.append(self._next_epoch)
         group = self.after(changes)
         assignment = group.assign(now)
-        group, changes = group.after(assignment), [*changes, *assignment]
+        group = group.after(assignment)
+        changes = [*changes, *assignment]
         after = group.reconcile(member_id, owned)
         self._begin_session(member_id, member, now)
         if after is not before:
@@ -549,14 +566,17 @@ class ConsumerGroup(Group[MemberValue]):
         For large groups that is done only after an interval, see LARGE_SIZE. A member that asks
         earlier learns of the new assignment with a later heartbeat.
         """
-        last, is_assigned = self._last, self.epoch == self.assignment_epoch
+        last = self._last
+        is_assigned = self.epoch == self.assignment_epoch
         is_same = now.topics is last.topics and now.visible.acls is last.visible.acls
         if (is_same and last.is_written and is_assigned) or now.ms < last.again_ms:
             return []
         if last.is_revoking and self._owners:
             return []
         last.is_revoking = False
-        last.topics, last.visible, last.is_written = now.topics, now.visible, True
+        last.topics = now.topics
+        last.visible = now.visible
+        last.is_written = True
         # Thousands of members may have the same subscription to thousands of topics.
         of_subscription: dict[object, frozenset[UUID]] = {}
         subscribed = {}
@@ -609,7 +629,8 @@ class ConsumerGroup(Group[MemberValue]):
 
     def reconcile(self, member_id: str, owned: Partitions | None) -> Current:
         """The member's current assignment after one step towards its target. See `_advance`."""
-        current, target = self._current(member_id), self.targets.get(member_id, NOTHING)
+        current = self._current(member_id)
+        target = self.targets.get(member_id, NOTHING)
         epoch = current.epoch
         if current.state is MemberState.STABLE and epoch == self.assignment_epoch:
             return current
@@ -617,7 +638,8 @@ class ConsumerGroup(Group[MemberValue]):
             if owned is None or owned & current.revoking:
                 return current
             epoch = min(epoch + 1, self.assignment_epoch)
-        kept, revoking = current.assigned & target, current.assigned - target
+        kept = current.assigned & target
+        revoking = current.assigned - target
         if revoking and (owned is None or owned & revoking):
             return _moved(current, MemberState.UNREVOKED, epoch, kept, revoking)
         mine = (None, member_id)
@@ -719,7 +741,8 @@ def _subscribes(request: ConsumerGroupHeartbeatRequest) -> bool:
 
 def _updated(member: MemberValue, request: ConsumerGroupHeartbeatRequest) -> MemberValue:
     """The member with the fields that it sends about itself; null means unchanged."""
-    names, regex = request.subscribed_topic_names, request.subscribed_topic_regex
+    names = request.subscribed_topic_names
+    regex = request.subscribed_topic_regex
     sent: dict[str, Any] = {
         "rack_id": request.rack_id,
         "server_assignor": request.server_assignor,

@@ -31,7 +31,11 @@ from klamm.common.protocol.schema import (
     wire,
 )
 
-GROUP, MEMBER, ASSIGNMENT, TARGET, CURRENT = 3, 5, 6, 7, 8
+GROUP = 3
+MEMBER = 5
+ASSIGNMENT = 6
+TARGET = 7
+CURRENT = 8
 
 
 @dataclass(slots=True, kw_only=True)

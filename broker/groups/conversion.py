@@ -89,7 +89,8 @@ def to_classic(group: ConsumerGroup, now: Now) -> list[GroupRecord]:
     join again. The departure of the last other member has raised the group epoch beyond it.
     """
     converted = ClassicGroup(group.group_id)
-    converted.protocol_type, converted.generation = PROTOCOL_TYPE, group.assignment_epoch
+    converted.protocol_type = PROTOCOL_TYPE
+    converted.generation = group.assignment_epoch
     for member_id, member in group.members.items():
         if (classic := member.classic_member_metadata) is not None:
             converted.members[member_id] = Member(

@@ -112,7 +112,8 @@ class GroupPartition(CoordinatedPartition[Change]):
         `CoordinatedPartition`."""
         self.groups: dict[str, GroupEntry] = {}
         self.pending = PendingOffsets()
-        self._replicas, self._limits = replicas, limits
+        self._replicas = replicas
+        self._limits = limits
         self._deleted: set[str] = set()
         """Groups that were deleted, while the partition is loaded. They may have offsets."""
         super().__init__(partition, replicas.purgatory, clock, timeout_ms)
@@ -161,7 +162,8 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     def now(self, group_id: str, visible: VisibleTopics = EVERYTHING) -> Now:
         """What the group's decisions depend on. `visible`: the topics that the client may see."""
-        clock, topics = self._clock, self._replicas.image.topics
+        clock = self._clock
+        topics = self._replicas.image.topics
         return Now(clock.monotonic_ms(), clock.wall_ms(), topics, self._limits(group_id), visible)
 
     def execute(
@@ -217,7 +219,8 @@ class GroupPartition(CoordinatedPartition[Change]):
     def _wake_at(self, entry: GroupEntry, due_ms: int) -> None:
         if entry.timer is not None:
             entry.timer.cancel()
-        entry.due_ms, entry.timer = due_ms, None
+        entry.due_ms = due_ms
+        entry.timer = None
         delay_ms = due_ms - self._clock.monotonic_ms()
         if delay_ms < TIMER_MS_MAX and not self._ended:
             entry.timer = self._loop.call_later(max(0, delay_ms) / 1_000, self._on_time, entry)

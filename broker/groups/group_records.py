@@ -109,7 +109,8 @@ def offset_record(key: TopicOffset, value: Committed | None) -> NewRecord:
     if value is None:
         return NewRecord(key=_offset_key(key), value=None)
     if value.expire_ms != NO_EXPIRY:
-        head, times = struct.pack(">hq", 1, value.offset), (value.commit_ms, value.expire_ms)
+        head = struct.pack(">hq", 1, value.offset)
+        times = (value.commit_ms, value.expire_ms)
         data = head + _string(value.metadata) + struct.pack(">qq", *times)
     else:
         head = struct.pack(">hqi", VALUE_VERSION, value.offset, value.leader_epoch)
@@ -181,6 +182,7 @@ def _committed(value: _Reader) -> Committed:
         raise UnknownVersionError(f"unknown version {version}")
     offset = value.number(">q")
     leader_epoch = value.number(">i") if version >= 3 else -1
-    metadata, commit_ms = value.text(), value.number(">q")
+    metadata = value.text()
+    commit_ms = value.number(">q")
     expire_ms = value.number(">q") if version == 1 else NO_EXPIRY
     return Committed(offset, leader_epoch, metadata, commit_ms, expire_ms)

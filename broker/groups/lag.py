@@ -107,7 +107,8 @@ async def logs_of(
     elsewhere: dict[NodeId, list[Place]] = {}
     image = replicas.image
     for place in places:
-        partition, topic = replicas.partition(*place), image.topics.named(place[0])
+        partition = replicas.partition(*place)
+        topic = image.topics.named(place[0])
         if partition is not None and partition.usable:
             logs[place] = Log(partition.log_start_offset, partition.high_watermark)
         elif topic is not None and place[1] < len(topic.partitions):

@@ -56,7 +56,8 @@ from klamm.common.protocol.messages.share_group_heartbeat import (
     TopicPartitions,
 )
 
-JOIN_EPOCH, LEAVE_EPOCH = 0, -1
+JOIN_EPOCH = 0
+LEAVE_EPOCH = -1
 
 Members = Mapping[str, ShareMemberValue]
 
@@ -83,12 +84,14 @@ class ShareGroup(Group[ShareMemberValue]):
     def replay(self, key: GroupKey, value: Any) -> None:
         if key.record_type == GROUP:
             group = value or ShareGroupValue(epoch=FIRST_EPOCH)
-            self.epoch, self.topics_hash = group.epoch, group.metadata_hash
+            self.epoch = group.epoch
+            self.topics_hash = group.metadata_hash
             return
         where: dict[Any, Any] = self.members
         name: object = key.member_id
         if key.record_type == DELIVERIES:
-            where, name = self.deliveries, partition_of(key.member_id)
+            where = self.deliveries
+            name = partition_of(key.member_id)
         if value is not None:
             where[name] = value
         else:
@@ -137,7 +140,8 @@ class ShareGroup(Group[ShareMemberValue]):
         Raises:
             ApiError: UNKNOWN_MEMBER_ID, FENCED_MEMBER_EPOCH, GROUP_MAX_SIZE_REACHED.
         """
-        member_id, epoch = request.member_id, request.member_epoch
+        member_id = request.member_id
+        epoch = request.member_epoch
         if epoch == LEAVE_EPOCH and member_id in self.members:
             left = ShareGroupHeartbeatResponse(member_id=member_id, member_epoch=epoch)
             return Decision(self._remove([member_id]), left)

@@ -17,7 +17,9 @@ from klamm.common.protocol.embedded import Embedded
 from klamm.common.protocol.messages.write_share_group_state import StateBatch
 from klamm.common.protocol.schema import Int32, Int64, String, array, message
 
-MEMBER, GROUP, DELIVERIES = 10, 11, 100
+MEMBER = 10
+GROUP = 11
+DELIVERIES = 100
 
 NOT_BEGUN = -1
 """The start offset of a partition that was not read yet: `share.auto.offset.reset` decides."""

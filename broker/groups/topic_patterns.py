@@ -54,12 +54,14 @@ class TopicPatterns:
         if topics is not self._topics:
             self._follow(topics)
         if visible.acls is not self._acls:
-            self._acls, self._visible = visible.acls, {}
+            self._acls = visible.acls
+            self._visible = {}
         found = self._visible.get(pattern)
         if found is None:
             if pattern not in self._matches:
                 if len(self._matches) >= PATTERNS_MAX:  # Most are not used any more.
-                    self._matches, self._visible = {}, {}
+                    self._matches = {}
+                    self._visible = {}
                 self._matches[pattern] = _matching(pattern, self._names)
             found = frozenset(filter(visible.is_visible, self._matches[pattern]))
             self._visible[pattern] = found
@@ -67,14 +69,16 @@ class TopicPatterns:
 
     def _follow(self, topics: Collection[str]) -> None:
         names = frozenset(topics)
-        new, gone = names - self._names, self._names - names
+        new = names - self._names
+        gone = self._names - names
         if new or gone:
             self._matches = {
                 pattern: (known - gone) | _matching(pattern, new)
                 for pattern, known in self._matches.items()
             }
             self._visible = {}
-        self._topics, self._names = topics, names
+        self._topics = topics
+        self._names = names
 
 
 def _matching(pattern: str, names: Iterable[str]) -> frozenset[str]:

@@ -169,7 +169,9 @@ class Authentication:
             raise AuthenticationError(
                 f"{self.principal} previously authenticated with {self._authenticated_by}"
             )
-        self._mechanism, self._scram, self._token_refusal = mechanism, None, ""
+        self._mechanism = mechanism
+        self._scram = None
+        self._token_refusal = ""
 
     async def authenticate(self, message: bytes) -> tuple[bytes, int]:
         """SaslAuthenticate. Returns the response's bytes, and the session's remaining time in ms;
@@ -196,7 +198,9 @@ class Authentication:
             lifetimes.append(max(1, step.expires_ms - self._of.clock.wall_ms()))
         known = [lifetime for lifetime in lifetimes if lifetime is not None]
         self._ends_ms = now_ms + min(known) if known else None
-        self.principal, self._authenticated_by, self._mechanism = principal, self._mechanism, ""
+        self.principal = principal
+        self._authenticated_by = self._mechanism
+        self._mechanism = ""
         self._authenticated_ms = now_ms
         self.on_authenticated()
         return step.answer, min(known, default=0)

@@ -132,7 +132,8 @@ class Listeners:
         Raises:
             StartError: Certificates cannot be used.
         """
-        loop, config = asyncio.get_running_loop(), self._config
+        loop = asyncio.get_running_loop()
+        config = self._config
         queued = QueuedRequests(config.queued_max_requests, config.queued_max_request_bytes, loop)
         self._queued = queued
         turns = ConnectionTurns(loop)
@@ -276,7 +277,8 @@ class Listeners:
         max_idle_ms = self._config.connections_max_idle_ms
         idle_since_s = loop.time() - max_idle_ms / 1_000 if max_idle_ms >= 0 else -math.inf
         linger_since_s = loop.time() - LINGER_MS_MAX / 1_000
-        short, given_up = self._queued is not None and self._queued.is_short_of_memory, 0
+        short = self._queued is not None and self._queued.is_short_of_memory
+        given_up = 0
         for connection in list(self._connections):
             if short and connection.is_slow_to_send(loop.time()):
                 given_up += 1

@@ -25,7 +25,8 @@ def pieces(results: Results, request: Any) -> Iterator[Any]:
 
 def join_results(results: Results, response: Any, more: Any) -> None:
     """Add the results of the next piece to `response`."""
-    rows, new = getattr(response, results.results), getattr(more, results.results)
+    rows = getattr(response, results.results)
+    new = getattr(more, results.results)
     inner = results.inner
     if inner and rows and new and is_same(rows[-1], new[0], inner.results):
         join_results(inner, rows[-1], new.pop(0))
@@ -48,7 +49,8 @@ def _divided(message: Any, results: Results) -> Iterator[Any]:
             more = 1 + _size(piece, results.inner)
             if part and size + more > PIECE_ELEMENTS_MAX:
                 yield replace(message, **{results.elements: part})
-                part, size = [], 0
+                part = []
+                size = 0
             part.append(piece)
             size += more
     yield replace(message, **{results.elements: part or elements})

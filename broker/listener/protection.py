@@ -40,7 +40,9 @@ class Protection:
         cluster_id: str,
     ) -> "Protection":
         """The settings of a listener. Raises: StartError: Certificates cannot be used."""
-        context, identify, renewal = None, None, None
+        context = None
+        identify = None
+        renewal = None
         if (config := security.tls) is not None:
             own = await asyncio.to_thread(certificates.of, config)
             made = await asyncio.to_thread(own.server_context, ListenerContext)
@@ -76,7 +78,8 @@ def _by_sasl(
     _: ssl.SSLObject | None,
 ) -> None:
     """Begin SASL authentication. Until it is complete, requests must be small."""
-    authentication, whole_bytes_max = Authentication(authenticator, sasl), reader.frame_bytes_max
+    authentication = Authentication(authenticator, sasl)
+    whole_bytes_max = reader.frame_bytes_max
     reader.frame_bytes_max = min(sasl.request_bytes_max, whole_bytes_max)
 
     def on_authenticated() -> None:

@@ -54,7 +54,8 @@ class QueuedRequests:
         """Add `more`, which may be negative, to the number of requests that wait to be handled."""
         self._requests += more
         if more < 0 and self._requests < self._requests_max:
-            paused, self._paused = self._paused, []
+            paused = self._paused
+            self._paused = []
             for resume in paused:
                 self._loop.call_soon(resume)
 

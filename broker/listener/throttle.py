@@ -70,7 +70,8 @@ class Throttle:
     def count_completed(self, charge: Charge, answer: Answer) -> tuple[Answer, int]:
         """Count a completed request. Returns the response with its `throttle_time_ms`, and that
         time."""
-        client, now_ms = charge.client, self._clock.monotonic_ms()
+        client = charge.client
+        now_ms = self._clock.monotonic_ms()
         handler_key = CONSUMER_BYTE_RATE if charge.api is ApiKey.FETCH else CONTROLLER_MUTATION_RATE
         waits = {
             PRODUCER_BYTE_RATE: charge.produce_wait_ms,

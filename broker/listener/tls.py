@@ -88,7 +88,8 @@ class ListenerContext(ServerContext):
     ) -> ssl.SSLObject:
         made = super().wrap_bio(incoming, outgoing, *more, **named)
         assert isinstance(made, _ServerSession), "the class above"
-        made.failed, made.outgoing = self.failed, outgoing
+        made.failed = self.failed
+        made.outgoing = outgoing
         return made
 
 

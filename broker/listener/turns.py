@@ -52,7 +52,8 @@ class ConnectionTurns:
 
     def spent(self, seconds: float) -> None:
         """Add the time that handling requests has taken."""
-        before_s, self._spent_s = self._spent_s, self._spent_s + seconds
+        before_s = self._spent_s
+        self._spent_s = self._spent_s + seconds
         if before_s < TURN_S_MAX / 2 <= self._spent_s:  # Not always: `call_soon` is expensive.
             self._loop.call_soon(self._on_turn)
 
@@ -67,7 +68,8 @@ class ConnectionTurns:
         self._waiting.append(work)
 
     def _serve(self) -> None:
-        self._spent_s, self._is_serving = 0.0, True
+        self._spent_s = 0.0
+        self._is_serving = True
         try:
             for _ in range(len(self._waiting)):
                 self._waiting.popleft()()

@@ -74,7 +74,10 @@ def dirty_part(
         now_ms: Since 1970.
         config: The topic's configuration.
     """
-    end, clean_bytes, dirty_bytes, is_late = cleaned_up_to, 0, 0, False
+    end = cleaned_up_to
+    clean_bytes = 0
+    dirty_bytes = 0
+    is_late = False
     for segment in closed:
         if segment.end_offset <= cleaned_up_to:
             clean_bytes += segment.size_bytes
@@ -285,7 +288,9 @@ async def _rewrite(
     Returns how many were replaced; 0 if they were deleted meanwhile, or are still needed, or if
     `Log.truncations` has changed.
     """
-    log, group, replaced = partition.log, [old[0]], False
+    log = partition.log
+    group = [old[0]]
+    replaced = False
     new = await asyncio.to_thread(old[0].create_cleaned)
     new.added_ms = cleaner.added_ms = old[0].added_ms
     try:

@@ -50,7 +50,8 @@ def read_marker(header: BatchHeader, batch: bytes | memoryview) -> Marker | None
         CorruptBatchError: The marker is truncated.
     """
     for record in walk_records(batch):
-        kind, value = control_type(record.key), record.value or b""
+        kind = control_type(record.key)
+        value = record.value or b""
         if kind not in _ENDS:
             return None
         if len(value) < _VALUE.size:

@@ -92,7 +92,8 @@ class PartitionLog:
         """
         self.reserve.take(len(batch), Priority.CLIENTS)
         self._append(batch, headers)
-        (header,), now_ms = headers, self._clock.monotonic_ms()
+        (header,) = headers
+        now_ms = self._clock.monotonic_ms()
         if header.is_control:
             self.producers.take(header, batch, now_ms)
         else:
@@ -110,7 +111,8 @@ class PartitionLog:
             StorageError: The disk failed.
         """
         self.reserve.take(len(records), Priority.UPKEEP)
-        view, now_ms = memoryview(records), self._clock.monotonic_ms()
+        view = memoryview(records)
+        now_ms = self._clock.monotonic_ms()
         if self.log.end_offset == self.log.log_start_offset:
             self._begin_with(view)
             self.is_new_copy |= self.producers.first_unstable is None
@@ -153,7 +155,8 @@ class PartitionLog:
     def _begin_with(self, records: memoryview) -> None:
         """Begin an empty log at the first batch received: the leader's log start may lie within a
         batch, and batches are sent whole."""
-        header, end = peek_header(records), self.log.end_offset
+        header = peek_header(records)
+        end = self.log.end_offset
         if header.base_offset < end < header.next_offset:
             self.log.truncate_fully_and_start_at(Offset(header.base_offset))
 
@@ -247,7 +250,8 @@ class PartitionLog:
     def prepare(self, offset: Offset) -> Iterator[None]:
         """Begin to compute the producer state at `offset`. The iterator does it, in pieces, and may
         raise StorageError."""
-        self._preparing, self._prepared = offset, None
+        self._preparing = offset
+        self._prepared = None
         return self._replay_up_to(offset)
 
     def _replay_up_to(self, offset: Offset) -> Iterator[None]:

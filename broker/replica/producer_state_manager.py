@@ -107,7 +107,8 @@ class ProducerStateManager:
 
     def on_high_watermark(self, high_watermark: Offset) -> None:
         """Transactions whose markers are below the high watermark are no longer unstable."""
-        unstable, ended_at = self._unstable, self._ended
+        unstable = self._unstable
+        ended_at = self._ended
         while unstable and ended_at.get(unstable[0], high_watermark) < high_watermark:
             del ended_at[unstable.popleft()]
 
@@ -191,7 +192,8 @@ class ProducerStateManager:
         """The last state that was saved before `offset`, and the offset from which the log must be
         replayed."""
         made = ProducerStateManager()
-        made._saved_tables, made.aborted = self._saved_tables.copy(), self.aborted.copy()
+        made._saved_tables = self._saved_tables.copy()
+        made.aborted = self.aborted.copy()
         return made, made._go_back(offset, log)
 
     def is_near(self, offset: Offset, log: Log) -> bool:
@@ -339,7 +341,8 @@ class ProducerStateManager:
             aborted = [Aborted(*map(_number, row)) for row in read["aborted"]]
         except (ValueError, KeyError, TypeError, AttributeError):
             return log.start_offset
-        self.table, self.aborted = NO_PRODUCERS.update(table), aborted
+        self.table = NO_PRODUCERS.update(table)
+        self.aborted = aborted
         self._find_open()
         self.begin_at(end_offset)
         return end_offset

@@ -227,7 +227,8 @@ class PartitionStorage:
         _read_offsets(self._recovery_points)
         found: dict[TopicPartition, Stored] = {}
         self.strays.load(entries)
-        flushed, data_config = self._read_flushed(), log_config(config)
+        flushed = self._read_flushed()
+        data_config = log_config(config)
         self._flushed_written = None
         self._forget_absent(entries)
         for at, entry in enumerate(entries):
@@ -245,7 +246,8 @@ class PartitionStorage:
                 known, line = flushed[entry]
                 stored = self._reopen(name, known, data_config)
                 if stored is not None:
-                    found[name], self._flushed[entry] = stored, line
+                    found[name] = stored
+                    self._flushed[entry] = line
                     continue
             opened = self.open(name, config)
             if isinstance(opened, Unopened):
@@ -489,7 +491,8 @@ class PartitionStorage:
         """Flush the directories and topic ids of new partitions. Raises: OSError: The next call
         tries it again."""
         with self._writing:
-            new, self._unsynced = self._unsynced, []
+            new = self._unsynced
+            self._unsynced = []
             try:
                 _side_by_side(self._sync_new, new)
                 if new:
@@ -739,7 +742,8 @@ class PartitionStorage:
             raise
 
     def _producers(self, path: Path, data: Log) -> ProducerStateManager:
-        producers, now_ms = ProducerStateManager(), self._clock.monotonic_ms()
+        producers = ProducerStateManager()
+        now_ms = self._clock.monotonic_ms()
         snapshot = self._read(path, PRODUCERS_SNAPSHOT)
         start = data.log_start_offset
         if snapshot is not None:

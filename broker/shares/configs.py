@@ -40,7 +40,8 @@ class ShareConfigs(NamedTuple):
 def share_configs(own: Mapping[str, str], config: BrokerConfig) -> ShareConfigs:
     """`own`: what is set on the group."""
     own = {name: text.strip() for name, text in own.items()}
-    values, topic = values_of(own, config), own.get(DEAD_LETTER_TOPIC, "")
+    values = values_of(own, config)
+    topic = own.get(DEAD_LETTER_TOPIC, "")
     return ShareConfigs(
         Limits(
             lock_ms=values[SHARE_LOCK_DURATION],

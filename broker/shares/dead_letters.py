@@ -44,7 +44,8 @@ TRY_AGAIN_S = 0.2
 """Seconds before the second attempt; each later pause is twice as long."""
 
 TIMEOUT_MS = 30_000
-PRODUCE_VERSION, CREATE_TOPICS_VERSION = 12, 7
+PRODUCE_VERSION = 12
+CREATE_TOPICS_VERSION = 7
 
 READ_BYTES = 1024 * 1024
 """Limit for the original records that are copied at a time."""
@@ -71,25 +72,33 @@ class DeadLetters:
         peers: Peers,
         configs: Callable[[str], ShareConfigs],
     ) -> None:
-        self._config, self._replicas, self._clock = config, replicas, clock
-        self._peers, self._configs = peers, configs
+        self._config = config
+        self._replicas = replicas
+        self._clock = clock
+        self._peers = peers
+        self._configs = configs
 
     async def write(self, group_id: str, partition: Partition, run: Run) -> None:
         """Write records to the topic for dead letters. If that is not possible, log why: the group
         goes on, as in Kafka. After a failure, they may be there twice."""
-        next_offset, pause_s, attempts = run.first, TRY_AGAIN_S, 0
+        next_offset = run.first
+        pause_s = TRY_AGAIN_S
+        attempts = 0
         while next_offset <= run.last:
             try:
                 next_offset = await self._write_some(group_id, partition, run, next_offset)
-                pause_s, attempts = TRY_AGAIN_S, 0
+                pause_s = TRY_AGAIN_S
+                attempts = 0
                 continue
             except _ImpossibleError as error:
                 reason: object = error
                 attempts = ATTEMPTS_MAX
             except (OSError, ApiError) as error:
-                reason, attempts = error, attempts + 1
+                reason = error
+                attempts = attempts + 1
             if attempts == ATTEMPTS_MAX:
-                name, offsets = partition.name, f"{next_offset} to {run.last}"
+                name = partition.name
+                offsets = f"{next_offset} to {run.last}"
                 _log.error(
                     "failed to write dead letters",
                     group=group_id,
@@ -145,7 +154,8 @@ class DeadLetters:
     async def _topic(self, name: str) -> str:
         """The topic's name, after creating it if it does not exist. Raises: _ImpossibleError,
         ApiError, OSError."""
-        config, image = self._config, self._replicas.image
+        config = self._config
+        image = self._replicas.image
         prefix = config.dynamic.errors_deadletterqueue_topic_name_prefix
         if not name or name.startswith("__") or not name.startswith(prefix):
             rule = f"it must start with {prefix!r}" if prefix else "it must not start with __"

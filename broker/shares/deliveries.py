@@ -110,7 +110,8 @@ class Acknowledgement(NamedTuple):
     """One for each offset, or one for all."""
 
 
-_first, _last = attrgetter("first"), attrgetter("last")
+_first = attrgetter("first")
+_last = attrgetter("last")
 
 Batch = tuple[int, int]
 """The first and last offset of a record batch."""
@@ -156,13 +157,15 @@ class Deliveries:
         """
         locks: list[Run] = []
         after: list[Run] = []
-        left, suspect_from = wanted.records_max, max(2, -(-limits.deliveries_max // 2))
+        left = wanted.records_max
+        suspect_from = max(2, -(-limits.deliveries_max // 2))
         for run in self._readable(read, batches):
             after.append(run)
             if run.state is not State.AVAILABLE or left <= 0:
                 continue
             has_room = run.deliveries or run.first < self.start + limits.locks_max
-            is_suspect, count = run.deliveries >= suspect_from, run.size
+            is_suspect = run.deliveries >= suspect_from
+            count = run.size
             if not has_room or (is_suspect and locks):
                 left = 0
                 continue
@@ -208,7 +211,8 @@ class Deliveries:
         Raises:
             ApiError: INVALID_RECORD_STATE or INVALID_REQUEST. Nothing has changed.
         """
-        before, self.runs = self.runs, list(self.runs)
+        before = self.runs
+        self.runs = list(self.runs)
         try:
             for acknowledgement in given:
                 self._acknowledge(member, acknowledgement, limits, now_ms)
@@ -323,7 +327,8 @@ class Deliveries:
         """Replace the runs at these offsets, which are consecutive."""
         if not changed:
             return
-        first, last = changed[0].first, changed[-1].last
+        first = changed[0].first
+        last = changed[-1].last
         begin = bisect_left(self.runs, first, key=_last)
         end = bisect_right(self.runs, last, key=_first)
         around = self.runs[max(0, begin - 1) : end + 1]
@@ -340,7 +345,8 @@ class Deliveries:
         for run in self.runs:
             if run.first != self.start or run.state not in FINISHED:
                 break
-            self.start, done = run.last + 1, done + 1
+            self.start = run.last + 1
+            done = done + 1
         self.runs = self.runs[done:]
 
 

@@ -47,8 +47,10 @@ class SharePartitions:
     ) -> None:
         """`connect` opens connections to brokers; by default over TCP."""
         self.sessions = ShareSessions()
-        self._config, self._replicas = config, replicas
-        self._groups, self._clock = groups, clock
+        self._config = config
+        self._replicas = replicas
+        self._groups = groups
+        self._clock = clock
         # A peer answers one request at a time, and dead letters can take long.
         self._peers, self._letter_peers = peers, letter_peers = [
             Peers(config, lambda: replicas.image, connect or tcp_connector(config, purpose))
@@ -167,7 +169,8 @@ class SharePartitions:
 
     async def _first_offset(self, group_id: str, partition: Partition) -> Offset:
         """Where the group begins to read: see `share.auto.offset.reset`."""
-        configs, name = self.configs(group_id), partition.name
+        configs = self.configs(group_id)
+        name = partition.name
         row = ListOffsetsPartition(
             partition_index=name.partition,
             timestamp=configs.first_timestamp(self._clock.wall_ms()),

@@ -14,7 +14,8 @@ from uuid import UUID
 
 from klamm.common.errors import ApiError, ErrorCode
 
-INITIAL_EPOCH, FINAL_EPOCH = 0, -1
+INITIAL_EPOCH = 0
+FINAL_EPOCH = -1
 EPOCH_MAX = 2**31 - 1
 
 PARTITIONS_MAX = 2_000

@@ -111,7 +111,8 @@ class Readable:
 class SharePartition:
     """See above. It watches the partition as a fetch session does."""
 
-    replica_id, used_ms = NO_NODE, 0
+    replica_id = NO_NODE
+    used_ms = 0
 
     def __init__(self, group_id: str, partition: Partition, services: Services) -> None:
         self.group_id = group_id
@@ -408,7 +409,8 @@ class SharePartition:
     async def _write(self) -> None:
         is_late = False
         while self._stored_change < self._change:
-            change, (start, runs) = self._change, self._snapshot()
+            change = self._change
+            (start, runs) = self._snapshot()
             stored = Stored(state_epoch=self._state_epoch, start=start, runs=runs)
             try:
                 await self._services.storage.write(self.group_id, self.partition, stored)
@@ -422,7 +424,8 @@ class SharePartition:
                 if not await self._reads_the_same(stored):
                     return
                 continue
-            self._stored_change, self._stored = change, (start, runs)
+            self._stored_change = change
+            self._stored = (start, runs)
             while self._unconfirmed and self._unconfirmed[0][0] <= change:
                 resolve(self._unconfirmed.popleft()[1], None)
             self._write_dead_letters()
@@ -440,7 +443,8 @@ class SharePartition:
             why = "the group's offsets were altered"
             self.end(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why))
             return False
-        self._state_epoch, self._stored = now.state_epoch, found
+        self._state_epoch = now.state_epoch
+        self._stored = found
         return True
 
     def _write_dead_letters(self) -> None:

@@ -29,7 +29,8 @@ _log = logger(__name__)
 
 WRITE_TXN_MARKERS_VERSION = 1
 
-AGAIN_S, AGAIN_S_MAX = 0.02, 1.0
+AGAIN_S = 0.02
+AGAIN_S_MAX = 1.0
 """Seconds before the second attempt, and the maximum. The pause doubles each time."""
 
 MARKERS_MAX = 1_000
@@ -64,7 +65,8 @@ class MarkerSender:
 
     async def send(self, marker: Marker, partitions: Iterable[TopicPartition]) -> None:
         """Send the marker until every partition has it or was deleted. There is no deadline."""
-        left, again_s = set(partitions), AGAIN_S
+        left = set(partitions)
+        again_s = AGAIN_S
         while left:
             by_leader = self._by_leader(left)
             asked = [self._ask(marker, *item) for item in by_leader.items() if item[0] != NO_NODE]

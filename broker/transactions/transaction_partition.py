@@ -85,7 +85,8 @@ class TransactionPartition(CoordinatedPartition[Change]):
         Raises:
             ApiError: As `wait_until_committed`.
         """
-        entry, end = self.entry(transactional_id), None
+        entry = self.entry(transactional_id)
+        end = None
         while entry.end != end and not self.is_committed(entry):
             end = entry.end
             await self.wait_until_committed(entry, None)
@@ -117,7 +118,8 @@ class TransactionPartition(CoordinatedPartition[Change]):
             ApiError: As `write` and `wait_until_committed`.
         """
         self.write(entry, decision.records)
-        end, entry = entry.end, self.entry(entry.transactional_id)
+        end = entry.end
+        entry = self.entry(entry.transactional_id)
         entry.end = end
         self._complete_if_ending(entry)
         return await self.wait_until_committed(entry, decision.response)

@@ -52,7 +52,8 @@ class AutoJoin:
     @property
     def is_pending(self) -> bool:
         """Whether this controller still has to join. One that was removed does not join again."""
-        voters, me = self._quorum.voters, self._config.raft.key
+        voters = self._quorum.voters
+        me = self._config.raft.key
         return not voters.admits(me) and me not in voters.removed
 
     async def run(self) -> None:

@@ -51,7 +51,8 @@ class FeatureUpdates:
             ApiError: INVALID_UPDATE_VERSION, FEATURE_UPDATE_FAILED: nothing was changed.
             CommitUnknownError: Indefinite: the records were appended, and may be committed.
         """
-        began_ms, me = self._clock.monotonic_ms(), self._quorum.node_id
+        began_ms = self._clock.monotonic_ms()
+        me = self._quorum.node_id
         if self._quorum.leader != me:
             raise NotControllerError(self._quorum.leader, self._quorum.epoch)
         supported_by = await self._ask_voters(timeout_ms)

@@ -145,8 +145,10 @@ class Snapshots:
         Raises:
             OSError: The disk failed or is full; the incomplete file was deleted.
         """
-        image, loader = self._log.image, self._log.loader
-        since_bytes, timestamp_ms = loader.loaded_bytes, loader.last_timestamp_ms
+        image = self._log.image
+        loader = self._log.loader
+        since_bytes = loader.loaded_bytes
+        timestamp_ms = loader.last_timestamp_ms
         point = self._quorum.snapshot_point(image.provenance.offset)
         self._reset_trigger(since_bytes)
         if point is None:
@@ -244,7 +246,9 @@ class Snapshots:
         )
 
     async def _write_pieces(self, part: PartFile, pieces: Iterator[tuple[bytes, Offset]]) -> None:
-        began_ns, slice_us, waiting = self._now_ns(), ENCODE_US_MAX, bytearray()
+        began_ns = self._now_ns()
+        slice_us = ENCODE_US_MAX
+        waiting = bytearray()
         for piece, _ in pieces:
             waiting += piece
             if self._now_ns() - began_ns < slice_us * 1_000 and len(waiting) < SYNC_BYTES:
@@ -256,7 +260,8 @@ class Snapshots:
                 waiting.clear()
             await asyncio.sleep(PAUSE_MS / 1_000)
             times = max(1, (self._clock.monotonic_ms() - paused_ms) // PAUSE_MS)
-            began_ns, slice_us = self._now_ns(), min(times * ENCODE_US_MAX, BUSY_ENCODE_US_MAX)
+            began_ns = self._now_ns()
+            slice_us = min(times * ENCODE_US_MAX, BUSY_ENCODE_US_MAX)
         await _in_thread(part.append, bytes(waiting))
 
     async def _timestamp_ms(self, snapshot_id: OffsetAndEpoch) -> int:

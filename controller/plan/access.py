@@ -73,7 +73,8 @@ def alter_acls(
         ApiError: INVALID_REQUEST: too many would be deleted, or the filters
             would take too long. Nothing was changed.
     """
-    acls, records = view.image.acls, []
+    acls = view.image.acls
+    records = []
     results = []
     for entry in added:
         result = _result(entry)
@@ -104,7 +105,8 @@ def _matching(
     every = tuple(acls) if filters else ()
     for entry in every:
         by_name[entry.resource_name].append(entry)
-    found, comparisons = list[DeletedAcls](), 0
+    found = list[DeletedAcls]()
+    comparisons = 0
     for acl_filter in filters:
         has_name = (
             acl_filter.resource_name is not None

@@ -97,7 +97,8 @@ def balance(view: View, percentage: int) -> Decision[int]:
         for it in topic.partitions
         if it.leader != it.replicas[0] and it.replicas[0] in it.isr
     ]
-    elsewhere, own = Counter(movable), Counter[NodeId]()
+    elsewhere = Counter(movable)
+    own = Counter[NodeId]()
     if movable and percentage:
         own.update([it.replicas[0] for topic in topics for it in topic.partitions])
     due = {it for it in elsewhere if it in active and 100 * elsewhere[it] > percentage * own[it]}

@@ -53,7 +53,8 @@ def grow(
     times = Counter(request.name for request in asked)
     records: list[MetadataRecord] = []
     results: list[GrowResult] = []
-    size, active = RequestSize(), active_brokers(view)
+    size = RequestSize()
+    active = active_brokers(view)
     for request in asked:
         try:
             if times[request.name] > 1:
@@ -95,7 +96,8 @@ def _after_restores(new: PartitionImage, topic: TopicImage) -> PartitionImage:
 def _replicas(
     view: View, topic: TopicImage, asked: MorePartitions, size: RequestSize, draw: Draw
 ) -> list[tuple[NodeId, ...]]:
-    there, more = len(topic.partitions), asked.num_partitions - len(topic.partitions)
+    there = len(topic.partitions)
+    more = asked.num_partitions - len(topic.partitions)
     if topic.name == OFFSETS_TOPIC:
         raise ApiError(
             ErrorCode.INVALID_PARTITIONS,

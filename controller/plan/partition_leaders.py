@@ -165,7 +165,8 @@ def _any_change(
 def _update_replicas(partition: PartitionImage, update: Update) -> PartitionImage:
     """Change the replicas, and complete a reassignment if the ISR allows it. Replicas that leave
     the ISR become eligible."""
-    after, isr = partition, update.isr
+    after = partition
+    isr = update.isr
     if update.assignment is not None or partition.moves:
         assignment = update.assignment or Assignment.from_partition(partition)
         assignment, isr = assignment.complete(isr)
@@ -259,7 +260,8 @@ def after_config(
     not have."""
     of = view.image.topics.named(topic)
     assert of is not None, f"there is no topic {topic}"
-    rules, active = rules_of(view, topic, configs), active_brokers(view)
+    rules = rules_of(view, topic, configs)
+    active = active_brokers(view)
     changes = Changes(view)
     for partition in below_min_isr(of):
         changes.add(of.topic_id, partition, Update(partition.isr), active.__contains__, rules)

@@ -116,7 +116,8 @@ def create(
     results: list[CreateResult] = []
     new_names: dict[str, str] = {}
     size = RequestSize()
-    usable, active = usable_brokers(view), active_brokers(view)
+    usable = usable_brokers(view)
+    active = active_brokers(view)
     for topic in asked:
         try:
             if times[topic.name] > 1:
@@ -225,7 +226,8 @@ def _replicas(
 
 
 def _counts(topic: NewTopic, defaults: Defaults) -> tuple[int, int]:
-    partitions, factor = topic.num_partitions, topic.replication_factor
+    partitions = topic.num_partitions
+    factor = topic.replication_factor
     if partitions == 0 or partitions < USE_DEFAULT:
         raise ApiError(
             ErrorCode.INVALID_PARTITIONS,

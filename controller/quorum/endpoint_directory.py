@@ -45,7 +45,8 @@ class EndpointDirectory:
 
     def take(self) -> tuple[tuple[ReplicaKey, Endpoint], ...]:
         """The latest endpoint of each controller that has sent one since the last call."""
-        recent, self._recent = self._recent, {}
+        recent = self._recent
+        self._recent = {}
         return tuple(recent.items())
 
     def find(

@@ -60,7 +60,8 @@ class QuorumConfig:
             for voter in config.controller_quorum_voters
         )
         voter_set = VoterSet(tuple(voters))
-        me, advertised = voter_set.find(config.node_id), config.advertised
+        me = voter_set.find(config.node_id)
+        advertised = config.advertised
         told = config.settings.members("advertised.listeners")
         servers = config.controller_quorum_bootstrap_servers
         raft = RaftConfig(

@@ -68,7 +68,8 @@ def on_fetch_response(state: RaftState, response: FetchResponse) -> RaftState:
     smallest is the first, unless a wrong response named an end that is too high. A response that
     contradicts itself, with a log end below what it contains, is ignored.
     """
-    recovering, end = state.recovering, response.log_end_offset
+    recovering = state.recovering
+    end = response.log_end_offset
     if recovering is None or end == END_UNKNOWN or end < _least_log_end(state, response):
         return state
     if recovering.epoch == state.epoch and recovering.target <= end:

@@ -95,7 +95,8 @@ class VoterSet:
         voter = self.find(key.node_id)
         if voter is None:
             return False
-        known, given = voter.directory_id, key.directory_id
+        known = voter.directory_id
+        given = key.directory_id
         # Usually it is the same object, and comparing UUIDs is slow.
         return known is given or known is None or known == given
 

@@ -80,7 +80,8 @@ def _recover(options: argparse.Namespace, locks: ExitStack) -> None:
 
 
 def _restore(options: argparse.Namespace, locks: ExitStack) -> None:
-    files, path = SystemFiles(), locate(options.dir[0])
+    files = SystemFiles()
+    path = locate(options.dir[0])
     meta = read_meta(files, path)
     directory = DataDirectory.open(path, meta.cluster_id, meta.node_id)
     locks.callback(directory.close)
@@ -88,7 +89,8 @@ def _restore(options: argparse.Namespace, locks: ExitStack) -> None:
     if options.output == "json":
         _print(json.dumps(_restored(done), indent=2))
         return
-    end, origin = done.backup.end, done.backup.origin
+    end = done.backup.end
+    origin = done.backup.origin
     of = "" if origin is None else f" as it was in cluster {origin.cluster_id}"
     _print(
         f"Node {meta.node_id} has the metadata up to offset {end.offset}{of}. It is the only "
@@ -98,7 +100,8 @@ def _restore(options: argparse.Namespace, locks: ExitStack) -> None:
 
 
 def _restored(done: Restored) -> dict[str, Any]:
-    backup, origin = done.backup, done.backup.origin
+    backup = done.backup
+    origin = done.backup.origin
     return {
         "cluster_id": done.meta.cluster_id,
         "node_id": done.meta.node_id,
@@ -179,7 +182,8 @@ def _format_comparison(found: dict[str, Any]) -> str:
         )
         lines += [f"    ! {notice}" for notice in node["notices"]]
         if node["node_id"] != found["chosen"]:
-            common, dropped = node["common_end"], node["records_not_in_chosen"]
+            common = node["common_end"]
+            dropped = node["records_not_in_chosen"]
             where = "up to an unknown offset" if common is None else f"up to offset {common}"
             lines.append(f"    matches the chosen log {where}; records to be dropped: {dropped}")
         if node["records_after_common_end"] and node["node_id"] == found["chosen"]:

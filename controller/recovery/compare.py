@@ -125,7 +125,8 @@ def compare(survivors: Sequence[Survivor], voter: int | None) -> Comparison:
 def common_end(one: Survivor, other: Survivor) -> Offset | None:
     """The offset up to which two logs are equal; None if that cannot be determined. Records with
     the same offset and epoch are equal."""
-    ours, theirs = _epoch_ends(one), _epoch_ends(other)
+    ours = _epoch_ends(one)
+    theirs = _epoch_ends(other)
     shared = [epoch for epoch in ours if epoch in theirs]
     if not shared:
         return None

@@ -48,7 +48,8 @@ async def begin_generation(files: Files, compared: Comparison, clock: Clock, who
         StartError: The disk failed, or the log is damaged. Either the old or the new generation is
             complete.
     """
-    chosen, epoch = compared.chosen, compared.new_epoch
+    chosen = compared.chosen
+    epoch = compared.new_epoch
     # Without peers, damaged records cannot be fetched again, so the log must not be truncated.
     store = LogStore.open(files, chosen.path, clock, LogConfig(), has_peers=no_peers)
     try:
@@ -137,7 +138,8 @@ async def _replay(store: LogStore) -> MetadataLoader:
         StartError: A record cannot be read.
         StorageError, OSError: The disk failed.
     """
-    loader, loaded = MetadataLoader(), store.load()
+    loader = MetadataLoader()
+    loaded = store.load()
     try:
         if loaded.snapshots:
             latest = loaded.snapshots[-1]

@@ -139,7 +139,8 @@ class _Inspection:
                 "of the state before it"
             )
         if first is not None and first.base_offset != start:
-            start, start_epoch = first.base_offset, Epoch(-1)
+            start = first.base_offset
+            start_epoch = Epoch(-1)
         self._compare_bounds(batches[-1].next_offset if batches else start)
         epoch = max(self._known_epoch(), start_epoch, batches[-1].epoch if batches else Epoch(-1))
         return Survivor(

@@ -108,7 +108,8 @@ class Backups:
             )
         image = await self._freshness.image(asked)
         # No `await` from here on: the voters and the timestamp have to belong to the same image.
-        end, now_ms = image.provenance, self._clock.wall_ms()
+        end = image.provenance
+        now_ms = self._clock.wall_ms()
         origin = records_pb2.BackupOrigin(
             cluster_id=self._quorum.cluster_id,
             end_offset=end.offset,
@@ -129,11 +130,15 @@ class Backups:
         self, offset: Offset, pieces: Iterator[tuple[bytes, Offset]]
     ) -> AsyncGenerator[Chunk]:
         """Join the pieces to chunks, with pauses for the event loop."""
-        began_ns, position, waiting, count = self._now_ns(), 0, bytearray(), 0
+        began_ns = self._now_ns()
+        position = 0
+        waiting = bytearray()
+        count = 0
         for piece, behind in pieces:
             if len(waiting) >= CHUNK_BYTES:
                 yield Chunk(offset, position, bytes(waiting), count, last=False)
-                position, waiting = position + len(waiting), bytearray()
+                position = position + len(waiting)
+                waiting = bytearray()
             waiting += piece
             count = behind
             if self._now_ns() - began_ns >= ENCODE_MS_MAX * 1_000_000:

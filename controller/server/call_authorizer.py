@@ -68,7 +68,8 @@ ActionsOf = Callable[[Any, MetadataImage], Iterable[Action]]
 id."""
 
 CLUSTER_ACTION = Action(AclOperation.CLUSTER_ACTION)
-_ALTER, _DESCRIBE = Action(AclOperation.ALTER), Action(AclOperation.DESCRIBE)
+_ALTER = Action(AclOperation.ALTER)
+_DESCRIBE = Action(AclOperation.DESCRIBE)
 
 
 def _create_topics(request: admin.CreateTopicsRequest, _: MetadataImage) -> Iterable[Action]:

@@ -60,7 +60,8 @@ def page(rows: Rows, after: str, size: int) -> tuple[list[Any], str]:
     """Return messages for at most `size` rows after the key `after`. The second result is the
     `after` of the next page; empty if this is the last one."""
     keys = sorted(row for row in rows if row > after)
-    found, size_bytes = list[Any](), 0
+    found = list[Any]()
+    size_bytes = 0
     for key in keys[:size]:
         record = to_proto(rows[key])
         message = getattr(record, record.WhichOneof("record") or "")

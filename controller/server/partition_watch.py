@@ -136,7 +136,8 @@ class PartitionWatches:
     def _same_topics(self, since: Offset, image: MetadataImage) -> bool:
         """Whether a short look shows that no topic has changed. That is usual after a failover of
         the controllers, and saves the replay of a snapshot."""
-        end, batches = since, self._quorum.read_committed(since, READ_BYTES_MAX)
+        end = since
+        batches = self._quorum.read_committed(since, READ_BYTES_MAX)
         for header, batch in iter_batches(memoryview(batches)[:READ_BYTES_MAX]):
             if not header.is_control and any(
                 _parsed(record).WhichOneof("record") in _TOPIC_RECORDS
@@ -192,7 +193,8 @@ class _Feed:
             return
         start = self._start._replace(offset=self.end)
         self._start = Position(self.end, Phase.SYNCED)
-        names, runs = iter(self._names or self._image.topics.by_name), []
+        names = iter(self._names or self._image.topics.by_name)
+        runs = []
         while run := list(islice(names, SORTED_NAMES_MAX)):
             runs.append(sorted(name for name in run if name >= start.topic))
             yield start, None
@@ -233,7 +235,8 @@ class _Feed:
         topic = self._image.topics.by_id.get(topic_id, before)
         assert topic is not None, "a record was replayed for a topic that never existed"
         if kind == "remove_topic":
-            type_, numbers = pb.PARTITION_EVENT_TYPE_DELETED, [*range(len(topic.partitions))]
+            type_ = pb.PARTITION_EVENT_TYPE_DELETED
+            numbers = [*range(len(topic.partitions))]
         elif kind == "partition_change":
             type_ = pb.PARTITION_EVENT_TYPE_CHANGED
             numbers = [change.partition for change in parsed.partition_change.changes]

@@ -91,8 +91,10 @@ class PastImages:
         return await asyncio.to_thread(_replay_decisions, loader.image, batches, offset)
 
     async def _load_snapshot(self, loader: MetadataLoader, snapshot_id: OffsetAndEpoch) -> None:
-        reader, files = SnapshotReader(snapshot_id), self._quorum.snapshot_files
-        position, end = -1, 0
+        reader = SnapshotReader(snapshot_id)
+        files = self._quorum.snapshot_files
+        position = -1
+        end = 0
         try:
             while position < end:
                 position = end

@@ -213,7 +213,8 @@ def features(image: MetadataImage) -> list[pb.Feature]:
     for name in sorted({*known, *image.features}):
         row = pb.Feature(name=name, finalized_level=finalized.get(name, 0))
         if (own := known.get(name)) is not None:
-            row.min_level, row.max_level = own.min_level, own.max_level
+            row.min_level = own.min_level
+            row.max_level = own.max_level
         rows.append(row)
     return rows
 

@@ -94,7 +94,8 @@ def _reflect(request: Any, services: Sequence[str]) -> Any:
         response.file_descriptor_response.file_descriptor_proto.extend(compiled)
     else:
         code, message = grpc.StatusCode.NOT_FOUND.value
-        response.error_response.error_code, response.error_response.error_message = code, message
+        response.error_response.error_code = code
+        response.error_response.error_message = message
     return response
 
 

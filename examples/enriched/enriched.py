@@ -13,7 +13,9 @@ import sys
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, ConsumerRecord
 
-CUSTOMERS, ORDERS, ENRICHED = "customers", "orders", "enriched"
+CUSTOMERS = "customers"
+ORDERS = "orders"
+ENRICHED = "enriched"
 
 
 class Customers:

@@ -36,7 +36,8 @@ def create_app(bootstrap_servers: str) -> FastAPI:
     @app.post("/orders", status_code=201)
     async def place(order: Order, request: Request) -> Order:
         producer: AIOKafkaProducer = request.app.state.producer
-        value, key = order.model_dump_json().encode(), order.customer.encode()
+        value = order.model_dump_json().encode()
+        key = order.customer.encode()
         try:
             await producer.send_and_wait(TOPIC, value, key=key)
         except KafkaError as error:

@@ -12,7 +12,8 @@ import sys
 
 from confluent_kafka import Consumer, KafkaException, Producer
 
-DUE, DONE = "payments-due", "payments-done"
+DUE = "payments-due"
+DONE = "payments-done"
 TIMEOUT_S = 30
 BATCH = 20
 

@@ -9,8 +9,11 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
     from klamm.v1 import records_pb2 as pb
 
-LEADER, ISR, REPLICAS = "leader", "ISR", "replicas"
-PARTITIONS, STATE = "partitions", "state"
+LEADER = "leader"
+ISR = "ISR"
+REPLICAS = "replicas"
+PARTITIONS = "partitions"
+STATE = "state"
 
 END = "log end of broker"
 """Followed by its id: where its log ended when the partition last had no leader."""
@@ -181,7 +184,8 @@ def _of_client(record: "pb.MetadataRecord") -> Value:
         )
     if record.HasField("access_control_entry"):
         acl = record.access_control_entry
-        operation, kind = AclOperation(acl.operation).name, AclResourceType(acl.resource_type).name
+        operation = AclOperation(acl.operation).name
+        kind = AclResourceType(acl.resource_type).name
         permission = None if acl.removed else Permission(acl.permission).name
         return Value(Key(acl.principal), f"{operation} {kind} {acl.resource_name}", permission)
     user = record.user_scram_credential

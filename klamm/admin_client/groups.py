@@ -43,7 +43,8 @@ from klamm.common.protocol.messages.offset_delete import (
 from klamm.common.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
 
 DEAD = "Dead"
-PREPARING_REBALANCE, COMPLETING_REBALANCE = "PreparingRebalance", "CompletingRebalance"
+PREPARING_REBALANCE = "PreparingRebalance"
+COMPLETING_REBALANCE = "CompletingRebalance"
 
 VERSION_WITH_NAMES = 9
 """The last version of OffsetFetch and OffsetCommit that has topic names. Later ones have ids, which

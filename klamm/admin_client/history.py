@@ -21,7 +21,8 @@ from klamm.common.ids import NO_NODE, Offset
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
     from klamm.v1 import metadata_pb2 as pb
 
-READ_INTERVAL_MS, FOLLOW_INTERVAL_MS = 100, 1_000
+READ_INTERVAL_MS = 100
+FOLLOW_INTERVAL_MS = 1_000
 """A controller reports so often how far it is in the log, even if there is nothing new. If it is
 silent for the timeout, another is used."""
 
@@ -130,7 +131,8 @@ class History:
     def begin(self, offset: Offset, topics: "Iterable[pb.Topic]") -> None:
         """Begin at an offset, with the topics that were there."""
         self.begins_at = offset
-        self._topics, self._facts = {}, {}
+        self._topics = {}
+        self._facts = {}
         for topic in topics:
             name = self._topics[topic.topic_id] = topic.name
             self._keep(Value(Key(name), changes.PARTITIONS, str(len(topic.partitions))), None)
@@ -177,7 +179,8 @@ class History:
         first = events[0]
         if first.HasField("leader_change"):
             what = f"{changed[0].after} became the active controller"
-            who, why = "", Reason(what, reasons.ELECTION)
+            who = ""
+            why = Reason(what, reasons.ELECTION)
         elif first.HasField("voters"):
             who = ""
             why = Reason("the voter set changed")
@@ -255,6 +258,8 @@ async def read(
 ) -> AsyncIterator[Decision]:
     """Read the decisions of the whole log.
 
+    Long because one loop merges two sources by time, and starts again after a compaction.
+
     Args:
         history: A new one. It has all present values at the end.
         timeout_ms: How long to wait for a response.
@@ -271,7 +276,8 @@ async def read(
     kinds = {"leader_change", "voters", *records_pb2.MetadataRecord.DESCRIPTOR.fields_by_name}
     kinds.remove("no_op")
     cluster = await controllers.describe_cluster(pb.DescribeClusterRequest(), timeout_ms=timeout_ms)
-    at, shown = Offset(0), set[NodeEvent]()
+    at = Offset(0)
+    shown = set[NodeEvent]()
     while True:
         try:
             if at:

@@ -358,7 +358,8 @@ class KafkaClient:
         Raises the errors of `any`; ApiError also if there is no such topic or partition.
         """
         found: dict[Place, Any] = {}
-        left, began_s = set(partitions), time.monotonic()
+        left = set(partitions)
+        began_s = time.monotonic()
         while left:
             is_slow = False
             for address, topics in (await self._by_leader(left)).items():

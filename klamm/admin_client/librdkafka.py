@@ -255,7 +255,8 @@ def _number(properties: Mapping[str, str], key: str) -> int:
 
 def security_settings(security: LinkSecurity) -> dict[str, str]:
     """How to connect, in librdkafka's names. Raises: StartError: A certificate cannot be read."""
-    tls, login = security.tls, security.login
+    tls = security.tls
+    login = security.login
     settings = {"security.protocol": security.protocol}
     if tls is not None:
         from klamm.common.security.tls import load

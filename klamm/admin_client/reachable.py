@@ -33,7 +33,8 @@ _HTTP2_GREETING = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
 """The beginning of an HTTP/2 connection without settings (RFC 9113, 3.4). A broker takes it for a
 request that is too large."""
 
-_FRAME_HEAD_BYTES, _SETTINGS = 9, b"\4"
+_FRAME_HEAD_BYTES = 9
+_SETTINGS = b"\4"
 
 
 def connection_error(address: str) -> str | None:

@@ -94,13 +94,15 @@ def reason(
 
 def _altered(changes: Sequence[Change]) -> Reason:
     """Why a leader has changed the ISRs of its partitions."""
-    joined, left = dict[str, None](), dict[str, None]()
+    joined = dict[str, None]()
+    left = dict[str, None]()
     for change in changes:
         if change.field == REPLICAS:
             return Reason("all new replicas were in sync", "", [(change.key, REPLICAS)])
         if change.field != ISR:
             continue
-        before, after = (change.before or "").split(","), (change.after or "").split(",")
+        before = (change.before or "").split(",")
+        after = (change.after or "").split(",")
         joined.update(dict.fromkeys(node for node in after if node not in before))
         left.update(dict.fromkeys(node for node in before if node not in after))
     if left and not joined:

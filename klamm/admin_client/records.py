@@ -152,7 +152,8 @@ def decode_batches(
 ) -> Fetched:
     """The records of a fetch response from the offset `start` on, without those of the `aborted`
     transactions. The first batch may begin before it."""
-    records, end = deque[Record](), start
+    records = deque[Record]()
+    end = start
     coming = deque(sorted((row.first_offset, row.producer_id) for row in aborted or ()))
     aborting: set[int] = set()
     for header, batch in iter_batches(data):

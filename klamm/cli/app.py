@@ -15,7 +15,9 @@ from klamm.common.errors import ApiError, CommitUnknownError, KlammError, Unreac
 OWNERS_ONLY = 0o077
 """The umask: backups and nodes' files have password hashes and settings, which must be private."""
 
-FAILED, UNREACHABLE, INTERRUPTED = 1, 3, 130
+FAILED = 1
+UNREACHABLE = 3
+INTERRUPTED = 130
 
 _CLUSTER = "klamm.cli.cluster"
 _RECORDS = "klamm.cli.records"

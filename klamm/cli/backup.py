@@ -50,7 +50,8 @@ def backup(
     klamm metadata backup --force /backups/klamm --controller localhost:9093 -o json
     klamm metadata dump --log-dir monday.backup
     """
-    files, path = SystemFiles(), path.absolute()
+    files = SystemFiles()
+    path = path.absolute()
     _check(path, force=force)
     part = path.with_name(f".{path.name}.{os.getpid()}.part")
 

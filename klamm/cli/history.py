@@ -62,7 +62,8 @@ def events(
     past = history.History(cluster_file.controller_labels(connection.target.directory))
 
     async def question(controllers: Controllers) -> None:
-        before, is_explained = None, False
+        before = None
+        is_explained = False
         of_nodes = partial(cluster_file.node_events, connection.target.directory)
         async for decision in history.read(
             controllers, past, connection.timeout_ms, node_events=of_nodes, follow=follow

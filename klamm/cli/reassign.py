@@ -340,7 +340,9 @@ def _wait(connection: Connection, moves: Sequence[Move], wait_s: float) -> None:
     """
     wanted = {(partition.topic, partition.number): replicas for partition, replicas in moves}
     now_s = moving_s = time.monotonic()
-    until_s, reported, pause_s = now_s + wait_s, len(wanted), POLL_S[0]
+    until_s = now_s + wait_s
+    reported = len(wanted)
+    pause_s = POLL_S[0]
     progress = CopyProgress()
     report_s = now_s + POLL_S[1]
     while True:

@@ -24,7 +24,8 @@ TIMEOUT_S = 120.0
 BROKERS = 3
 """With a single one, librdkafka 2.16 can need 45 s to find it again after a lost connection."""
 
-BREAKS, UNFINISHED = 1, 2
+BREAKS = 1
+UNFINISHED = 2
 """Exit statuses."""
 
 ApplicationOption = Annotated[

@@ -84,7 +84,8 @@ class Tour:
         self._console.print("The cluster is down.")
 
     async def _show(self, harness: Harness) -> None:
-        cluster, controllers = harness.local, harness.new_client()
+        cluster = harness.local
+        controllers = harness.new_client()
         traffic = Traffic(cluster.bootstrap_servers, TOPIC, PARTITIONS, self._clock)
         try:
             await self._create_topic(cluster.bootstrap_servers)

@@ -182,7 +182,9 @@ class Traffic:
         consumer.subscribe([self._topic], on_assign=on_assign, on_revoke=on_revoke)
         while not self._done.is_set():
             for message in consumer.consume(num_messages=1_000, timeout=0.1):
-                value, partition, offset = message.value(), message.partition(), message.offset()
+                value = message.value()
+                partition = message.partition()
+                offset = message.offset()
                 if message.error() is None and value is not None:
                     self.deliveries.consumed[partition or 0].append(int(value))
                     offsets[partition or 0] = (offset or 0) + 1

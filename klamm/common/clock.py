@@ -55,6 +55,7 @@ class RunningClock:
     async def run(self) -> None:
         """Keep the clock going, until cancelled."""
         while True:
-            now_ms, (tick_ms, paused_ms) = self._machine.monotonic_ms(), self._last_tick
+            now_ms = self._machine.monotonic_ms()
+            (tick_ms, paused_ms) = self._last_tick
             self._last_tick = now_ms, paused_ms + max(0, now_ms - tick_ms - TICK_MS - PAUSE_MS_MIN)
             await asyncio.sleep(TICK_MS / 1_000)

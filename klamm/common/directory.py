@@ -163,7 +163,8 @@ class DataDirectory:
 
     def close(self) -> None:
         """Release the lock. Idempotent."""
-        lock_fd, self._lock_fd = self._lock_fd, -1
+        lock_fd = self._lock_fd
+        self._lock_fd = -1
         if lock_fd >= 0:
             os.close(lock_fd)
 

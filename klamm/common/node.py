@@ -30,7 +30,8 @@ from klamm.common.errors import RAISE_LIMIT, StartError, UnknownRecordError, lac
 from klamm.common.net import descriptors
 from klamm.common.telemetry import logs
 
-STDIN, STDERR = 0, 2
+STDIN = 0
+STDERR = 2
 NO_MEMORY = b"klamm: out of memory; the node exits at once.\n"
 
 _log = logs.logger(__name__)

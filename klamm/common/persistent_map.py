@@ -65,7 +65,8 @@ class Map(Mapping[K, V]):
     def update(self, changes: Mapping[K, V], deleted: Collection[K] = ()) -> "Map[K, V]":
         """Delete entries, then add or replace others. Raises: KeyError: An entry to delete is
         missing."""
-        before, count = self._buckets, len(self._buckets)
+        before = self._buckets
+        count = len(self._buckets)
         buckets = before.copy()
         concerned = {hash(key) % count for key in chain(changes, deleted)}
         for at in concerned:

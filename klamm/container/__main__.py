@@ -47,7 +47,8 @@ def _run(name: str, argv: Sequence[str]) -> int:
     from klamm.container import checks, ensemble, nodes, plan
     from klamm.container.machine import RealMachine
 
-    machine, environment = RealMachine(), os.environ
+    machine = RealMachine()
+    environment = os.environ
     chosen: plan.Plan
     match name, *argv:
         case "cub", *_:
@@ -72,7 +73,8 @@ def _run(name: str, argv: Sequence[str]) -> int:
     if isinstance(chosen, plan.RunKlammUp):
         os.execvp(chosen.command[0], chosen.command)  # noqa: S606
     settings = resolve(from_environment(environment), Problems())
-    log_format, level = settings.text("klamm.log.format"), settings.text("klamm.log.level")
+    log_format = settings.text("klamm.log.format")
+    level = settings.text("klamm.log.level")
     logs.configure(log_format=log_format, level=level or "INFO", node="container")
     return asyncio.run(nodes.run(chosen, environment))
 

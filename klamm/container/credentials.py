@@ -117,8 +117,10 @@ def _jaas_file(config: Configuration, path: str, machine: Machine) -> None:
 
 
 def _bitnamis_stores(config: Configuration, machine: Machine) -> None:
-    kind, client_auth = config.take("tls.type"), config.take("tls.client.auth")
-    password, truststore = config.take("certificate.password"), config.take("tls.truststore.file")
+    kind = config.take("tls.type")
+    client_auth = config.take("tls.client.auth")
+    password = config.take("certificate.password")
+    truststore = config.take("tls.truststore.file")
     has_tls = any(protocol.endswith("SSL") for protocol in listeners.protocols(config).values())
     own = ("ssl.keystore.location", "ssl.keystore.key")
     if not has_tls or any(given.key.endswith(own) for given in config.given):
@@ -158,7 +160,8 @@ def _bitnamis_users(config: Configuration) -> tuple[ScramUser, ...]:
     has_other_users = _has_jaas(config) and config.get("client.users") is None
     names = re.split("[,; ]+", take("client.users", "user"))
     passwords = re.split("[,; ]+", take("client.passwords", "bitnami"))
-    own, own_password = take("inter.broker.user", "user"), take("inter.broker.password", "bitnami")
+    own = take("inter.broker.user", "user")
+    own_password = take("inter.broker.password", "bitnami")
     sasl = _sasl_listeners(config)
     if sasl:
         config.set_default("sasl.enabled.mechanisms", ",".join(("PLAIN", *_SCRAM)))

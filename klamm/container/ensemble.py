@@ -22,7 +22,8 @@ from klamm.container.configuration import (
     with_parents,
 )
 
-CLIENT_PORT, QUORUM_PORT = 2181, 2888
+CLIENT_PORT = 2181
+QUORUM_PORT = 2888
 
 NODE_ID_OFFSET = 3_000
 """A controller's node.id is ZooKeeper's id plus this, as in Kafka's guide to the migration. With
@@ -158,9 +159,11 @@ def _members(config: Configuration, hostname: str) -> tuple[Member, tuple[Member
     myid = config.get("myid")
     own = NODE_ID_OFFSET + _number(myid, 1)
     servers = [given for given in config.given if given.key.startswith("server.")]
-    members, client_port = dict[int, Member](), CLIENT_PORT
+    members = dict[int, Member]()
+    client_port = CLIENT_PORT
     for given in servers:
-        match, number = _SERVER.fullmatch(given.text), given.key.removeprefix("server.")
+        match = _SERVER.fullmatch(given.text)
+        number = given.key.removeprefix("server.")
         ports = ("quorum", "election", "client")
         if (
             match is None
@@ -170,7 +173,8 @@ def _members(config: Configuration, hostname: str) -> tuple[Member, tuple[Member
             raise _refuse(
                 given, "specify each server as HOST:2888:3888; observers are not supported"
             )
-        node_id, host = NODE_ID_OFFSET + int(match["id"] or number), match["host"].strip("[]")
+        node_id = NODE_ID_OFFSET + int(match["id"] or number)
+        host = match["host"].strip("[]")
         if node_id == own or len(servers) == 1:
             client_port = int(match["client"] or CLIENT_PORT)
             # Brokers have to reach it, too, so a single server's `localhost` will not do.

@@ -8,7 +8,8 @@ from itertools import count
 
 from klamm.container.configuration import DEFAULT, Configuration, refuse
 
-CLIENT_PORT, CONTROLLER_PORT = 9092, 9093
+CLIENT_PORT = 9092
+CONTROLLER_PORT = 9093
 
 _LISTENER = re.compile(r"([^:]+)://.*:(\d+)")
 
@@ -32,7 +33,8 @@ def controller_name(config: Configuration) -> str:
 
 def translate_host_and_port(config: Configuration) -> None:
     """Replace the keys that Kafka 3.0 has removed, which wurstmeister's image uses."""
-    host, port = config.take("host.name"), config.take("port")
+    host = config.take("host.name")
+    port = config.take("port")
     advertised_host = config.take("advertised.host.name")
     advertised_port = config.take("advertised.port")
     for given in (port, advertised_port):
@@ -61,7 +63,8 @@ def derive(config: Configuration, *, keeps_default_port: bool) -> bool:
     Raises:
         StartError: Two advertised listeners have the same port.
     """
-    advertised, by_name = config.get("advertised.listeners"), ports(config, "advertised.listeners")
+    advertised = config.get("advertised.listeners")
+    by_name = ports(config, "advertised.listeners")
     if config.get("listeners") is not None:
         return False
     if advertised is None or not by_name or (keeps_default_port and list(by_name) == ["PLAINTEXT"]):
@@ -77,7 +80,8 @@ def derive(config: Configuration, *, keeps_default_port: bool) -> bool:
 def add_controller_listener(config: Configuration) -> int:
     """Add a listener for the controller if there is none: on its port as a voter, or else on the
     first free one from 9093. Returns the port."""
-    name, taken = controller_name(config), ports(config, "listeners")
+    name = controller_name(config)
+    taken = ports(config, "listeners")
     if name in taken:
         return taken[name]
     own = re.escape(config.text("node.id", "broker.id")) + r"@.*:(\d+)"

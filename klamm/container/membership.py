@@ -66,7 +66,8 @@ def encode(message: Request | Response) -> bytes:
 def decode(kind: type[Message], data: bytes) -> Message:
     """Parse the result of `encode`, and ignore unknown fields. Raises: ValueError."""
     try:
-        values, defaults = json.loads(data), kind()
+        values = json.loads(data)
+        defaults = kind()
     except RecursionError as error:
         raise ValueError("it is nested too deeply") from error
     if not isinstance(values, dict):

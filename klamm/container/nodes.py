@@ -30,7 +30,8 @@ from klamm.container.plan import Node, Undecided, ZooKeeper, joined, node_enviro
 from klamm.container.zookeeper_server import ZooKeeperServer
 
 FORMAT_TIMEOUT_S = 60
-SCRAM_ITERATIONS, SALT_BYTES = 4_096, 16
+SCRAM_ITERATIONS = 4_096
+SALT_BYTES = 16
 
 _FORMAT_KEYS = re.compile(
     r"process\.roles|(node|broker)\.id|.*log\.dirs?|.*listeners|listener\.security\..*|controller\..*"
@@ -106,7 +107,8 @@ async def _run_node(
 ) -> int:
     if node.format_arguments:
         await asyncio.to_thread(_format, node)
-    commands, resolved = server.commands(settings), resolve(settings, Problems())
+    commands = server.commands(settings)
+    resolved = resolve(settings, Problems())
     voters = parse_voters(resolved.members("controller.quorum.voters"))
     add_users = partial(_add_users, node.scram_users, settings) if node.scram_users else None
     with _announced(bootstrap_servers(resolved, voters, Problems())):

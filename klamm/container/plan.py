@@ -133,7 +133,8 @@ def plan(arguments: Arguments, environment: Mapping[str, str], machine: Machine)
     if environment.get("KLAMM_BROKERS") and arguments == Arguments():
         return _local_cluster(environment)
     config, roles_in_file = _read(arguments, environment, machine)
-    roles, connect = config.get("process.roles"), config.get("zookeeper.connect")
+    roles = config.get("process.roles")
+    connect = config.get("zookeeper.connect")
     is_zookeeper = ensemble.is_meant(environment, machine)
     # Kafka's own file has roles. A variable or an --override is closer to what the user wants.
     if connect is not None and (roles is None or roles_in_file):
@@ -173,7 +174,8 @@ def joined(node: Node, response: Response, address: str) -> tuple[Given, ...]:
         address: host:port of the responding controller, with the host of zookeeper.connect.
     """
     assert node.connect is not None, "the broker has asked"
-    config, origin = Configuration(node.settings), node.connect.given.origin
+    config = Configuration(node.settings)
+    origin = node.connect.given.origin
     config.set("cluster.id", response.cluster_id, origin)
     config.set_default("klamm.forward.topic.defaults", "true")
     config.set_default("node.id", str(response.broker_id), origin)

@@ -63,7 +63,8 @@ class ZooKeeperServer:
         """
         self.is_wanted = asyncio.Event()
         """Set once a broker has asked for a cluster."""
-        self._ensemble, self._own_settings = plan.ensemble, plan.settings
+        self._ensemble = plan.ensemble
+        self._own_settings = plan.settings
         self._has_topics = has_topics
         self._others = [each for each in plan.ensemble.members if each != plan.ensemble.me]
         self._chroot = Path(plan.ensemble.directory, "chroot")
@@ -80,7 +81,8 @@ class ZooKeeperServer:
         self._has_refused_client = False
 
     def _settings(self) -> tuple[Given, ...]:
-        me, members = self._ensemble.me, self._ensemble.members
+        me = self._ensemble.me
+        members = self._ensemble.members
         own = resolve(self._own_settings, Problems())["klamm.http.port"].value
         keys = {
             "process.roles": "controller",
@@ -172,7 +174,8 @@ class ZooKeeperServer:
         if self._chroot.exists() and (path := self._chroot.read_text()) != request.chroot:
             why = "use that path, or give each cluster its own ZooKeeper service"
             return replace(response, refusal=f"has its cluster at {path or '/'}: {why}")
-        members, of_all = self._ensemble.members, await controller.settings_of_all_brokers()
+        members = self._ensemble.members
+        of_all = await controller.settings_of_all_brokers()
         if request.needs_id:
             # Each member has ids of its own, so that two never issue the same one.
             after = max(FIRST_BROKER_ID - 1, self._last_id, *brokers) + 1

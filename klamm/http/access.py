@@ -56,7 +56,9 @@ class OnlyAllowed:
     """Answers requests that are not allowed."""
 
     def __init__(self, app: ASGIApp, token: str | None, *, only_shows: bool) -> None:
-        self._app, self._token, self._only_shows = app, token, only_shows
+        self._app = app
+        self._token = token
+        self._only_shows = only_shows
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "http":

@@ -40,7 +40,8 @@ def page(markdown: str, path: str) -> str:
             target = str(token.attrGet("href"))
             is_served = ":" in target or not normpath(f"{path}/../{target}").startswith("..")
         if token.type in ("link_open", "link_close") and not is_served:
-            token.tag, token.attrs = "span", {}
+            token.tag = "span"
+            token.attrs = {}
     body = parser.renderer.render(tokens, parser.options, {})
     return (
         '<!doctype html><html lang="en"><meta charset="utf-8"><title>Klamm</title>'

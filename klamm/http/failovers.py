@@ -142,7 +142,9 @@ def group(marks: Iterable[Mark]) -> list[Failover]:
     A failover ends before the next failure, or before a gap without marks; but it goes on while a
     failed node has not been replaced. The start of the cluster is left out.
     """
-    found, nodes, previous_ms = list[Failover](), _Nodes(), 0
+    found = list[Failover]()
+    nodes = _Nodes()
+    previous_ms = 0
     ordered = sorted(marks, key=lambda mark: mark.at_ms)
     for at_ms, same_time in groupby(ordered, key=lambda mark: mark.at_ms):
         now = list(same_time)
@@ -193,7 +195,8 @@ class _Nodes:
         """Returns the failed nodes that these marks replace, with the ms since their failure."""
         replaced_ms = {}
         for mark in marks:
-            node, replaced = mark.node, None
+            node = mark.node
+            replaced = None
             match mark.kind:
                 case Kind.FAILURE:
                     has_duties = node == self._active or node.startswith("broker")
@@ -204,7 +207,8 @@ class _Nodes:
                     self._down.discard(node)
                     self.failed_ms.pop(node, None)
                 case Kind.ELECTION | Kind.FIRST_ELECTION:
-                    replaced, self._active = self._active, node
+                    replaced = self._active
+                    self._active = node
                 case Kind.FENCING:
                     replaced = node
                     self._fenced.add(node)

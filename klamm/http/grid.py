@@ -17,7 +17,8 @@ def of_topics(topics: Iterable[pb.Topic], brokers: Iterable[pb.Broker]) -> list[
     ids of the brokers that have a replica to "leader", "in sync", "behind" or "offline".
     """
     serving = {broker.broker_id for broker in brokers if broker.state != pb.BROKER_STATE_FENCED}
-    found, room = [], PARTITIONS_MAX
+    found = []
+    room = PARTITIONS_MAX
     for topic in sorted(topics, key=lambda topic: topic.name.startswith(INTERNAL)):
         shown = [
             {broker: _state(partition, broker, broker in serving) for broker in partition.replicas}

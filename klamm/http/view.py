@@ -93,10 +93,12 @@ class View:
             except KlammError as error:
                 found = {**self.now, "problem": str(error)}
             found |= self._processes_and_failovers()
-            found["groups"], found["decisions"] = self._groups, list(self._decisions)
+            found["groups"] = self._groups
+            found["decisions"] = list(self._decisions)
             if found != self.now:
                 async with self._changed:
-                    self.now, self._version = found, self._version + 1
+                    self.now = found
+                    self._version = self._version + 1
                     self._changed.notify_all()
             await asyncio.sleep(UPDATE_PAUSE_S)
             with suppress(TimeoutError):

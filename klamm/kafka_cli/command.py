@@ -19,7 +19,9 @@ if TYPE_CHECKING:
 
 Answer = TypeVar("Answer")
 
-FAILED, INTERRUPTED, TERMINATED = 1, 130, 143
+FAILED = 1
+INTERRUPTED = 130
+TERMINATED = 143
 
 TIMEOUT_S = 60.0
 """As `default.api.timeout.ms` of Kafka's clients. Scripts rely on it: a tool that runs before the

@@ -11,8 +11,14 @@ from klamm.kafka_cli import command
 from klamm.kafka_cli.command import ToolError
 from klamm.kafka_cli.options import ToolParser, is_set
 
-TOPICS, BROKERS, LOGGERS, GROUPS = "topics", "brokers", "broker-loggers", "groups"
-CLIENT_METRICS, USERS, CLIENTS, IPS = "client-metrics", "users", "clients", "ips"
+TOPICS = "topics"
+BROKERS = "brokers"
+LOGGERS = "broker-loggers"
+GROUPS = "groups"
+CLIENT_METRICS = "client-metrics"
+USERS = "users"
+CLIENTS = "clients"
+IPS = "ips"
 
 TYPES = (LOGGERS, TOPICS, CLIENTS, USERS, BROKERS, IPS, CLIENT_METRICS, GROUPS)
 QUOTA_TYPES = {USERS: "user", CLIENTS: "client-id", IPS: "ip"}
@@ -158,7 +164,8 @@ def _entities(options: Namespace) -> Entities:
 
 def _check(options: Namespace, entities: Entities) -> None:
     """Raises: ToolError: A name or an option is missing, or wrong."""
-    first, listed = entities.types[0], ",".join(entities.types)
+    first = entities.types[0]
+    listed = ",".join(entities.types)
     named = [name for name in entities.names if name != DEFAULT]
     has_default = first in (BROKERS, *QUOTA_TYPES)
     if options.bootstrap_controller:

@@ -32,7 +32,8 @@ if TYPE_CHECKING:
     from klamm.admin_client.users import NewPassword
     from klamm.common.metadata.access import ScramMechanism
 
-ITERATIONS, ITERATIONS_MIN = 4_096, 4_096
+ITERATIONS = 4_096
+ITERATIONS_MIN = 4_096
 """Of the hash of a password."""
 
 _OUTSIDE_BRACKETS = r"(?=[^\]]*(?:\[|$))"
@@ -117,7 +118,8 @@ async def _alter_at_controller(client: "Client", entities: Entities, options: Na
 async def _alter(client: "KafkaClient", entities: Entities, options: Namespace) -> None:
     added = _added(options)
     deleted = _deleted(options)
-    kind, name = entities.types[0], entities.names[0]
+    kind = entities.types[0]
+    name = entities.names[0]
     if kind in QUOTA_TYPES:
         await _alter_clients(client, entities, added, deleted)
     else:

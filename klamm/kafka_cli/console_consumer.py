@@ -140,7 +140,8 @@ class _Consuming(Consuming[Consumer]):
     """As for Java's consumer."""
 
     def start(self) -> None:
-        options, topic = self.options, self.options.topic
+        options = self.options
+        topic = self.options.topic
         if options.partition is not None:
             self.client.assign([TopicPartition(topic, options.partition, int(options.offset))])
             topic = None

@@ -55,7 +55,8 @@ def run(arguments: Sequence[str]) -> int:
             options.reader_config, options.reader_property, lines.PROPERTIES
         )
     )
-    given, servers = _client_properties(options), options.bootstrap_server
+    given = _client_properties(options)
+    servers = options.bootstrap_server
     with (
         command.Signals() as signals,
         Sending(given, servers, options.topic, signals, is_synchronous=options.sync) as sending,

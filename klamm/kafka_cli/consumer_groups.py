@@ -265,7 +265,8 @@ def _print_positions(group: "Group", positions: "Iterable[Position]", *, is_verb
         positions,
         key=lambda position: rank[position.member.id] if position.member else len(rank),
     ):
-        member, lag = position.member, None
+        member = position.member
+        lag = None
         if position.committed is not None and position.end is not None:
             lag = position.end - position.committed
         epoch = [position.leader_epoch] if is_verbose else []
@@ -355,7 +356,8 @@ async def _delete(client: "KafkaClient", options: Namespace) -> None:
     from klamm.admin_client import groups
     from klamm.admin_client.error_descriptions import java_text
 
-    deleted, refused = [], {}
+    deleted = []
+    refused = {}
     for name in await _names(client, options):
         try:
             await groups.delete(client, name)

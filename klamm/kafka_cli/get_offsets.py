@@ -37,7 +37,8 @@ def main() -> None:
 def run(arguments: Sequence[str]) -> int:
     options = _parse(arguments)
     try:
-        is_wanted, timestamp = _filter(options), _timestamp(options.time)
+        is_wanted = _filter(options)
+        timestamp = _timestamp(options.time)
         command.request(options, lambda client: _print(client, options, is_wanted, timestamp))
     except KlammError as error:
         command.say(f"Error occurred: {command.text_of(error)}")

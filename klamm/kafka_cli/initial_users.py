@@ -65,7 +65,8 @@ def _user(text: str) -> tuple[ScramUser, ScramCredential]:
     elif "salt" not in values:
         raise ToolError("You must supply 'salt' with 'saltedpassword' to add-scram")
     else:
-        salted, size = _bytes(values, "saltedpassword"), hashlib.new(f"sha{parts[1]}").digest_size
+        salted = _bytes(values, "saltedpassword")
+        size = hashlib.new(f"sha{parts[1]}").digest_size
         if len(salted) != size:
             raise ToolError(f"The 'saltedpassword' of --add-scram must be {size} bytes long")
     return (values["name"], mechanism), scram.credential(mechanism, salted, salt, int(number))

@@ -77,7 +77,8 @@ class LineReader:
                 yield self._record(line, number)
 
     def _record(self, line: bytes, number: int) -> Record:
-        headers, rest = None, line
+        headers = None
+        rest = line
         if self._parses_headers:
             headers, rest = self._split(rest, self._headers_delimiter, "headers delimiter", number)
         key = None
@@ -140,11 +141,9 @@ def is_true(text: str | None) -> bool:
 
 
 def _check_difference(texts: Mapping[str, str], null: str | None) -> None:
-    delimiter, separator, of_key = (
-        "headers.delimiter",
-        "headers.separator",
-        "headers.key.separator",
-    )
+    delimiter = "headers.delimiter"
+    separator = "headers.separator"
+    of_key = "headers.key.separator"
     for one, other in ((delimiter, separator), (delimiter, of_key), (separator, of_key)):
         if texts[one] == texts[other]:
             raise ToolError(f"{_EXCEPTION}{one} and {other} may not be equal")

@@ -114,7 +114,8 @@ def _describe(options: Namespace) -> None:
 
 def status(quorum: "Quorum") -> str:
     """A summary, with the voter that is most behind."""
-    state, leader = quorum.state, quorum.leader
+    state = quorum.state
+    leader = quorum.leader
     last = min(state.current_voters, key=lambda voter: voter.log_end_offset)
     lag_ms = 0
     if last.log_end_offset < leader.log_end_offset:
@@ -272,7 +273,8 @@ def _remove(options: Namespace) -> None:
     from klamm.admin_client.quorum import remove_voter
     from klamm.common.ids import parse_uuid
 
-    node_id, text = options.controller_id, options.controller_directory_id
+    node_id = options.controller_id
+    text = options.controller_directory_id
     if node_id < 0:
         raise ToolError(f"Invalid negative --controller-id: {node_id}")
     if options.unregister:

@@ -17,7 +17,9 @@ from klamm.kafka_cli.command import ToolError
 KEY_TYPES = (0, 1)
 """Other records of the topic are about the members of groups."""
 
-EXPIRY_VERSION, EPOCH_VERSION, FLEXIBLE_VERSION = 1, 3, 4
+EXPIRY_VERSION = 1
+EPOCH_VERSION = 3
+FLEXIBLE_VERSION = 4
 
 
 @dataclass(slots=True, kw_only=True)
@@ -48,7 +50,8 @@ def line_of(message: Message) -> bytes:
     Raises:
         ToolError: The record is malformed.
     """
-    key, value = message.key(), message.value()
+    key = message.key()
+    value = message.value()
     if not key or _version(key) not in KEY_TYPES:
         return b""
     try:

@@ -254,7 +254,9 @@ class _Test:
     """Sends the records, and prints a line at each reporting interval."""
 
     def __init__(self, options: Namespace, sending: Sending, *, is_transactional: bool) -> None:
-        self._options, self._sending, self._is_transactional = options, sending, is_transactional
+        self._options = options
+        self._sending = sending
+        self._is_transactional = is_transactional
         self._transaction_s: float | None = None
         """When the open transaction began."""
         self._all = self._window = Stats(0)
@@ -262,7 +264,8 @@ class _Test:
 
     def run(self, records: Iterator[Record]) -> None:
         """Raises: KafkaException: A transaction has failed. And the errors of `Sending.send`."""
-        options, sending = self._options, self._sending
+        options = self._options
+        sending = self._sending
         if self._is_transactional:
             sending.wait_for(sending.producer.init_transactions)
         if options.warmup_records > 0:
@@ -271,7 +274,8 @@ class _Test:
                 "after the complete test summary."
             )
         began_s = time.monotonic()
-        self._all, self._window = Stats(began_s, options.num_records), Stats(began_s)
+        self._all = Stats(began_s, options.num_records)
+        self._window = Stats(began_s)
         on_success = self._counter(None)
         transaction_s = (options.transaction_duration_ms or TRANSACTION_MS) / 1_000
         for number, record in enumerate(records):
@@ -306,7 +310,8 @@ class _Test:
         interval_s = self._options.reporting_interval / 1_000
 
         def on_success(message: Message) -> None:
-            latency_ms, size = (message.latency() or 0) * 1_000, len(message)
+            latency_ms = (message.latency() or 0) * 1_000
+            size = len(message)
             self._all.add(latency_ms, size)
             self._window.add(latency_ms, size)
             if steady is not None:

@@ -71,7 +71,9 @@ def _columns(properties: Mapping[str, str]) -> list[Column]:
         deserialize = _deserializer(properties.get(f"{what}.deserializer"))
         return lambda value: null if value is None else deserialize(value)
 
-    key, value, header = text_of("key"), text_of("value"), text_of("headers")
+    key = text_of("key")
+    value = text_of("value")
+    header = text_of("headers")
     between = properties.get("headers.separator", ",").encode()
 
     def headers(message: Message) -> bytes:
@@ -179,7 +181,8 @@ def _boolean(value: bytes) -> bytes:
     return b"true" if value == b"\1" else b"false"
 
 
-PLAIN_MIN, PLAIN_MAX = 1e-3, 1e7
+PLAIN_MIN = 1e-3
+PLAIN_MAX = 1e7
 """Java prints other numbers with an exponent."""
 FLOAT_DIGITS_MAX = 10
 

@@ -69,7 +69,8 @@ class Partitioner:
         if record.key is not None and not self._ignores_keys:
             return BY_KEY
         if self._bytes_left <= 0:
-            self._partition, self._bytes_left = random.choice(available()), self._batch_bytes
+            self._partition = random.choice(available())
+            self._bytes_left = self._batch_bytes
         self._bytes_left -= len(record.key or b"") + len(record.value or b"")
         self._bytes_left -= RECORD_OVERHEAD_BYTES
         return self._partition
@@ -107,7 +108,9 @@ class Sending:
         self._block_ms = int(block_ms)
         self._memory_bytes = int(settings["queue.buffering.max.kbytes"]) * BYTES_A_KB
         self._partitioner = Partitioner(properties)
-        self._signals, self._topic, self._is_synchronous = signals, topic, is_synchronous
+        self._signals = signals
+        self._topic = topic
+        self._is_synchronous = is_synchronous
         self._failure: str | None = None
         """Of the last record that could not be sent."""
         self._partitions: list[int] = []
@@ -142,7 +145,8 @@ class Sending:
         """Wait for the results of all records. After Ctrl-C, only as long as there are some: the
         brokers may have gone."""
         with self._signals.postponed():
-            before, pauses = len(self.producer), 0
+            before = len(self.producer)
+            pauses = 0
             while left := self.producer.flush(POLL_S):
                 has_ended = self._signals.status is not None
                 pauses = pauses + 1 if has_ended and left >= before else 0

@@ -281,7 +281,8 @@ def _format_directories(
 
 def _info(options: argparse.Namespace) -> int:
     directories = node.data_directories(_settings(options)).values()
-    found, problems = [], []
+    found = []
+    problems = []
     for path in map(Path, directories):
         meta_path = path / META_PROPERTIES
         if not path.exists():

@@ -54,7 +54,9 @@ class Subscription:
         Raises:
             ToolError: `include` is invalid.
         """
-        self._consumer, self._on_assign, self._on_revoke = consumer, on_assign, on_revoke
+        self._consumer = consumer
+        self._on_assign = on_assign
+        self._on_revoke = on_revoke
         try:
             self._pattern = None if include is None else re.compile(include)
         except re.error as error:

@@ -151,7 +151,8 @@ async def _create(client: "KafkaClient", options: Namespace) -> None:
     configs = dict(_config(text) for text in options.config or ())
     if "." in options.topic or "_" in options.topic:
         print(_COLLISION)
-    partitions, replicas = options.partitions, options.replication_factor
+    partitions = options.partitions
+    replicas = options.replication_factor
     if replicas is not None and not 1 <= replicas <= REPLICATION_FACTOR_MAX:
         raise ToolError(
             f"The replication factor must be between 1 and {REPLICATION_FACTOR_MAX} inclusive"
@@ -338,7 +339,8 @@ def _is_in_state(
     options: Namespace,
 ) -> bool:
     """Whether the partition is in the state that the option selects."""
-    in_sync, has_leader = len(partition.isr_nodes), partition.leader_id in live
+    in_sync = len(partition.isr_nodes)
+    has_leader = partition.leader_id in live
     if options.under_replicated_partitions:
         return _replication_factor(partition, move) > in_sync
     if options.unavailable_partitions:

@@ -194,7 +194,8 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
 async def _describe_producers(client: "KafkaClient", options: Namespace) -> None:
     from klamm.admin_client import transactions
 
-    place, broker = (options.topic, options.partition), await _broker(client, options.broker_id)
+    place = (options.topic, options.partition)
+    broker = await _broker(client, options.broker_id)
     found = (await transactions.producers(client, [place], broker))[place]
     rows = [
         (

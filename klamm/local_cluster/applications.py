@@ -29,7 +29,8 @@ class AsyncApplication:
     describes the methods."""
 
     def __init__(self, harness: Harness, process: ApplicationProcess) -> None:
-        self._harness, self.process = harness, process
+        self._harness = harness
+        self.process = process
 
     @property
     def is_running(self) -> bool:

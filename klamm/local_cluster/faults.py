@@ -26,7 +26,8 @@ class AsyncRequestFault:
 
     def __init__(self, harness: Harness, injected: InjectedFault) -> None:
         self.fault = injected.fault
-        self._harness, self._injected = harness, injected
+        self._harness = harness
+        self._injected = injected
 
     @property
     def hits(self) -> int:
@@ -168,7 +169,8 @@ async def cut(harness: Harness, node: str, *others: str) -> AsyncIterator[None]:
 
 async def disconnect(harness: Harness, node: str, *others: str) -> Reconnect:
     """Begin a network partition, with the arguments and errors of `cut`."""
-    whom, network = ", ".join(others) or "all", harness.local.network
+    whom = ", ".join(others) or "all"
+    network = harness.local.network
     if not others:
         others = tuple(name for name in harness.nodes if name != node)
         others += (CLIENTS,) if node in harness.brokers else ()

@@ -45,7 +45,9 @@ class Harness:
             loop: The event loop that runs `local`.
             initial_topics: The topics that a reset creates again; see `parse_topics`.
         """
-        self.local, self.loop, self.initial_topics = local, loop, initial_topics
+        self.local = local
+        self.loop = loop
+        self.initial_topics = initial_topics
         self.security = credentials.client_security_in(local.layout.directory)
         """How an administrator's client connects."""
         self.actions = deque[tuple[float, str]](maxlen=ACTIONS_MAX)

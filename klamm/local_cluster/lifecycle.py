@@ -30,7 +30,9 @@ from klamm.local_cluster.supervisor import (
 )
 
 POLL_S = 0.005
-STDIN, STDOUT, STDERR = 0, 1, 2
+STDIN = 0
+STDOUT = 1
+STDERR = 2
 
 FORKS_ARE_SAFE = sys.platform == "linux"
 """On macOS, system libraries may fail in a fork that does not execute a new program."""
@@ -82,7 +84,8 @@ async def _run(request: Request, say: Say, serve_http: ServeHttp | None) -> None
         advertised_host=request.advertised_host,
         can_cut=serve_http is not None,
     )
-    supervisor, ends = Supervisor(cluster), contextlib.ExitStack()
+    supervisor = Supervisor(cluster)
+    ends = contextlib.ExitStack()
 
     async def on_up() -> None:
         state.remember(request.directory)
@@ -139,7 +142,8 @@ def start_detached(request: Request, say: Say, serve_http: ServeHttp | None = No
             os.execv(sys.executable, [sys.executable, "-P", "-m", "klamm.cli", *words])  # noqa: S606
         return run(request, say, serve_http)
     fork_server.leave()
-    path, ended = request.directory / SUPERVISOR_FILE, False
+    path = request.directory / SUPERVISOR_FILE
+    ended = False
 
     def is_decided() -> bool:
         nonlocal ended

@@ -144,8 +144,10 @@ class _Leader:
     def __init__(
         self, client: KafkaClient, address: Address, topic: str, partition: metadata_pb2.Partition
     ) -> None:
-        self._client, self._address = client, address
-        self._topic, self._partition = topic, partition
+        self._client = client
+        self._address = address
+        self._topic = topic
+        self._partition = partition
 
     async def read(self) -> list[StoredRecord]:
         if len(self._partition.isr) > 1:

@@ -39,7 +39,8 @@ def read_accepted(named: Path | None, directory: Path) -> list[Accepted]:
     Raises:
         ValueError: The file cannot be read. The message names it, and the line.
     """
-    path, found = named or directory / FILE, []
+    path = named or directory / FILE
+    found = []
     try:
         with path.open("rb") as file:
             data = file.read(BYTES_MAX + 1)

@@ -79,9 +79,12 @@ def run_alone(programs: Programs, fault: Fault, say: Callable[[str], None]) -> b
 
 def run_once(programs: Programs, attempt: Attempt, output: IO[bytes] | None) -> Run:
     """Reset the cluster, and run the applications and the command. `output` gets the command's."""
-    kafka, harness, result = programs.kafka, programs.kafka.harness, Run()
+    kafka = programs.kafka
+    harness = programs.kafka.harness
+    result = Run()
     kafka.reset()
-    watch, began_s = Watch(kafka, attempt, was_empty=True), time.monotonic()
+    watch = Watch(kafka, attempt, was_empty=True)
+    began_s = time.monotonic()
     try:
         for command in programs.applications:
             started = harness.run(
@@ -94,7 +97,8 @@ def run_once(programs: Programs, attempt: Attempt, output: IO[bytes] | None) -> 
             lambda: watch.why_to_stop() or time.monotonic() >= began_s + attempt.limit_s,
             output,
         )
-        result.took_s, result.is_stopped = time.monotonic() - began_s, status is None
+        result.took_s = time.monotonic() - began_s
+        result.is_stopped = status is None
         result.output = "" if output is None else _end_of(output)
         if status is None:
             why = watch.why_to_stop() or f"after {attempt.limit_s:.0f} s"

@@ -47,7 +47,9 @@ class SweptRun:
         self.leftovers: Leftovers | None = None
         self.outlives_test = any(name in getattr(item, "fixturenames", ()) for name in WIDE)
         """Whether the cluster is that of the module or the session, which is not reset."""
-        self._item, self._attempt, self._limit_s = item, attempt, attempt.limit_s
+        self._item = item
+        self._attempt = attempt
+        self._limit_s = attempt.limit_s
         self._fixtures: list[tuple[Any, Any]] = []
         """The definitions and requests of this run's own fixtures."""
 
@@ -124,7 +126,8 @@ class SweptRun:
         self, call: "pytest.CallInfo[None]"
     ) -> Generator[None, Any, None]:
         """Keep the first error, and what the test has printed until then."""
-        report, result = (yield).get_result(), self.result
+        report = (yield).get_result()
+        result = self.result
         result.is_skipped |= report.skipped
         if result.error is None:
             captured = (text for title, text in report.sections if title.startswith("Captured"))

@@ -130,7 +130,8 @@ def _sweep(item: pytest.Item) -> None:
     from klamm.sweep.report import Report
     from klamm.sweep.search import Settings
 
-    config, option = item.config, item.config.getoption
+    config = item.config
+    option = item.config.getoption
     demands = Demands(option("klamm_sweep_exactly_once"), option("klamm_sweep_strict"))
     faults = option("klamm_sweep_all"), option("klamm_sweep_only")
     config.stash[REPORTS].append(report := Report(item.nodeid, _accepted(config)))
@@ -169,7 +170,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     if swept is not None and (swept.findings or swept.unfinished) and outcome.excinfo is None:
         report = outcome.get_result()
         if report.when == "call" and report.passed:
-            report.outcome, report.longrepr = "failed", f"The sweep: {swept.result()}"
+            report.outcome = "failed"
+            report.longrepr = f"The sweep: {swept.result()}"
 
 
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)

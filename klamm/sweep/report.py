@@ -12,7 +12,8 @@ from klamm.sweep.judgement import Harm, Outcome
 from klamm.sweep.runs import Run
 from klamm.sweep.trials import Trial
 
-LINES_MAX, LINE_CHARACTERS_MAX = 8, 200
+LINES_MAX = 8
+LINE_CHARACTERS_MAX = 200
 """How much of the end of an output, a log or the timeline is shown."""
 
 HEADINGS = {
@@ -130,7 +131,8 @@ class Report:
         return "\n".join((*lines, result) if self.command else (result, *lines)).rstrip()
 
     def _in_full(self, outcome: Outcome) -> str:
-        run, what = outcome.run, outcome.trial.what
+        run = outcome.run
+        what = outcome.trial.what
         lines = [
             *outcome.facts,
             f"The test failed: {run.error}" if run.error else "The test passed.",
@@ -147,7 +149,8 @@ class Report:
 
     def _repetition(self, outcome: Outcome) -> list[str]:
         """How to see an outcome again: a heading, and the line to paste."""
-        fault, before = outcome.trial.fault, outcome.run.by_fixtures
+        fault = outcome.trial.fault
+        before = outcome.run.by_fixtures
         if self.command:
             wanted = json.dumps(fault.to_dict(), ensure_ascii=False)
             words = ("klamm", "sweep", *self.options, "--fault", wanted, "--", *self.command)

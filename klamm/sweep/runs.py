@@ -116,7 +116,10 @@ def difference(usual: Sequence[Run], run: Run, odd: int = 0) -> Difference:
     if unknown := outputs(run.requests) - run.topics.keys():
         # The test has deleted these topics, or they could not be read. That is not a loss.
         first = {key: first[key] for key in first.keys() & lasting - unknown}
-    now, lines, doubled_in, compared = _written(run, lasting, read), [], set(), 0
+    now = _written(run, lasting, read)
+    lines = []
+    doubled_in = set()
+    compared = 0
     surplus = sum(values.total() for key, values in now.items() if not first.get(key))
     elsewhere = surplus  # Such as dead letters.
     for key, expected in sorted(first.items()):
@@ -124,11 +127,13 @@ def difference(usual: Sequence[Run], run: Run, odd: int = 0) -> Difference:
             one.get(key, Counter()).total() != expected.total() for one in others
         ):
             continue
-        values, name = now.get(key, Counter()), key or "The output"
+        values = now.get(key, Counter())
+        name = key or "The output"
         compared += expected.total()
         more = values.total() - expected.total()
         if all(other.get(key) == expected for other in others):
-            missing, extra = expected - values, values - expected
+            missing = expected - values
+            extra = values - expected
             doubled = [value for value in extra if value in expected]
             new = [value for value in extra if value not in expected]
             lines += [f"{name} is missing {_some(missing)}."] if missing else []

@@ -13,7 +13,8 @@ from klamm.sweep.report import Report
 from klamm.sweep.runs import Run, commits_all, difference, inputs, uncommitted
 from klamm.sweep.trials import Scope, Trial, is_chosen, planned
 
-RUN_S, RUN_FACTOR = 5.0, 2.0
+RUN_S = 5.0
+RUN_FACTOR = 2.0
 """With a fault, a test is stopped after RUN_S and RUN_FACTOR times its usual time."""
 
 REBALANCE_S = 7.0
@@ -84,7 +85,8 @@ def search(report: Report, run: RunTest, settings: Settings, say: Callable[[str]
         say(f"run {number} of 2 without faults")
         usual.append(last := run(Attempt(None, settings.timeout_s)))
         if last.is_skipped:
-            report.unsuitable, report.unfinished = "it is skipped", ""
+            report.unsuitable = "it is skipped"
+            report.unfinished = ""
             return
         if failure := _failure(last):
             report.unfinished = f"it fails without faults: {failure}"
@@ -97,7 +99,8 @@ def search(report: Report, run: RunTest, settings: Settings, say: Callable[[str]
         is_wanted = is_chosen(trial, settings.only, is_all=settings.is_all)
         (report.planned if is_wanted else report.unchosen).append(trial)
     if not report.planned:
-        report.unsuitable, report.unfinished = _why_no_trials(report, usual), ""
+        report.unsuitable = _why_no_trials(report, usual)
+        report.unfinished = ""
         return
     searching = _Search(report, run, usual, settings.demands, say)
     for number, trial in enumerate(report.planned, start=1):
@@ -124,8 +127,11 @@ class _Search:
         demands: Demands,
         say: Callable[[str], None],
     ) -> None:
-        self._report, self._run, self._usual = report, run, usual
-        self._demands, self._say = demands, say
+        self._report = report
+        self._run = run
+        self._usual = usual
+        self._demands = demands
+        self._say = say
         self._limit_s = RUN_S + RUN_FACTOR * max(one.took_s for one in usual)
         self._settle_s = COMMIT_S if commits_all(usual) else EFFECT_S
 
@@ -151,7 +157,8 @@ class _Search:
                     "behind, such as an unclosed client?"
                 )
                 return
-        first, report.unconfirmed = report.unconfirmed, None
+        first = report.unconfirmed
+        report.unconfirmed = None
         if not run.hits:
             report.without_hit.append(trial)
         elif outcome is not None:

@@ -197,11 +197,15 @@ class _Plan:
     def __init__(
         self, first: Sequence[RecordedRequest], second: Sequence[RecordedRequest], scope: Scope
     ) -> None:
-        self._requests, self._second, self._scope = first, second, scope
+        self._requests = first
+        self._second = second
+        self._scope = scope
         self._names_of_second = _names(second)
         self._lasting = _names(first) & self._names_of_second
-        self._ours, self._theirs = _similar(first, self._lasting), _similar(second, self._lasting)
-        self._inputs, self._outputs = inputs(first), outputs(first)
+        self._ours = _similar(first, self._lasting)
+        self._theirs = _similar(second, self._lasting)
+        self._inputs = inputs(first)
+        self._outputs = outputs(first)
 
     def allows(self, kind: Kind) -> bool:
         scope = self._scope
@@ -229,7 +233,8 @@ class _Plan:
                 turn = 0 if number == 0 else 1 if number == count - 1 else number + 1
                 candidates += [(turn, number, index, subject, similar)] * (similar[0] == kind.api)
         for _, number, index, subject, similar in sorted(candidates, key=lambda row: row[:3]):
-            request, topic = self._requests[index], dict(subject[1]).get("topic")
+            request = self._requests[index]
+            topic = dict(subject[1]).get("topic")
             if not self._applies(kind, request, is_input=topic in self._inputs):
                 continue
             selectors = dict(self._lasting.intersection(subject[1]))

@@ -146,7 +146,8 @@ def facts(evidence: Evidence) -> list[Fact]:
 
 def contents(evidence: Evidence) -> dict[str, TopicContents]:
     """What the topics have, without internal ones and those that could not be read completely."""
-    topics, ends = _topics(evidence), Counter[TopicPartition]()
+    topics = _topics(evidence)
+    ends = Counter[TopicPartition]()
     for (_, place), offset in _committed(topics).items():
         ends[place] = max(ends[place], offset)
     unread = {place.topic for place in evidence.unread}

@@ -54,8 +54,10 @@ class Watch:
         """The fault's topic need not exist yet, and the fault outlives resets. After the first two
         runs, the test's waits get half of the run's time limit in addition. `was_empty` says
         whether the topics that exist already have no records."""
-        self._attempt, trial = attempt, attempt.trial
-        self._kafka, self._harness = kafka, kafka.harness
+        self._attempt = attempt
+        trial = attempt.trial
+        self._kafka = kafka
+        self._harness = kafka.harness
         self._service = service = kafka.harness.local.faults
         self._began_s = time.time()
         self._old_topics = set() if was_empty else {topic.name for topic in kafka.topics()}
@@ -89,7 +91,8 @@ class Watch:
     def finish(self, run: Run) -> None:
         """Wait for the fault's effect, end the fault, and add to `run` what has happened in the
         cluster. `run` has the test's error."""
-        kafka, harness = self._kafka, self._harness
+        kafka = self._kafka
+        harness = self._harness
         harness.extra_wait_s = 0.0
         end_s = time.monotonic() + (0.0 if run.is_stopped else self._attempt.settle_s)
         while time.monotonic() < end_s and self._may_go_on([*self._service.requests]):
@@ -129,9 +132,11 @@ class Watch:
         evidence = _evidence(self._kafka, SWEEP_READ_S, lambda name: name in used)
         run.requests = requests
         if isinstance(evidence, Fact):
-            run.facts, run.topics = [evidence], {}
+            run.facts = [evidence]
+            run.topics = {}
         else:
-            run.facts, topics = facts(evidence), contents(evidence)
+            run.facts = facts(evidence)
+            topics = contents(evidence)
             run.topics = {name: topics[name] for name in topics.keys() - self._old_topics}
 
     def _can_lose_a_broker(self, run: Run) -> bool:
@@ -159,7 +164,8 @@ class Leftovers:
     def remove(self) -> None:
         """Delete new topics with their committed offsets, and the records of partitions that were
         empty. Records after older ones cannot be deleted."""
-        kafka, harness = self._kafka, self._kafka.harness
+        kafka = self._kafka
+        harness = self._kafka.harness
         kafka.heal()
         names = {topic.name for topic in kafka.topics()} - self._topics
         with suppress(KlammError):  # The test's own clean-up may be under way.
@@ -183,7 +189,8 @@ def _application_run(application: ApplicationProcess, skipped: int) -> Applicati
 
 def _evidence(kafka: Cluster, read_s: float, is_wanted: Callable[[str], bool]) -> Evidence | Fact:
     """The logs of internal topics and of the wanted ones; or why there are none."""
-    harness, began_s = kafka.harness, time.monotonic()
+    harness = kafka.harness
+    began_s = time.monotonic()
     try:
         topics = harness.run(status.topics(harness), read_s)
     except (KlammError, TimeoutError) as error:

@@ -10,7 +10,8 @@ class Application:
     """A running application. In a `with` statement, it is killed at the end of the block."""
 
     def __init__(self, harness: Harness, started: AsyncApplication) -> None:
-        self._harness, self._started = harness, started
+        self._harness = harness
+        self._started = started
 
     @property
     def is_running(self) -> bool:

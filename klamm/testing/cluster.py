@@ -203,7 +203,8 @@ class Cluster(Addresses):
             harness = Harness(self._open(directory), loop, self._topics)
             cleanup.callback(lambda: harness.run(harness.close()))
             harness.run(harness.local.start())
-            self._harness, self._cleanup = harness, cleanup.pop_all()
+            self._harness = harness
+            self._cleanup = cleanup.pop_all()
         return self
 
     def close(self) -> None:

@@ -12,7 +12,8 @@ class RequestFault:
     def __init__(self, harness: Harness, injected: AsyncRequestFault) -> None:
         self.fault = injected.fault
         """Which requests match, and what happens to them."""
-        self._harness, self._injected = harness, injected
+        self._harness = harness
+        self._injected = injected
 
     @property
     def hits(self) -> int:

@@ -111,8 +111,10 @@ SUITES = {
 
 def fetched(name: str, suite: Suite) -> tuple[Path, Path]:
     """Their sources, and a Python that has the release; made once."""
-    sources, environment = WORK / f"{name}-{suite.tag}", WORK / f"{name}-{suite.tag}.venv"
-    python, done = environment / "bin/python", environment / "done"
+    sources = WORK / f"{name}-{suite.tag}"
+    environment = WORK / f"{name}-{suite.tag}.venv"
+    python = environment / "bin/python"
+    done = environment / "done"
     if not done.exists():
         subprocess.run(("rm", "-rf", sources), check=True)
         clone = ("git", "-c", "advice.detachedHead=false", "clone", "-q", "--depth", "1")

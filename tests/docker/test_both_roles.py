@@ -59,7 +59,8 @@ def test_the_container_of_the_active_controller_is_replaced(
     for node in NODES:  # Its broker has three connections with pings, and its controller two.
         until(partial(has_pings, container(f"kafka-{node}")), "pings")
     lost = leaders("led-by-1", 1)["controller"]
-    other, name = lost % 3 + 1, container(f"kafka-{lost}")
+    other = lost % 3 + 1
+    name = container(f"kafka-{lost}")
     with producing(f"led-by-{lost}") as moved, producing(f"led-by-{other}") as stayed:
         until(lambda: moved and stayed, "acknowledgements")
         with ThreadPoolExecutor(1) as thread:

@@ -23,7 +23,9 @@ from tests.docker.test_compose import docker, has_engine, health
 
 ROOT = Path(__file__).resolve().parents[2]
 NAME = "klamm-one"
-KAFKA, BROKER, CONTROLLER = 9092, 9093, 9094
+KAFKA = 9092
+BROKER = 9093
+CONTROLLER = 9094
 OF_MODULES = {
     "KAFKA_LISTENERS": f"PLAINTEXT://:{KAFKA},BROKER://:{BROKER}",
     "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "BROKER:PLAINTEXT,PLAINTEXT:PLAINTEXT",

@@ -88,7 +88,8 @@ def _watched(target: Target, inputs: int, seed: int, seeds: Path) -> Result:
         *(f"-artifact_prefix={crashers}/", str(seeds)),
     ]
     began = told = time.monotonic()
-    runs, tail = 0, ["?"]
+    runs = 0
+    tail = ["?"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, errors="replace") as process:
         assert process.stderr is not None
         for line in process.stderr:

@@ -131,7 +131,8 @@ def _use(files: SimFiles, log: Log, config: LogConfig, *, checked: bool) -> bool
 
     After a clean shutdown, the log may still have damage, which only a complete check finds.
     """
-    start, end = log.log_start_offset, log.end_offset
+    start = log.log_start_offset
+    end = log.end_offset
     assert 0 <= start <= end
     assert log.epochs.end_offset == end
     try:

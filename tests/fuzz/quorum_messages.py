@@ -143,7 +143,8 @@ def _make_likely(answer: WireResponse) -> None:
     if isinstance(answer, pb.FetchResponse):
         answer.ClearField("preferred_successors")
     if isinstance(answer, pb.FetchSnapshotResponse):
-        answer.snapshot_id.epoch, answer.snapshot_id.offset = TAKEN.epoch, TAKEN.offset
+        answer.snapshot_id.epoch = TAKEN.epoch
+        answer.snapshot_id.offset = TAKEN.offset
 
 
 def check(data: bytes) -> bool:

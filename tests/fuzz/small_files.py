@@ -47,7 +47,8 @@ def grow(random: Random) -> bytes:
 
 def check(data: bytes) -> bool:
     choice = Choice(data)
-    which, seal = choice.one_of(len(FILES)), choice.one_of(2)
+    which = choice.one_of(len(FILES))
+    seal = choice.one_of(2)
     return FILES[which](_with_checksum(choice.rest) if seal else choice.rest)
 
 
@@ -116,7 +117,8 @@ def check_bounds(data: bytes) -> bool:
 
 
 def check_producers(data: bytes) -> bool:
-    memory, again = ProducerStateManager(), ProducerStateManager()
+    memory = ProducerStateManager()
+    again = ProducerStateManager()
     if memory.restore(data, LOG, 0) == LOG.start_offset:
         return False
     assert again.restore(memory.snapshot(LOG), LOG, 0) == LOG.end_offset

@@ -28,7 +28,8 @@ from tests.unit.controller.raft.world import voter_set
 
 DIRECTORY = Path("/data")
 BACKUP = DIRECTORY / "monday.klamm"
-NAMED, BACKED_UP = (4, 5), (6, 7)
+NAMED = (4, 5)
+BACKED_UP = (6, 7)
 """Ways to take an input: as a file's name, and as a backup. Odd ones have checksums that hold."""
 
 ID = OffsetAndEpoch(epoch=IMAGE.provenance.epoch, offset=IMAGE.provenance.offset)
@@ -135,7 +136,8 @@ def _check_header(body: bytes) -> None:
 
 
 def _read(body: bytes) -> MetadataImage | None:
-    reader, size = SnapshotReader(ID), 0
+    reader = SnapshotReader(ID)
+    size = 0
     try:
         for header, batch in iter_batches(body):
             reader.take(batch)

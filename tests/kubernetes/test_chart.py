@@ -49,7 +49,8 @@ def run(*command: str) -> str:
     return done.stdout
 
 
-kubectl, helm = partial(run, "kubectl"), partial(run, "helm")
+kubectl = partial(run, "kubectl")
+helm = partial(run, "helm")
 in_client = partial(kubectl, "exec", CLIENT, "--")
 upgrade = partial(helm, "upgrade", "klamm", CHART, "--reuse-values", "--set")
 
@@ -57,7 +58,8 @@ upgrade = partial(helm, "upgrade", "klamm", CHART, "--reuse-values", "--set")
 @pytest.fixture(autouse=True)
 def namespace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """A new namespace, which is the default in a copy of the kubeconfig."""
-    name, config = f"klamm-test-{secrets.token_hex(3)}", tmp_path / "kubeconfig"
+    name = f"klamm-test-{secrets.token_hex(3)}"
+    config = tmp_path / "kubeconfig"
     config.write_text(kubectl("config", "view", "--minify", "--flatten"))
     monkeypatch.setenv("KUBECONFIG", str(config))
     kubectl("create", "namespace", name)
@@ -151,7 +153,8 @@ def test_writes_go_on_while_one_pod_at_a_time_is_replaced(layout: str) -> None:
     helm("test", "klamm")
     in_client("klamm", "topics", "create", "orders", "--partitions", "6")
     cluster_id = partial(in_client, "kafka-cluster", "cluster-id", "--bootstrap-server=klamm:9092")
-    first_id, names = cluster_id(), list(pods())
+    first_id = cluster_id()
+    names = list(pods())
     added, brokers = LAYOUTS[layout]
     waits_s: dict[str, float] = {}
 

@@ -14,7 +14,8 @@ from itertools import count
 
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 
-TOPIC, PARTITIONS = "orders", 6
+TOPIC = "orders"
+PARTITIONS = 6
 PAUSE_S = 0.05
 TIMEOUT_S = 120
 PADDING = bytes(1_000)
@@ -37,7 +38,8 @@ def main(bootstrap: str) -> None:
 
     for number in count():
         for partition in range(PARTITIONS):
-            key, done = f"{partition}-{number}", partial(on_delivery, time.monotonic())
+            key = f"{partition}-{number}"
+            done = partial(on_delivery, time.monotonic())
             producer.produce(TOPIC, PADDING, key, partition, on_delivery=done)
         is_asked = select.select([sys.stdin], [], [], PAUSE_S)[0]
         producer.poll(0)

@@ -33,8 +33,13 @@ PAGES = sorted(
     - {EXAMPLES}
 )
 
-NOT_RUN, IN_BACKGROUND, RUN, UNTIL = "not run: ", "in another terminal", "run:", "until:"
-LONG, DOCKER, KUBERNETES = "long: ", "needs Docker", "needs Kubernetes"
+NOT_RUN = "not run: "
+IN_BACKGROUND = "in another terminal"
+RUN = "run:"
+UNTIL = "until:"
+LONG = "long: "
+DOCKER = "needs Docker"
+KUBERNETES = "needs Kubernetes"
 
 _PART = re.compile(
     r"^ *```(?P<language>\w*)\n(?P<code>.*?)^ *```$|<!-- (?P<comment>.*?)\s*-->",
@@ -132,8 +137,11 @@ def blocks(text: str) -> list[Block]:
 def split_at_docker(text: str) -> tuple[str, str]:
     """Split a page into the part that needs no Docker, and the part that does. The latter goes from
     its comment to the next heading that is not a subheading. Both keep their line numbers."""
-    plain, with_docker = [], []
-    level, docker_level, in_block = 0, 0, False
+    plain = []
+    with_docker = []
+    level = 0
+    docker_level = 0
+    in_block = False
     for line in text.splitlines():
         in_block ^= line.lstrip().startswith("```")
         if not in_block and (heading := re.match("#+(?= )", line)):

@@ -13,7 +13,9 @@ from collections.abc import Callable
 from typing import Any
 from unittest import mock
 
-PRESENT, LATER, EARLIER = "present", "later", "earlier"
+PRESENT = "present"
+LATER = "later"
+EARLIER = "earlier"
 VERSIONS = (PRESENT, LATER, EARLIER)
 """Versions that can be mixed at any time."""
 

@@ -45,12 +45,15 @@ IN_KAFKA = [
     ),
 ]
 
-ACCEPT, RELEASE, REJECT = AcknowledgeType.ACCEPT, AcknowledgeType.RELEASE, AcknowledgeType.REJECT
+ACCEPT = AcknowledgeType.ACCEPT
+RELEASE = AcknowledgeType.RELEASE
+REJECT = AcknowledgeType.REJECT
 
 
 def run(bootstrap_servers: str) -> Iterator[str]:
     """Lines like those of `IN_KAFKA`."""
-    settings, name = {"bootstrap.servers": bootstrap_servers}, f"jobs-{uuid4()}"
+    settings = {"bootstrap.servers": bootstrap_servers}
+    name = f"jobs-{uuid4()}"
     _create(AdminClient({**settings}), name)
     producer = Producer({**settings, "transactional.id": name})
     producer.init_transactions(PROCESSES_S)

@@ -184,7 +184,9 @@ class Workload:
 
 def placed(message: Message) -> Placed:
     """A message that was read or acknowledged. Its value is a number."""
-    partition, offset, value = message.partition(), message.offset(), message.value()
+    partition = message.partition()
+    offset = message.offset()
+    value = message.value()
     assert partition is not None
     assert offset is not None
     assert value is not None

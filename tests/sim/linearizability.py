@@ -109,7 +109,8 @@ def linearizable(operations: Sequence[Operation], initial: Hashable = None) -> b
     """
     head = _link(operations)
     still = _StillToCome(operations)
-    done, value = 0, initial
+    done = 0
+    value = initial
     tried = {(done, value)}
     taken: list[tuple[_Event, Hashable]] = []
     event = head.after
@@ -175,6 +176,7 @@ def _link(operations: Sequence[Operation]) -> _Event:
             events.append((operation.returned, True, place, call.returns))
     head = last = _Event(-1, Operation(is_write=False, value=None, called=0, returned=0), None)
     for *_, event in sorted(events, key=lambda timed_event: timed_event[:3]):
-        last.after, event.before = event, last
+        last.after = event
+        event.before = last
         last = event
     return head

@@ -70,6 +70,7 @@ def shrink(
                 runs_max -= 1
                 found = fail(with_seed(attempt, number))
                 if found and found.place == smallest.place and found.steps <= smallest.steps:
-                    smallest, is_smaller = found, True
+                    smallest = found
+                    is_smaller = True
                     break
     return smallest.run

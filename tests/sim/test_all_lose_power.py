@@ -66,7 +66,8 @@ def all_lose_power(seed: int, size: int) -> int:
     holed: list[int] = []
 
     async def main(world: DriverWorld) -> None:
-        clients, history = Clients(world), world.history
+        clients = Clients(world)
+        history = world.history
         for node in world.nodes:
             node.files.scatters = True
             node.start()

@@ -113,7 +113,8 @@ def failover_s(seed: int, size: int) -> float:
     took: list[float] = []
 
     async def main(world: DriverWorld) -> None:
-        acknowledged_after, history = await started(world), world.history
+        acknowledged_after = await started(world)
+        history = world.history
         (leader,) = [node for node in world.nodes if node.claims]
         leader.kill()
         count = len(history.acknowledged)
@@ -146,9 +147,11 @@ def test_a_majority_continues_while_the_others_are_cut_off(seed: int, size: int)
     """The leader is among those that are cut off, and cannot commit."""
 
     async def main(world: DriverWorld) -> None:
-        acknowledged_after, history = await started(world), world.history
+        acknowledged_after = await started(world)
+        history = world.history
         nodes = sorted(world.nodes, key=lambda node: not node.claims)
-        minority, majority = nodes[: (size - 1) // 2], nodes[(size - 1) // 2 :]
+        minority = nodes[: (size - 1) // 2]
+        majority = nodes[(size - 1) // 2 :]
         links = [(one.id, other.id) for one in minority for other in majority]
         links += [(to, at) for at, to in links]
         for link in links:
@@ -159,7 +162,8 @@ def test_a_majority_continues_while_the_others_are_cut_off(seed: int, size: int)
             return any(node.claims for node in majority)
 
         await world.until(other_leader, 5.0, "leader of the majority")
-        end, count = history.end, len(history.acknowledged)
+        end = history.end
+        count = len(history.acknowledged)
         await world.until(lambda: acknowledged_after(count + 50), 5.0, "commit of the majority")
         assert all(node.recorder.end <= end for node in minority)
         for link in links:
@@ -196,7 +200,8 @@ def test_a_leader_with_a_blocked_disk_is_replaced_after_few_elections(seed: int)
     epochs: list[int] = []
 
     async def main(world: DriverWorld) -> None:
-        acknowledged_after, history = await started(world), world.history
+        acknowledged_after = await started(world)
+        history = world.history
         (slow,) = [node for node in world.nodes if node.claims]
         before = len(history.claims)
         world.loop.disk_s[str(slow.id)] = (SLOW_S, SLOW_S)
@@ -223,7 +228,8 @@ def test_a_slow_follower_does_not_delay_commits(seed: int) -> None:
     """Commits take no longer while fsyncs on a follower take eight seconds."""
 
     async def main(world: DriverWorld) -> None:
-        acknowledged_after, history = await started(world), world.history
+        acknowledged_after = await started(world)
+        history = world.history
         slow = next(node for node in world.nodes if not node.claims)
         claims = len(history.claims)
         fast_s = await world.until(lambda: acknowledged_after(200), 5.0, "records")
@@ -241,9 +247,11 @@ def test_a_leader_with_a_full_disk_is_replaced_and_recovers_without_a_restart(se
     room."""
 
     async def main(world: DriverWorld) -> None:
-        acknowledged_after, history = await started(world), world.history
+        acknowledged_after = await started(world)
+        history = world.history
         (full,) = [node for node in world.nodes if node.claims]
-        life, refused = full.incarnation, len(history.refused)
+        life = full.incarnation
+        refused = len(history.refused)
         full.files.capacity = sum(map(len, full.files.snapshot().values()))
         await world.until(
             lambda: (

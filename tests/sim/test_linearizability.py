@@ -125,7 +125,9 @@ def of_a_real_register(seed: int, count: int, clients: int = 4) -> list[Operatio
         returned = called + rng.uniform(0.1, 5)
         planned.append((rng.uniform(called, returned), called, returned, rng.random() < 0.5))
         free_at[client] = returned
-    value, offset, made = None, 0, []
+    value = None
+    offset = 0
+    made = []
     for at, called, returned, is_write in sorted(planned):
         value = at if is_write else value
         made.append(

@@ -39,7 +39,8 @@ SEEDS_OF_MODEL = recorded(alone.JUDGES)
 def test_planted_bug_is_found(simulator: Simulator, mutant: Mutant) -> None:
     likely = SEEDS.get(mutant.name)
     if mutant.name in SEEDS_OF_MODEL:
-        simulator, likely = alone.alone(simulator), SEEDS_OF_MODEL[mutant.name]
+        simulator = alone.alone(simulator)
+        likely = SEEDS_OF_MODEL[mutant.name]
     logging.disable()
     try:
         seed = catching_seed(simulator, mutant, likely=likely)

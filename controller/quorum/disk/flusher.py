@@ -52,7 +52,8 @@ class Flusher:
         if self._flushing or self._stopped or self._paused:
             self._unflushed = True
             return
-        self._unflushed, self._flushing = False, True
+        self._unflushed = False
+        self._flushing = True
         self._store.flush(partial(self._on_flushed, time.perf_counter(), self.truncations))
 
     def _retry_later(self, error: NoSpaceError) -> None:

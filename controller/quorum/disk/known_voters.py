@@ -121,7 +121,8 @@ def _in_segments(files: Files, directory: Path) -> Iterator[tuple[Offset, VoterS
 
 def _sound_batches(data: bytes) -> Iterator[bytes]:
     """Intact control batches, also after damaged parts of the file."""
-    start, budget_bytes = 0, _CHECK_PASSES_MAX * len(data)
+    start = 0
+    budget_bytes = _CHECK_PASSES_MAX * len(data)
     while 0 <= start <= len(data) - HEADER_BYTES and budget_bytes > 0:
         try:
             header = peek_header(data, start)

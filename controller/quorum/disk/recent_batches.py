@@ -31,7 +31,8 @@ class Tail:
 
     def append(self, batches: Buffer) -> None:
         """Add whole batches that were appended to the log."""
-        data, position = bytes(batches), 0
+        data = bytes(batches)
+        position = 0
         while position < len(data):
             base, length = _LENGTH.unpack_from(data, position)
             (delta,) = _LAST_OFFSET_DELTA.unpack_from(data, position + _DELTA_AT)
@@ -57,7 +58,8 @@ class Tail:
         Empty if no cached batch begins at `start`: read the log instead.
         """
         found: list[bytes] = []
-        at, size_bytes = start, 0
+        at = start
+        size_bytes = 0
         while (kept := self._batches.get(at)) is not None:
             end, batch = kept
             size_bytes += len(batch)

@@ -44,9 +44,11 @@ class ReservedSpace:
             return
         spare_bytes = self._free_bytes()
         if spare_bytes < size_bytes:
-            self._left_bytes, self._refused_bytes = 0, size_bytes
+            self._left_bytes = 0
+            self._refused_bytes = size_bytes
             raise NoSpaceError(str(self._directory), size_bytes)
-        self._left_bytes, self._refused_bytes = min(spare_bytes - size_bytes, CHECK_BYTES), 0
+        self._left_bytes = min(spare_bytes - size_bytes, CHECK_BYTES)
+        self._refused_bytes = 0
 
     def is_full(self) -> bool:
         """Whether the disk still has no room for the last refused append, or for any if none was

@@ -328,7 +328,8 @@ class LogStore:
     def _voters(self) -> VoterHistory:
         """The voters in the latest snapshot, and the Voters records in the log after it."""
         found: VoterHistory = ()
-        at, end = self._log.log_start_offset, self._log.end_offset
+        at = self._log.log_start_offset
+        end = self._log.end_offset
         try:
             for latest in self._opened.found.held[-1:]:
                 voters = voters_of(partial(self.read_chunk, latest.snapshot_id))

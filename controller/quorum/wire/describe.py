@@ -60,7 +60,8 @@ def describe(
 
 
 def _learner(learner: Learner, behind_ms: int) -> pb.ReplicaState:
-    disk, seen = learner.key.directory_id, learner.progress
+    disk = learner.key.directory_id
+    seen = learner.progress
     return pb.ReplicaState(
         node_id=learner.key.node_id,
         directory_id=b"" if disk is None else disk.bytes,

@@ -137,7 +137,8 @@ class GrpcPeers:
 
     def use(self, voters: VoterSet) -> None:
         """Set the voters, and keep a connection to each of them except this node."""
-        before, self._voters = self._voters, _addresses(voters)
+        before = self._voters
+        self._voters = _addresses(voters)
         self._moved = {id_ for id_ in self._moved if before.get(id_) == self._voters.get(id_, "")}
         self._connect_all()
 
@@ -558,7 +559,8 @@ class _FetchStream:
         self.end()
 
     def _on_answer(self, answer: pb.FetchResponse) -> None:
-        request, self._asked = self._asked, None
+        request = self._asked
+        self._asked = None
         if self._timer is not None:
             self._timer.cancel()
         if self.over or request is None:

@@ -75,7 +75,8 @@ def describe(
 
     response = connection.ask(question)
     answer = response.quorum
-    replicas, directory = replicas_json(answer), connection.target.directory
+    replicas = replicas_json(answer)
+    directory = connection.target.directory
     if directory is not None:
         replicas = _with_names(replicas, directory)
     described = {**status_json(answer), "replicas": replicas}

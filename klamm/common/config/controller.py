@@ -102,9 +102,11 @@ class ControllerConfig:
         if servers and not others and advertised is not None:
             # Kafka's own file for a single node is such. If the directory was formatted with or
             # without initial controllers, that decides instead: see controller/first_start.py.
-            host, port = advertised.host, advertised.port
+            host = advertised.host
+            port = advertised.port
             voters = (QuorumVoter(voter_id=node_id, host=host, port=port),)
-        tls, authorizes = controller_tls(settings, problems, serves=True), authorizer(settings)
+        tls = controller_tls(settings, problems, serves=True)
+        authorizes = authorizer(settings)
         check_nodes_known(authorizes, tls, problems)
         names = tuple(field.name for field in fields(ControllerConfig))
         values: dict[str, Any] = {

@@ -96,7 +96,8 @@ def gather(arguments: Arguments, environment: Mapping[str, str]) -> tuple[Given,
 def with_former_directory(given: tuple[Given, ...]) -> tuple[Given, ...]:
     """A node with one role that has had both keeps the directory of that role, LOG_DIR/ROLE."""
     settings = resolve(given, Problems())
-    roles, base = settings.members("process.roles"), node.log_dirs(settings)[0]
+    roles = settings.members("process.roles")
+    base = node.log_dirs(settings)[0]
     if len(roles) != 1:
         return given
     own = f"{base}/{roles[0]}"

@@ -165,7 +165,8 @@ def log_dirs(settings: Settings) -> tuple[str, ...]:
 
 def data_directories(settings: Settings) -> dict[str, str]:
     """The data directory of each role in process.roles. If there are two, they must differ."""
-    roles, base = settings.members("process.roles"), log_dirs(settings)[0]
+    roles = settings.members("process.roles")
+    base = log_dirs(settings)[0]
     directories = {role: f"{base}/{role}" if len(roles) > 1 else base for role in roles}
     if "controller" in roles and (own := settings.text("metadata.log.dir")):
         directories["controller"] = own

@@ -34,7 +34,8 @@ def read_properties(text: str) -> tuple[Property, ...]:
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
     """Lines joined after backslashes, without empty lines and comments, each with its number."""
-    begins, parts = 0, list[str]()
+    begins = 0
+    parts = list[str]()
     for number, raw in enumerate(re.split(r"\r\n|\r|\n", text), start=1):
         line = raw.lstrip(" \t\f")
         if not parts:

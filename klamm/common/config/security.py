@@ -289,7 +289,8 @@ def login(settings: Settings, listener: Listener, problems: Problems) -> Login |
     mechanism = settings.text("sasl.mechanism.inter.broker.protocol")
     setting = settings.of_listener(listener.name, "sasl.jaas.config", mechanism)
     options = _jaas(setting, problems)
-    user, password = options.get("username"), options.get("password")
+    user = options.get("username")
+    password = options.get("password")
     if not user or password is None:
         problems.add(
             f"{listener.name} is the inter-broker listener and uses {mechanism}: "
@@ -351,7 +352,8 @@ def _oauth(settings: Settings, listener: str, problems: Problems) -> OauthConfig
     if url and not url.startswith(("https://", "http://", "file://")):
         problems.add(setting_error(of("jwks.endpoint.url"), "must start with https:// or file://"))
     audiences = of("expected.audience").value
-    skew, refresh = of("clock.skew.seconds").value, of("jwks.endpoint.refresh.ms").value
+    skew = of("clock.skew.seconds").value
+    refresh = of("jwks.endpoint.refresh.ms").value
     return OauthConfig(
         jwks_url=url,
         audiences=audiences if isinstance(audiences, tuple) else (),
@@ -367,9 +369,12 @@ def _jaas(setting: Setting, problems: Problems) -> dict[str, str]:
     if not isinstance(setting.value, str) or not setting.value:
         return {}
     module = _JAAS_MODULE.fullmatch(setting.value)
-    options, rest = {}, "" if module is None else module.group(1)
+    options = {}
+    rest = "" if module is None else module.group(1)
     while match := _JAAS_OPTION.match(rest):
-        quoted, single, bare = match.group(2), match.group(3), match.group(4)
+        quoted = match.group(2)
+        single = match.group(3)
+        bare = match.group(4)
         value = single or bare or "" if quoted is None else re.sub(r"\\(.)", r"\1", quoted)
         options[match.group(1)] = value
         rest = rest[match.end() :]

@@ -599,7 +599,8 @@ class ControllerClient:
             start: Makes the call that continues after a response; None before the first one.
         """
         last: Watched | None = None
-        failures, deadline_ms = 0, self._clock.monotonic_ms() + timeout_ms
+        failures = 0
+        deadline_ms = self._clock.monotonic_ms() + timeout_ms
         while True:
             node = self.controllers.any()
             call = start(node, last)
@@ -608,7 +609,8 @@ class ControllerClient:
                     last = await _next_joined(call, silence_ms_max)
                     self.controllers.mark_reachable(node.address)
                     yield last
-                    failures, deadline_ms = 0, self._clock.monotonic_ms() + timeout_ms
+                    failures = 0
+                    deadline_ms = self._clock.monotonic_ms() + timeout_ms
             except KlammError as error:
                 failures += 1
                 if isinstance(error, CompactedError):  # Another controller may have a longer log.

@@ -13,20 +13,27 @@ from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.faults.matching import SELECTORS, selectors
 from klamm.common.protocol.api import ApiKey
 
-REQUEST_LOST, RESPONSE_LOST = "request lost", "response lost"
-REQUEST_HELD, RESPONSE_HELD = "request held", "response held"
-REQUEST_LATE, RESPONSE_LATE = "request late", "response late"
+REQUEST_LOST = "request lost"
+RESPONSE_LOST = "response lost"
+REQUEST_HELD = "request held"
+RESPONSE_HELD = "response held"
+REQUEST_LATE = "request late"
+RESPONSE_LATE = "response late"
 
 BROKER_KILLED = "broker killed"
 
-REBALANCE, MEMBER_EXPELLED = "rebalance", "member expelled"
-APPLICATION_KILLED, APPLICATION_STOPPED = "application killed", "application stopped"
+REBALANCE = "rebalance"
+MEMBER_EXPELLED = "member expelled"
+APPLICATION_KILLED = "application killed"
+APPLICATION_STOPPED = "application stopped"
 OF_GROUPS = (REBALANCE, MEMBER_EXPELLED)
 OF_APPLICATIONS = (APPLICATION_KILLED, APPLICATION_STOPPED)
 """These four do not happen to a request, but to consumers, before or after the request."""
 
 PRODUCTION_LOG = "production log"
-TOMBSTONE, NO_KEY, NULL_HEADER = "tombstone", "no key", "null header"
+TOMBSTONE = "tombstone"
+NO_KEY = "no key"
+NULL_HEADER = "null header"
 UNDECODABLE = "undecodable value"
 ODD_RECORDS = (TOMBSTONE, NO_KEY, NULL_HEADER, UNDECODABLE)
 OF_LOGS = (PRODUCTION_LOG, *ODD_RECORDS)
@@ -38,7 +45,8 @@ OUTCOMES = (
 )
 """The outcomes that a fault can have, besides an error code."""
 
-BEFORE, AFTER = "before", "after"
+BEFORE = "before"
+AFTER = "after"
 
 PRODUCTION_LOG_START = 5_000_000_000
 """The first offset of a "production log". It does not fit into 32 bits."""

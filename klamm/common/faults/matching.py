@@ -54,7 +54,8 @@ def selectors(api: ApiKey) -> frozenset[str]:
     """The SELECTORS that requests of this API have, in some version."""
     found: set[str | None] = set()
     for version in (api.versions[0], api.versions[-1]):
-        layout, results = message_layout(api, version, REQUEST), results_of(api, version)
+        layout = message_layout(api, version, REQUEST)
+        results = results_of(api, version)
         found |= {_selector(field.name, "") for field in layout.fields}
         while results is not None:
             names = [field.name for field in results.element.fields] if results.element else [""]
@@ -75,7 +76,8 @@ def _divided(
     elements = getattr(message, results.elements) if results else None
     if results is None or not elements:
         return (message, None) if affects(place) else (None, message)
-    affected, rest = [], []
+    affected = []
+    rest = []
     for element in elements:
         inner = {**place, **_place(element, results.elements)}
         part, other = _divided(results.inner, element, inner, affects)

@@ -173,7 +173,8 @@ def decode(line: bytes) -> Any:
 
 def _build(kind: Any, value: Any) -> Any:
     """Convert a value from JSON to the type `kind`. All items of a tuple have the same type."""
-    origin, inner = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    inner = get_args(kind)
     if isinstance(kind, type) and is_dataclass(kind):
         return kind(**{each.name: _build(each.type, value[each.name]) for each in fields(kind)})
     if origin is dict:

@@ -83,7 +83,8 @@ def let_readers_skip(
 
 def append_damaged(segment: Segment, batch: bytes) -> BatchHeader:
     """Append a batch that does not verify; returns its header. Durable after the next `sync`."""
-    position, header = segment.size_bytes, peek_header(batch)
+    position = segment.size_bytes
+    header = peek_header(batch)
     segment.append(batch, [header])
     segment.verified.cut(position)
     segment.end_unsynced = segment.is_damaged = True

@@ -40,7 +40,8 @@ SEARCH_OFFSETS_MAX = 2**31
 """If the offset of a batch exceeds the expected one by more than this, it does not belong to this
 log."""
 
-_MISSING_BIT, _ALL_BITS = 1, 0xFFFF_FFFF
+_MISSING_BIT = 1
+_ALL_BITS = 0xFFFF_FFFF
 """The wrong bits in the checksums of a missing batch, and of a lost one."""
 
 
@@ -62,7 +63,8 @@ def extent_of(data: bytes, base_offset: Offset, end_offset: Offset | None = None
     header = header_at(data, 0)
     if header is not None:
         # Its base offset may be damaged.
-        size, following = header.size_bytes, Offset(base_offset + header.last_offset_delta + 1)
+        size = header.size_bytes
+        following = Offset(base_offset + header.last_offset_delta + 1)
         behind = header_at(data, size)
         is_last = size == len(data) and following == end_offset
         if is_last or (behind is not None and behind.base_offset == following):

@@ -59,17 +59,21 @@ def decode(data: bytes) -> Contents:
     """
     if data.startswith(b"0\n"):
         raise CorruptCheckpointError("it has no checksums")
-    log_start, starts, count = LOG_START, list[EpochStart](), len(data) // LINE_BYTES
+    log_start = LOG_START
+    starts = list[EpochStart]()
+    count = len(data) // LINE_BYTES
     for at in range(0, count * LINE_BYTES, LINE_BYTES):
         line = data[at : at + LINE_BYTES]
-        name, number = line[:10].strip().decode(errors="replace"), line[11:30]
+        name = line[:10].strip().decode(errors="replace")
+        number = line[11:30]
         is_known = name == _START or (name.isascii() and name.isdigit())
         if not (is_known and number.isdigit() and line == _with_checksum(line[:31])):
             raise CorruptCheckpointError(f"line {at // LINE_BYTES + 1} is damaged")
         if name == _START:
             log_start = Offset(int(number))
             continue
-        epoch, offset = Epoch(int(name)), Offset(int(number))
+        epoch = Epoch(int(name))
+        offset = Offset(int(number))
         while starts and (starts[-1][1] >= offset or starts[-1][0] > epoch):
             starts.pop()
         if not starts or starts[-1][0] != epoch:

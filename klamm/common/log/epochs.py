@@ -78,11 +78,14 @@ class EpochChain:
         """The chain after appending batches with these headers, which continue the log."""
         if not headers:
             return self
-        epochs, starts, last = self.epochs, self.starts, self.epochs[-1] if self.epochs else None
+        epochs = self.epochs
+        starts = self.starts
+        last = self.epochs[-1] if self.epochs else None
         for header in headers:
             if header.leader_epoch != last:
                 last = Epoch(header.leader_epoch)
-                epochs, starts = (*epochs, last), (*starts, Offset(header.base_offset))
+                epochs = (*epochs, last)
+                starts = (*starts, Offset(header.base_offset))
         return EpochChain(self.start, epochs, starts, headers[-1].next_offset)
 
     def start_of(self, epoch: Epoch) -> Offset | None:

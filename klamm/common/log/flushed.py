@@ -41,7 +41,8 @@ def describe(
 ) -> FlushedLog | None:
     """The state of a log that is flushed. None: a file is missing, or another process has changed
     it. Raises: OSError."""
-    found, states = files.stat(directory), list[FlushedSegment]()
+    found = files.stat(directory)
+    states = list[FlushedSegment]()
     for segment in segments:
         state = files.stat(segment.path)
         if state is None or state[0] != segment.size_bytes:
@@ -57,7 +58,8 @@ def reopen(
 ) -> Recovered | None:
     """Open the segments of a log without reading them. None: its files have changed since. Raises:
     OSError."""
-    found, segments = files.stat(directory), list[Segment]()
+    found = files.stat(directory)
+    segments = list[Segment]()
     if found is None or found[1] != flushed.modified_ns:
         return None
     open_segments = None if config.stays_loaded else OpenSegments()
@@ -76,9 +78,11 @@ def reopen(
         segments.append(segment)
     for segment, following in pairwise(segments):
         segment.end_offset = following.base_offset
-    start, end = segments[0].base_offset, flushed.end_offset
+    start = segments[0].base_offset
+    end = flushed.end_offset
     segments[-1].end_offset = end
     checkpoint = EpochCheckpoint(files, directory, recovery_point=end)
-    checkpoint.log_start_offset, checkpoint.is_synced = start, True
+    checkpoint.log_start_offset = start
+    checkpoint.is_synced = True
     epochs = EpochChain.from_entries(start, flushed.epochs, end)
     return Recovered(segments, epochs, Recovery(), checkpoint)

@@ -290,7 +290,8 @@ class Log:
 
     def _roll(self) -> None:
         """Begin a new segment after the active one."""
-        active, durably = self._segments.active, self.config.on_corruption is OnCorruption.REFUSE
+        active = self._segments.active
+        durably = self.config.on_corruption is OnCorruption.REFUSE
         with suppress(CorruptLogError):
             active.write_indexes()
         if durably:
@@ -305,7 +306,8 @@ class Log:
 
     def _take_back(self, active: Segment, size_bytes: int) -> None:
         """Undo an append for which there was not enough disk space, including new segments."""
-        segments, end = self._segments, self.end_offset
+        segments = self._segments
+        end = self.end_offset
         with self._disk, self._failure.writing("roll back a partial append to"):
             segments.remove_after(active)
             segments.durable_end = min(segments.durable_end, end)

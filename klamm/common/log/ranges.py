@@ -15,7 +15,8 @@ class Ranges:
             if high < start or low > end:
                 apart.append((low, high))
             else:
-                start, end = min(start, low), max(end, high)
+                start = min(start, low)
+                end = max(end, high)
         self._ranges = [*apart[-(RANGES_MAX - 1) :], (start, end)]
 
     def covers(self, start: int, end: int) -> bool:

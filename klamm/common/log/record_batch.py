@@ -190,7 +190,8 @@ def peek_header(data: bytes | bytearray | memoryview, start: int = 0) -> BatchHe
         start: The position of the batch in `data`.
     """
     header = _tuple(BatchHeader, _HEADER.unpack_from(data, start))
-    offset, more = header.base_offset, header.last_offset_delta
+    offset = header.base_offset
+    more = header.last_offset_delta
     wrong_offsets = offset < 0 or more < 0 or offset + more >= OFFSET_MAX
     if wrong_offsets or header.magic != MAGIC or header.batch_length < _LENGTH_MIN:
         raise CorruptBatchError(_why_none(header))
@@ -261,7 +262,8 @@ def iter_batches(
         CorruptBatchError: There is something else than a batch with magic 2.
     """
     view = memoryview(data)
-    start, size = 0, len(view)
+    start = 0
+    size = len(view)
     while size - start >= HEADER_BYTES:
         header = peek_header(view, start)
         end = start + LENGTH_END + header.batch_length
@@ -280,7 +282,8 @@ def headers_in_order(
         CorruptBatchError: The batches are truncated or do not continue it.
     """
     headers: list[BatchHeader] = []
-    position, size = 0, len(batches)
+    position = 0
+    size = len(batches)
     while position < size:
         header = read_header(batches, position)
         if header is None:
@@ -314,7 +317,8 @@ def assign_offsets(
     Returns:
         The new headers.
     """
-    start, size = 0, len(buffer)
+    start = 0
+    size = len(buffer)
     offset: int = base_offset
     headers = []
     while start < size:
@@ -411,9 +415,11 @@ def with_records(
         delete_horizon_ms: See `BatchHeader`.
     """
     attributes = header.attributes & ~DELETE_HORIZON_BIT
-    base_ms, max_ms = header.base_timestamp_ms, header.max_timestamp_ms
+    base_ms = header.base_timestamp_ms
+    max_ms = header.max_timestamp_ms
     if delete_horizon_ms is not None:
-        attributes, base_ms = attributes | DELETE_HORIZON_BIT, delete_horizon_ms
+        attributes = attributes | DELETE_HORIZON_BIT
+        base_ms = delete_horizon_ms
     if not header.is_log_append_time:
         max_ms = max((record.timestamp_ms for record in records), default=-1)
     body: bytes | memoryview = b""
@@ -512,7 +518,8 @@ def _opened(
 def decompressed(batch: memoryview, header: BatchHeader, limit: int) -> memoryview:
     """The records of a whole batch, encoded. Raises: CorruptBatchError: They cannot be
     decompressed, or have more than `limit` bytes then."""
-    body, codec = batch[HEADER_BYTES:], header.compression_bits
+    body = batch[HEADER_BYTES:]
+    codec = header.compression_bits
     if not codec:
         return body
     try:

@@ -179,20 +179,24 @@ def _record(
     # decoding five of them.
     byte = data[position + 1]
     if byte < 0x80:
-        timestamp_delta, position = (byte >> 1) ^ -(byte & 1), position + 2
+        timestamp_delta = (byte >> 1) ^ -(byte & 1)
+        position = position + 2
     else:
         timestamp_delta, position = read_varint(data, position + 1)
     byte = data[position]
     if byte < 0x80:
-        offset_delta, position = (byte >> 1) ^ -(byte & 1), position + 1
+        offset_delta = (byte >> 1) ^ -(byte & 1)
+        position = position + 1
     else:
         offset_delta, position = read_varint(data, position)
     if data[position] == _NULL:
-        key, position = None, position + 1
+        key = None
+        position = position + 1
     else:
         key, position = _bytes(data, position)
     value, position = _bytes(data, position)
-    offset, timestamp_ms = Offset(base_offset + offset_delta), base_timestamp_ms + timestamp_delta
+    offset = Offset(base_offset + offset_delta)
+    timestamp_ms = base_timestamp_ms + timestamp_delta
     if data[position] == 0:
         return Record(offset, timestamp_ms, key, value), position + 1
     written = data[position:end] if end - position <= HEADERS_KEPT_BYTES_MAX else b""

@@ -168,7 +168,8 @@ class Recoverer:
             raise
 
     def _recover(self, clean_shutdown: bool) -> Recovered:
-        segments, start = self._segments, self._segments[0].base_offset
+        segments = self._segments
+        start = self._segments[0].base_offset
         written = None if self._checkpoint is None else self._checkpoint.read()
         accepted = 0
         if written is not None and written.starts and written.starts[0][1] <= start:
@@ -286,7 +287,9 @@ class Recoverer:
         position at which to continue: that of the same batch if only its header was damaged. None:
         the log has to be truncated.
         """
-        position, end, following = damage.position, self._end, self._next_segment(self._end)
+        position = damage.position
+        end = self._end
+        following = self._next_segment(self._end)
         is_durable = self._known_durable is not None and end < self._known_durable
         if self._refuses or not is_durable:
             return None

@@ -118,5 +118,7 @@ class Scan:
         at = self.position - self._window_start
         if len(self._window) < at + size:
             data = self._segment.read_some(self.position, max(SCAN_BYTES, size))
-            self._window, self._window_start, at = memoryview(data), self.position, 0
+            self._window = memoryview(data)
+            self._window_start = self.position
+            at = 0
         return self._window[at:]

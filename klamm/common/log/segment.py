@@ -266,13 +266,16 @@ class Segment:
 
         Returns `start` if that batch is longer.
         """
-        end, next_offset = start, None
+        end = start
+        next_offset = None
         walk = self._walk_from(lambda index: index.at_or_before_position(limit), start)
         for position, header in walk:
-            end, next_offset = position, Offset(header.base_offset)
+            end = position
+            next_offset = Offset(header.base_offset)
             if position + header.size_bytes > limit:
                 break
-            end, next_offset = position + header.size_bytes, header.next_offset
+            end = position + header.size_bytes
+            next_offset = header.next_offset
         if next_offset is not None:
             self.remember(next_offset, end)
         return end
@@ -410,7 +413,9 @@ class Segment:
                 reason = f"a batch starts at offset {header.base_offset}, expected {expected}"
                 raise self._damage_at(position, before, reason)
             yield position, header
-            before, position, expected = position, position + header.size_bytes, header.next_offset
+            before = position
+            position = position + header.size_bytes
+            expected = header.next_offset
 
     def _damage_at(self, position: int, before: int, reason: str) -> CorruptLogError:
         """The error for a header that is wrong. The batch at position `before` has led to it, with
@@ -593,16 +598,20 @@ class Segment:
 
     def rebuild_indexes(self) -> None:
         """Rebuild both indexes from the headers of the batches."""
-        end_offset, position = self.end_offset, 0
+        end_offset = self.end_offset
+        position = 0
         try:
             self.begin_indexes()
             for position, header in self.walk(0, REBUILD_WALK_BYTES):
                 self.note_batch(header, position)
         except BaseException:
-            self._indexes, self.end_offset = None, end_offset
+            self._indexes = None
+            self.end_offset = end_offset
             raise
         if self.end_offset != end_offset:
-            found, self._indexes, self.end_offset = self.end_offset, None, end_offset
+            found = self.end_offset
+            self._indexes = None
+            self.end_offset = end_offset
             raise CorruptLogError(
                 str(self.path), position, f"ends at offset {found}, expected {end_offset}"
             )

@@ -88,7 +88,8 @@ class SegmentReader:
                 if error.position == position:
                     raise
                 # It may be another batch, whose header hid where this one begins.
-                position, (start, end) = error.position, self._skip(error)
+                position = error.position
+                (start, end) = self._skip(error)
                 if start <= offset < end:
                     return end
 
@@ -102,7 +103,8 @@ class SegmentReader:
             if isinstance(error, LostRecordsError):
                 lost = segment.header_at(error.position)
                 return Offset(lost.base_offset), lost.next_offset
-            position, base_offset = error.position, base_offset_at(segment, error.position)
+            position = error.position
+            base_offset = base_offset_at(segment, error.position)
             extent = find_extent(segment, position, base_offset, segment.end_offset)
             if extent is None:
                 raise error
@@ -177,7 +179,8 @@ class SegmentReader:
     def _verify(self, position: int, data: bytes, start: Offset) -> None:
         """Verify batches that were read from `position` on, of which the first contains
         `start`."""
-        segment, checksummed = self.segment, self._config.epochs_checksummed
+        segment = self.segment
+        checksummed = self._config.epochs_checksummed
         epochs = None if checksummed else self._epochs
         segment.may_have_fillers = segment.may_have_fillers or may_have_fillers(data)
         damage = find_damage(data, start, epochs_checksummed=checksummed, epochs=epochs)

@@ -107,7 +107,8 @@ class Segments:
         if self._all[first:behind] != [*old] or old[-1].end_offset != new.end_offset:
             return False
         new.take_place()
-        self._all[first:behind], self._bases[first:behind] = [new], [new.base_offset]
+        self._all[first:behind] = [new]
+        self._bases[first:behind] = [new.base_offset]
         old[0].close()
         self.seal_closed()
         self._replaced += old[1:]
@@ -149,7 +150,8 @@ class Segments:
 
     def take_as_synced(self, end: Offset) -> None:
         """An earlier process has synced everything before `end`."""
-        self.durable_end, self._names_unsynced = end, False
+        self.durable_end = end
+        self._names_unsynced = False
 
     def close(self) -> None:
         for segment in (*self._all, *self._replaced):

@@ -205,7 +205,8 @@ def parse_name(name: str) -> OffsetAndEpoch | None:
     match = _NAME.fullmatch(name)
     if match is None:
         return None
-    epoch, offset = int(match[2]), int(match[1])
+    epoch = int(match[2])
+    offset = int(match[1])
     if epoch > EPOCH_MAX or offset > OFFSET_MAX:
         return None
     return OffsetAndEpoch(epoch=Epoch(epoch), offset=Offset(offset))
@@ -250,10 +251,13 @@ def _kind(header: BatchHeader, batch: memoryview) -> int | None:
 
 
 def _batches(file: File) -> Iterator[tuple[BatchHeader, memoryview]]:
-    position, window, begin = 0, b"", 0
+    position = 0
+    window = b""
+    begin = 0
     while position < file.size:
         if begin + len(window) - position < HEADER_BYTES:
-            window, begin = file.read_at(position, VERIFY_BYTES), position
+            window = file.read_at(position, VERIFY_BYTES)
+            begin = position
         if len(window) - (position - begin) < HEADER_BYTES:
             raise CorruptBatchError(f"{file.size - position} bytes at the end are not a batch")
         header = peek_header(window, position - begin)

@@ -31,7 +31,8 @@ def timestamps_of(batch: memoryview, limit: int) -> set[int]:
         CorruptBatchError: The records are invalid, or exceed `limit`.
     """
     header = peek_header(batch)
-    data, position = bytes(decompressed(batch, header, limit)), 0
+    data = bytes(decompressed(batch, header, limit))
+    position = 0
     if not 0 <= header.records_count <= len(data) // RECORD_BYTES_MIN:
         raise CorruptBatchError(f"{header.records_count} records cannot fit in {len(data)} bytes")
     deltas = set()

@@ -22,7 +22,9 @@ def find_damage(
         epochs_checksummed: See `LogConfig`.
         epochs: The epochs of the log, if the checksums do not cover them.
     """
-    position, expected, epoch = 0, None, -1
+    position = 0
+    expected = None
+    epoch = -1
     try:
         for header, batch in iter_batches(data):
             if not verify_checksum(batch, header=header):
@@ -52,7 +54,8 @@ def find_damage(
                     f"epoch {header.leader_epoch} does not match the epoch of these offsets",
                 )
             position += header.size_bytes
-            expected, epoch = header.next_offset, header.leader_epoch
+            expected = header.next_offset
+            epoch = header.leader_epoch
     except CorruptBatchError as error:
         return position, str(error)
     return None if position == len(data) else (position, "a batch is truncated")

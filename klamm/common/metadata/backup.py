@@ -72,7 +72,8 @@ def read_data(data: bytes, name: str = "") -> Backup:
     Raises:
         CorruptSnapshotError, CorruptBatchError, UnknownRecordError: It is damaged.
     """
-    origin, named = _origin(data), parse_name(name)
+    origin = _origin(data)
+    named = parse_name(name)
     end = named if origin is None else origin.end
     if end is None:
         raise CorruptSnapshotError(
@@ -82,7 +83,8 @@ def read_data(data: bytes, name: str = "") -> Backup:
         raise CorruptSnapshotError(
             f"its name says {_format_end(named)}, but its header says {_format_end(end)}"
         )
-    reader, count = SnapshotReader(end), 0
+    reader = SnapshotReader(end)
+    count = 0
     for header, batch in iter_batches(data):
         reader.take(batch)
         count = header.next_offset

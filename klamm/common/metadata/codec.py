@@ -365,7 +365,9 @@ def _read_partitions(message: pb.PartitionRecord) -> PartitionRecord:
 
 
 def _read_partition(message: pb.NewPartition) -> PartitionImage:
-    replicas, isr, has = _nodes(message.replicas), _nodes(message.isr), message.HasField
+    replicas = _nodes(message.replicas)
+    isr = _nodes(message.isr)
+    has = message.HasField
     return PartitionImage._make(
         (
             message.partition,

@@ -115,7 +115,8 @@ class MetadataDelta:
     def set_other_fields(self, image: MetadataImage) -> None:
         """Take from `image` everything that has no dict of changes."""
         self._features = image.features
-        self._acls, self._scram = image.acls, image.scram
+        self._acls = image.acls
+        self._scram = image.scram
         self._next_producer_id = image.next_producer_id
 
     def apply(self, provenance: OffsetAndEpoch) -> MetadataImage:
@@ -238,7 +239,8 @@ class MetadataDelta:
             return self.image.topics
         before = self.image.topics
         gone = [topic_id for topic_id in self.topics_removed if topic_id in before.by_id]
-        by_id, by_name = before.by_id.update(self.topics_changed, gone), before.by_name
+        by_id = before.by_id.update(self.topics_changed, gone)
+        by_name = before.by_name
         if gone or len(by_id) > len(by_name):
             names = {topic.name: topic_id for topic_id, topic in self.topics_changed.items()}
             by_name = by_name.update(names, [self.topics_removed[each].name for each in gone])
@@ -302,9 +304,12 @@ def _merged(before: Map[_Key, _Value], changed: Mapping[_Key, _Value | None]) ->
 def apply_change(partition: PartitionImage, change: PartitionChange) -> PartitionImage:
     """Apply a change to a partition. It increments the partition epoch, and also the leader epoch
     if `change` names a leader, even the same one."""
-    leader, leader_epoch, last = partition.leader, partition.leader_epoch, NO_NODE
+    leader = partition.leader
+    leader_epoch = partition.leader_epoch
+    last = NO_NODE
     if change.leader is not None:
-        leader, leader_epoch = change.leader, Epoch(leader_epoch + 1)
+        leader = change.leader
+        leader_epoch = Epoch(leader_epoch + 1)
     recovery = NO_RECOVERY
     recovery_epoch = partition.recovery_epoch
     if change.recovered:

@@ -167,7 +167,8 @@ class MetadataLoader:
                 raise  # The publisher stops the node, and says why.
             except KlammError as error:
                 # Callers would treat a KlammError as a failed connection.
-                name, end = type(publisher).__name__, self.end.offset
+                name = type(publisher).__name__
+                end = self.end.offset
                 raise AssertionError(
                     f"{name} failed to apply the metadata up to offset {end}"
                 ) from error

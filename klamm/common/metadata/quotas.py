@@ -19,7 +19,9 @@ from typing import NamedTuple
 
 from klamm.common.metadata.records import QuotaEntity
 
-USER, CLIENT_ID, IP = "user", "client-id", "ip"
+USER = "user"
+CLIENT_ID = "client-id"
+IP = "ip"
 """The types in a QuotaEntity."""
 
 DEFAULT = ""
@@ -69,7 +71,8 @@ def entity(**names: str) -> QuotaEntity:
 def limit_of(quotas: Quotas, key: str, client: Client) -> Limit | None:
     """The quota that applies to a client; None if there is none."""
     user, client_id = client
-    of_user, of_client = Client(user, ""), Client("", client_id)
+    of_user = Client(user, "")
+    of_client = Client("", client_id)
     for whose, shared_by in (
         (entity(user=user, client_id=client_id), client),
         (entity(user=user, client_id=DEFAULT), client),

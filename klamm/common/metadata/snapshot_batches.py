@@ -49,7 +49,8 @@ def image_batches(
     pause."""
     epoch = image.provenance.epoch
     waiting: list[NewRecord] = []
-    size_bytes, at = 0, base_offset
+    size_bytes = 0
+    at = base_offset
 
     def batch() -> bytes:
         return build_batch(
@@ -69,7 +70,8 @@ def image_batches(
             continue
         data = batch()
         at = Offset(at + len(waiting))
-        waiting, size_bytes = [], 0
+        waiting = []
+        size_bytes = 0
         yield data, at
     if waiting:
         yield batch(), Offset(at + len(waiting))
@@ -139,7 +141,8 @@ class SnapshotReader:
         if not records:
             raise CorruptBatchError("a control batch has no records")
         check_controls(batch, CONTROLS_OF_A_SNAPSHOT)
-        first, kind = records[0], control_type(records[0].key)
+        first = records[0]
+        kind = control_type(records[0].key)
         if (kind == ControlType.SNAPSHOT_HEADER) != (self._at == 0):
             raise CorruptBatchError("a snapshot must begin with a header")
         if kind == ControlType.SNAPSHOT_HEADER:

@@ -62,7 +62,8 @@ class KafkaLink(asyncio.BufferedProtocol):
         Raises:
             OSError: There was no connection in time, or TLS or the authentication failed.
         """
-        loop, context = asyncio.get_running_loop(), None
+        loop = asyncio.get_running_loop()
+        context = None
         try:
             async with asyncio.timeout(timeout_ms / 1_000):
                 if security.tls is not None:
@@ -184,7 +185,9 @@ class KafkaLink(asyncio.BufferedProtocol):
             if self._filled == _SIZE_BYTES:
                 self._begin_frame(int.from_bytes(self._size, signed=True))
         elif self._filled == len(self._frame):
-            frame, self._frame, self._filled = self._frame, None, 0
+            frame = self._frame
+            self._frame = None
+            self._filled = 0
             if self._answer is not None and not self._answer.done():
                 self._answer.set_result(frame)
 

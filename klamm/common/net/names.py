@@ -106,9 +106,11 @@ def _name(host: str) -> _Name:
 
 async def _look_up(host: str) -> frozenset[str]:
     """The IP addresses of `host`; none if it does not resolve."""
-    name, now_s = _name(host), time.monotonic()
+    name = _name(host)
+    now_s = time.monotonic()
     if name.lookup is None or (name.lookup.done() and now_s - name.began_s > INTERVAL_S / 2):
-        name.lookup, name.began_s = _threads.submit(_resolve, host), now_s
+        name.lookup = _threads.submit(_resolve, host)
+        name.began_s = now_s
     return await asyncio.shield(asyncio.wrap_future(name.lookup))
 
 

@@ -252,7 +252,8 @@ class _ReaderGenerator:
                 source.line(f"pos += {n} * {least}")
                 return
             self._spend(n)
-            items, item = source.name("items"), source.name("item")
+            items = source.name("items")
+            item = source.name("item")
             source.line(f"{items} = []")
             with source.block(f"for _ in range({n}):"):
                 if field.kind is Kind.STRUCT:
@@ -288,7 +289,9 @@ class _ReaderGenerator:
                 source.line(
                     f"raise bad(f'{{{count}}} tagged fields cannot fit in {{size - pos}} bytes')"
                 )
-            tag, last, stop = source.name("tag"), source.name("last"), source.name("stop")
+            tag = source.name("tag")
+            last = source.name("last")
+            stop = source.name("stop")
             source.line(f"{last} = -1")
             with source.block(f"for _ in range({count}):"):
                 source.line(f"{tag}, pos = read_uvarint(data, pos)")

@@ -88,7 +88,8 @@ class UnpackRun:
         """End the run, because the next field has no fixed size."""
         if not self._targets:
             return
-        targets, formats = ", ".join(self._targets), self._formats
+        targets = ", ".join(self._targets)
+        formats = self._formats
         if formats == "B":
             self._source.line(f"{targets} = data[pos]")
         else:
@@ -98,4 +99,6 @@ class UnpackRun:
         self._source.line(f"pos += {calcsize('>' + formats)}")
         for line in self._after:
             self._source.line(line)
-        self._targets, self._formats, self._after = [], "", []
+        self._targets = []
+        self._formats = ""
+        self._after = []

@@ -95,7 +95,8 @@ class _WriterGenerator:
     def _flush(self) -> None:
         if self._values:
             self._source.line(f"out += {self._packed()}")
-        self._formats, self._values = "", []
+        self._formats = ""
+        self._values = []
 
     def _packed(self) -> str:
         return f"{self._source.packer(self._formats, 'pack')}({', '.join(self._values)})"
@@ -110,12 +111,14 @@ class _WriterGenerator:
             self._flush()
             return
         source = self._source
-        before, values = self._formats, list(self._values)
+        before = self._formats
+        values = list(self._values)
         source.line(f"{n} += 1")
         with source.block(f"if {n} < 128:"):
             self._run("B", n)
             self._flush()
-        self._formats, self._values = before, values
+        self._formats = before
+        self._values = values
         with source.block("else:"):
             if most is not None:
                 with source.block(f"if {n} > {most + 1}:"):
@@ -172,7 +175,8 @@ class _WriterGenerator:
 
     def _sized(self, field: FieldLayout, value: str, layout: StructLayout) -> None:
         source = self._source
-        data, n = source.name("data"), source.name("n")
+        data = source.name("data")
+        n = source.name("n")
         length = f"len({data})"
         if field.kind is Kind.RECORDS:
             length += f" if type({data}) is not tuple else records_length({data})"
@@ -201,7 +205,9 @@ class _WriterGenerator:
 
     def _array(self, field: FieldLayout, value: str, layout: StructLayout) -> None:
         source = self._source
-        items, n, item = source.name("items"), source.name("n"), source.name("item")
+        items = source.name("items")
+        n = source.name("n")
+        item = source.name("item")
         source.line(f"{items} = {value}")
         if field.is_nullable:
             with source.block(f"if {items} is None:"):

@@ -42,7 +42,8 @@ async def _explain_plain_text(address: str) -> str:
     if await _responds(address, None):
         return ""
     anyone = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    anyone.check_hostname, anyone.verify_mode = False, ssl.CERT_NONE
+    anyone.check_hostname = False
+    anyone.verify_mode = ssl.CERT_NONE
     try:
         await _responds(address, anyone)
     except ssl.SSLError:
@@ -78,7 +79,8 @@ def _rejected(material: Material) -> str:
     if not material.certificates:
         return "clients without a certificate: set ssl.keystore.location"
     own = x509.load_pem_x509_certificates(material.certificates)[0]
-    name, until = own.subject.rfc4514_string(), own.not_valid_after_utc
+    name = own.subject.rfc4514_string()
+    until = own.not_valid_after_utc
     if until < datetime.datetime.now(datetime.UTC):
         return f"the certificate of {name}: it expired at {until:%Y-%m-%d %H:%M} UTC"
     return f"the certificate of {name}: it must be signed by an authority that the server trusts"

@@ -16,7 +16,8 @@ from typing import NamedTuple
 MAGIC = b"\xfe\xed\xfe\xed"
 
 _VERSION = 2
-_PRIVATE_KEY, _CERTIFICATE = 1, 2
+_PRIVATE_KEY = 1
+_CERTIFICATE = 2
 _SHA1_BYTES = 20
 _CHECKSUM_SALT = b"Mighty Aphrodite"
 
@@ -34,7 +35,8 @@ def read(data: bytes, password: str) -> list[Entry]:
     Raises:
         ValueError: The password is wrong, or the store is damaged.
     """
-    body, checksum = data[:-_SHA1_BYTES], data[-_SHA1_BYTES:]
+    body = data[:-_SHA1_BYTES]
+    checksum = data[-_SHA1_BYTES:]
     if password and not hmac.compare_digest(_sha1(password, _CHECKSUM_SALT + body), checksum):
         raise ValueError("the keystore password is wrong, or the file is damaged")
     stream = io.BytesIO(body[len(MAGIC) :])
@@ -42,7 +44,9 @@ def read(data: bytes, password: str) -> list[Entry]:
         raise ValueError(f"the JKS file does not have version {_VERSION}")
     entries = []
     for _ in range(_number(stream, 4)):
-        tag, _alias, _date = _number(stream, 4), _sized(stream, 2), _take(stream, 8)
+        tag = _number(stream, 4)
+        _alias = _sized(stream, 2)
+        _date = _take(stream, 8)
         if tag not in (_PRIVATE_KEY, _CERTIFICATE):
             raise ValueError("the JKS file has an entry of an unknown type")
         key, count = (_sized(stream, 4), _number(stream, 4)) if tag == _PRIVATE_KEY else (b"", 1)
@@ -55,8 +59,10 @@ def private_key(entry: Entry, password: str) -> bytes:
     """The entry's key as PKCS#8 in DER. Raises: ValueError: The password is wrong."""
     # SEQUENCE { algorithm, OCTET STRING { salt, encrypted key, checksum } }
     fields = io.BytesIO(_der_value(io.BytesIO(entry.protected_key)))
-    _algorithm, protected = _der_value(fields), _der_value(fields)
-    block, encrypted = protected[:_SHA1_BYTES], protected[_SHA1_BYTES:-_SHA1_BYTES]
+    _algorithm = _der_value(fields)
+    protected = _der_value(fields)
+    block = protected[:_SHA1_BYTES]
+    encrypted = protected[_SHA1_BYTES:-_SHA1_BYTES]
     mask = bytearray()
     while len(mask) < len(encrypted):
         block = _sha1(password, block)

@@ -279,14 +279,16 @@ def _jks(data: bytes, password: str, key_password: str | None) -> tuple[bytes, b
 
     entries = jks.read(data, password)
     if key_password is None:
-        key, chain = b"", [entry.chain[0] for entry in entries if entry.chain]
+        key = b""
+        chain = [entry.chain[0] for entry in entries if entry.chain]
         if not chain:
             raise ValueError("it has no certificate")
     elif (own := next((entry for entry in entries if entry.protected_key), None)) is not None:
         key = _key_pem(load_der_private_key(jks.private_key(own, key_password), None))
         chain = list(own.chain)
     else:
-        key, chain = b"", []
+        key = b""
+        chain = []
     return key, "".join(map(ssl.DER_cert_to_PEM_cert, chain)).encode()
 
 
@@ -324,7 +326,8 @@ def _read(config: TlsConfig, store: str, name: str) -> bytes:
 
 def _set_versions(context: ssl.SSLContext, config: TlsConfig) -> None:
     versions = [_VERSIONS[version] for version in config.versions] or list(_VERSIONS.values())
-    context.minimum_version, context.maximum_version = min(versions), max(versions)
+    context.minimum_version = min(versions)
+    context.maximum_version = max(versions)
     if config.ciphers:
         try:
             context.set_ciphers(":".join(config.ciphers))

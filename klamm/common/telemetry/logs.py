@@ -96,7 +96,8 @@ class RateLimitedLogger:
     def warning(self, event: str, /, **fields: object) -> None:
         now_s = self._now_s()
         if now_s - self._since_s >= self._interval_s:
-            self._since_s, self._logged = now_s, 0
+            self._since_s = now_s
+            self._logged = 0
         if self._logged >= self._lines:
             self._omitted += 1
             return

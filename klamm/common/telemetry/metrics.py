@@ -93,7 +93,8 @@ def _histogram(
     return metric
 
 
-_C, _B = (CONTROLLER,), (BROKER,)
+_C = (CONTROLLER,)
+_B = (BROKER,)
 _RAFT = "raft-metrics: "
 
 # Quorum

@@ -170,7 +170,8 @@ def _objects(text: str) -> list[object]:
         ValueError: The text is empty, or is not a sequence of JSON values.
     """
     decoder = json.JSONDecoder()
-    values, end = [], 0
+    values = []
+    end = 0
     try:
         while start := _VISIBLE.search(text, end):
             value, end = decoder.raw_decode(text, start.start())
@@ -205,7 +206,8 @@ class _Sending:
     """Produces the records of a request, all at once."""
 
     def __init__(self, producer: Producer, topic: str) -> None:
-        self._producer, self._topic = producer, topic
+        self._producer = producer
+        self._topic = topic
         self._results: dict[int, Result] = {}
 
     def send(self, rows: Sequence[object]) -> list[Result]:

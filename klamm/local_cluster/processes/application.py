@@ -64,7 +64,9 @@ class ApplicationProcess:
             directory: Its working directory; None for that of this process.
             end_sessions: Removes an ended process from its groups, and aborts its transactions.
         """
-        self._command, self._environment, self._directory = command, environment, directory
+        self._command = command
+        self._environment = environment
+        self._directory = directory
         self._end_sessions = end_sessions
         name = shlex.join(Path(word).name or word for word in command)
         self.name = name if len(name) <= NAME_CHARACTERS_MAX else f"{name[:NAME_CHARACTERS_MAX]}…"
@@ -112,7 +114,9 @@ class ApplicationProcess:
             if self._output.closed:
                 raise StartError(f"The application {self.name} is closed.")
             if not self.is_running:
-                self._is_wanted, self.is_gone, since = True, False, self._output_bytes()
+                self._is_wanted = True
+                self.is_gone = False
+                since = self._output_bytes()
                 supervising = self._supervise(await self._execute(), since)
                 self._supervising = asyncio.create_task(supervising, name="application")
 

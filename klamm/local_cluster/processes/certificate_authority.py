@@ -86,7 +86,8 @@ def _sign(
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
 
-    name, now = x509.Name.from_rfc4514_string(subject), datetime.datetime.now(datetime.UTC)
+    name = x509.Name.from_rfc4514_string(subject)
+    now = datetime.datetime.now(datetime.UTC)
     constraints = x509.BasicConstraints(ca=is_authority, path_length=None)
     of_issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key())
     made = (

@@ -81,7 +81,8 @@ class LocalCluster:
     ) -> None:
         """See `open`."""
         self.layout = layout
-        self._lock, self._lock_inode = lock, os.fstat(lock).st_ino
+        self._lock = lock
+        self._lock_inode = os.fstat(lock).st_ino
         self._port_locks = port_locks
         self._command = command
         self.initial_topics = topics
@@ -379,9 +380,11 @@ class LocalCluster:
         for node in nodes:
             change = self._states.get(node.name, "down"), node.state
             if change[0] != change[1]:
-                what, at_ms = EVENTS.get(change, "ended"), round(time.time() * 1_000)
+                what = EVENTS.get(change, "ended")
+                at_ms = round(time.time() * 1_000)
                 if what == "ended" and node.name in self._killed_ms:
-                    what, at_ms = "was killed", self._killed_ms.pop(node.name)
+                    what = "was killed"
+                    at_ms = self._killed_ms.pop(node.name)
                 self._events.append(NodeEvent(at_ms, node.name, what))
                 self._states[node.name] = node.state
         paused = [node.name for node in nodes if node.paused]

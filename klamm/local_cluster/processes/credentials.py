@@ -13,7 +13,8 @@ from klamm.local_cluster.processes.certificate_authority import Authority, Certi
 CLIENT_NAME = "client.properties"
 LIBRDKAFKA_NAME = "librdkafka.properties"
 
-ADMIN, NODE = "CN=admin", "CN=node"
+ADMIN = "CN=admin"
+NODE = "CN=node"
 """Subjects of the certificates. All nodes have the same one, so that nodes can be added later."""
 
 SUPER_USERS = f"User:{ADMIN};User:{NODE}"
@@ -125,7 +126,8 @@ def write(directory: Path, nodes: tuple[str, ...], bootstrap_servers: str) -> No
 
 def _authority(where: Path) -> Authority:
     """The authority from an earlier start, or a new one."""
-    key, certificate = where / "authority.key", where / "authority.pem"
+    key = where / "authority.key"
+    certificate = where / "authority.pem"
     if key.exists():
         return Authority.load(Certificate(key.read_bytes(), certificate.read_bytes()))
     made = Authority.new("klamm up")

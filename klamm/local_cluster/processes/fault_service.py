@@ -76,7 +76,8 @@ class _Broker:
     """The connection of a broker."""
 
     def __init__(self, writer: asyncio.StreamWriter) -> None:
-        self.name, self._writer = "", writer
+        self.name = ""
+        self._writer = writer
         self.pending: dict[int, messages.Command] = {}
         """The commands that the broker has not confirmed yet, by their numbers."""
         self.seen: Sequence[recorded.SharedRecords] = ()
@@ -104,7 +105,9 @@ class FaultService:
             is_paused: Whether a broker's process is paused, so that it cannot confirm changes.
             kill: Kills a broker's process.
         """
-        self.socket, self._is_paused, self._kill = socket, is_paused, kill
+        self.socket = socket
+        self._is_paused = is_paused
+        self._kill = kill
         self.interrupt_applications: Callable[[signal.Signals], None] = lambda _: None
         """Sends a signal to all applications, which are then started again."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -123,7 +126,8 @@ class FaultService:
         self.noticed: list[recorded.AffectedPartition | recorded.ReadStart] = []
         """The writes that faults have affected, and the offsets at which clients have begun to
         read, in the order of their arrival."""
-        self._fault_numbers, self._commands = count(1), count(1)
+        self._fault_numbers = count(1)
+        self._commands = count(1)
         self._stored = self._clients = AddedTime()
         self._advancing = asyncio.Lock()
         self._confirmed = asyncio.Event()
@@ -184,7 +188,8 @@ class FaultService:
 
     async def release(self, injected: InjectedFault) -> None:
         """Release the requests that a fault holds. The fault holds no requests after that."""
-        waiting, injected.waiting = injected.waiting, None
+        waiting = injected.waiting
+        injected.waiting = None
         for go_on in waiting or ():
             go_on()
 
@@ -223,7 +228,8 @@ class FaultService:
         Raises:
             TimeoutError: A broker does not confirm the change in time.
         """
-        self.requests, self._is_recording = [], True
+        self.requests = []
+        self._is_recording = True
         await self._apply()
 
     async def stop_recording(self) -> list[recorded.RecordedRequest]:

@@ -43,7 +43,9 @@ ANSWER_S = 60.0
 ANSWER_BYTES_MAX = 32
 REQUEST_BYTES_MAX = 1024 * 1024
 """The kernel has a lower limit for such a message."""
-STDIN, STDOUT, STDERR = 0, 1, 2
+STDIN = 0
+STDOUT = 1
+STDERR = 2
 
 
 def can_fork() -> bool:

@@ -24,7 +24,8 @@ class ForkedProcess:
             stdin: The other end of its standard input. The node ends when it is closed.
         """
         self.pid = pid
-        self._pidfd, self._stdin = pidfd, stdin
+        self._pidfd = pidfd
+        self._stdin = stdin
         self._ended = asyncio.Event()
         asyncio.get_running_loop().add_reader(pidfd, self._on_end)
 

@@ -27,7 +27,8 @@ STOP_TIMEOUT_S = 15.0
 NOTICE_S = 0.25
 """The event loop learns within this time that a process has ended, also on a busy machine."""
 LOG_TAIL_BYTES = 4_096
-FIRST_POLL_S, POLL_S_MAX = 0.01, 0.025
+FIRST_POLL_S = 0.01
+POLL_S_MAX = 0.025
 PROGRESS = "checked after a crash"
 """Part of the reason that a broker gives while it checks its logs. The rest says how much is
 done."""
@@ -127,7 +128,8 @@ class NodeProcess:
                 ) or await self._execute(command, environment, properties.parent)
             except OSError as error:
                 raise StartError(f"Cannot start {self.name}: {error.strerror}.") from error
-            self._process, self._paused = process, False
+            self._process = process
+            self._paused = False
             self._watch = asyncio.create_task(self._until_end(process), name=f"watch {self.name}")
             self._on_change()
 
@@ -156,8 +158,10 @@ class NodeProcess:
                 reason.
         """
         reasons: tuple[str, ...] = ("it did not respond",)
-        loop, pause_s = asyncio.get_running_loop(), FIRST_POLL_S
-        say_at, reported = loop.time() + SAY_S, reasons
+        loop = asyncio.get_running_loop()
+        pause_s = FIRST_POLL_S
+        say_at = loop.time() + SAY_S
+        reported = reasons
         tls = (
             credentials.tls_without_identity(self._cluster.directory)
             if self._cluster.secure
@@ -170,10 +174,8 @@ class NodeProcess:
                         raise StartError(
                             f"{self.name} exited during startup.\n{last_log_lines(self.log_file)}"
                         )
-                    before, reasons = (
-                        reasons,
-                        await not_ready("127.0.0.1", self.layout.http_port, tls),
-                    )
+                    before = reasons
+                    reasons = await not_ready("127.0.0.1", self.layout.http_port, tls)
                     if len(reasons) == 1 and reasons[0].startswith(NOT_A_VOTER):
                         say(f"{self.name} is running, but {reasons[0]}.")
                         return
@@ -182,7 +184,8 @@ class NodeProcess:
                     if PROGRESS in str(reasons) and reasons != before:
                         limit.reschedule(loop.time() + timeout_s)
                     if reasons != reported and reasons and loop.time() >= say_at:
-                        say_at, reported = loop.time() + SAY_S, reasons
+                        say_at = loop.time() + SAY_S
+                        reported = reasons
                         say(f"{self.name} is running but not ready: {'; '.join(reasons)}")
                     if reasons:
                         await asyncio.sleep(pause_s)

@@ -39,7 +39,9 @@ class Relay:
     """Starts and controls the relay's process."""
 
     def __init__(self, process: asyncio.subprocess.Process, port: int, password: str) -> None:
-        self._process, self._port, self._password = process, port, password
+        self._process = process
+        self._port = port
+        self._password = password
 
     @classmethod
     async def start(cls) -> "Relay":
@@ -170,7 +172,8 @@ def _say(what: object) -> None:
 
 async def _main() -> None:
     """Run until standard input ends, which means that the parent process has ended."""
-    network, loop = _Network(), asyncio.get_running_loop()
+    network = _Network()
+    loop = asyncio.get_running_loop()
     server = await asyncio.start_server(network.serve, "127.0.0.1", 0)
     _say(f"{server.sockets[0].getsockname()[1]} {network.password}")
     asked = asyncio.StreamReader()

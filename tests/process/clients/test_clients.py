@@ -174,7 +174,8 @@ def kafka_python_read(bootstrap: str, topic: str, records: int = RECORDS) -> Rea
 
 @pytest.mark.parametrize("acks", [0, 1, "all"])
 async def test_aiokafka(cluster: Running, one_broker: Callable[[], str], acks: int | str) -> None:
-    topic, records = f"aiokafka-{acks}", 5_000
+    topic = f"aiokafka-{acks}"
+    records = 5_000
     cluster.fresh_topic(topic, PARTITIONS)
     async with (
         asyncio.timeout(PROCESSES_S),
@@ -200,7 +201,9 @@ async def test_aiokafka(cluster: Running, one_broker: Callable[[], str], acks: i
 @pytest.mark.parametrize("module", ["faststream.kafka", "faststream.confluent"])
 async def test_faststream(one_broker: Callable[[], str], module: str) -> None:
     """An application that replies to each message of one topic in another, with consumer groups."""
-    name, found, count = module, set[int](), 50
+    name = module
+    found = set[int]()
+    count = 50
     done = asyncio.Event()
     broker = import_module(module).KafkaBroker(one_broker(), logger=None)
 

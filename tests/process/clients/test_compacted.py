@@ -32,7 +32,8 @@ def by_kafka_python(cluster: Running) -> Found:
     partition = kafka.TopicPartition(TOPIC, 0)
     reader.assign([partition])
     reader.seek(partition, 0)
-    end, found = reader.end_offsets([partition])[partition], []
+    end = reader.end_offsets([partition])[partition]
+    found = []
     while reader.position(partition) < end:
         for records in reader.poll(1_000).values():
             found += [(record.offset, record.key, record.value) for record in records]

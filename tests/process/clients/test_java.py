@@ -40,7 +40,8 @@ def counts(cluster: Running, topic: str) -> dict[str, int]:
 
 
 def test_kafka_streams_counts_each_word_once(cluster: Running, tmp_path: Path) -> None:
-    source, target = "lines", "counts"
+    source = "lines"
+    target = "counts"
     for topic in (source, target):
         cluster.fresh_topic(topic, PARTITIONS, min_insync_replicas="2")
     # Without idempotence, the retry after a kill could store a line twice.
@@ -102,7 +103,8 @@ def test_a_share_consumer_accepts_releases_rejects_and_renews(cluster: Running) 
 
 
 def test_kafka_reassign_partitions(cluster: Running, tmp_path: Path) -> None:
-    topic, plan = "to-be-moved", tmp_path / "plan.json"
+    topic = "to-be-moved"
+    plan = tmp_path / "plan.json"
     cluster.fresh_topic(topic, 1, replicas=1)
     (home,) = cluster.topics(topic)[0].partitions[0].replicas
     replicas = [home % 3 + 1, (home + 1) % 3 + 1]
@@ -136,7 +138,8 @@ def kafka_configs(cluster: Running, *options: str) -> str:
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 def test_java_consumers_in_groups(cluster: Running, protocol: str, tmp_path: Path) -> None:
-    topic, group = f"read-by-tools-{protocol}", f"tools-{protocol}"
+    topic = f"read-by-tools-{protocol}"
+    group = f"tools-{protocol}"
     cluster.fresh_topic(topic, PARTITIONS)
     producer = Producer({"bootstrap.servers": cluster.bootstrap_servers})
     values = [f"value {line}" for line in range(LINES)]

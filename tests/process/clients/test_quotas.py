@@ -53,7 +53,8 @@ def read_until_told_to_wait(client: Client) -> int:
     settings = {"group.id": "quotas", "fetch.message.max.bytes": 4 * RECORD_BYTES}
     consumer = Consumer({**client.settings, **settings})
     consumer.assign([TopicPartition(TOPIC, 0, 0)])
-    found, deadline_s = 0, time.monotonic() + PROCESSES_S
+    found = 0
+    deadline_s = time.monotonic() + PROCESSES_S
     while found < 2 * RECORDS and not client.waits_s:
         assert time.monotonic() < deadline_s, f"{found} records"
         message = consumer.poll(0.1)
@@ -68,7 +69,8 @@ def test_only_clients_over_their_quota_are_throttled(cluster: Running) -> None:
     kafka_command("kafka-configs", *greedy_ones, "--alter", "--add-config", limits)
     cluster.fresh_topic(TOPIC, 1)
     try:
-        greedy, free = Client(cluster, "greedy"), Client(cluster, "free")
+        greedy = Client(cluster, "greedy")
+        free = Client(cluster, "free")
         assert send(greedy) > 1
         assert greedy.waits_s
         send(free)

@@ -64,7 +64,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredNode]:
 
 
 def acl(user: str, operation: str, kind: Any = ResourceType.TOPIC, name: str = TOPIC) -> AclBinding:
-    literal, allow = ResourcePatternType.LITERAL, AclPermissionType.ALLOW
+    literal = ResourcePatternType.LITERAL
+    allow = AclPermissionType.ALLOW
     return AclBinding(kind, name, literal, user, "*", AclOperation[operation], allow)
 
 

@@ -13,7 +13,8 @@ from tests.process.share_scenario import take
 
 pytestmark = pytest.mark.process
 
-GROUP, TOPIC = "workers", "jobs"
+GROUP = "workers"
+TOPIC = "jobs"
 COUNT = 60
 
 
@@ -69,7 +70,8 @@ def test_who_has_which_record(kafka: Cluster) -> None:
     kafka.create_topic(TOPIC)
     kafka.configure_group(GROUP, share_auto_offset_reset="earliest")
     kafka.produce(TOPIC, "one", "two")
-    slow, other = member(kafka, "slow"), member(kafka, "other")
+    slow = member(kafka, "slow")
+    other = member(kafka, "other")
     first = take(slow)
     assert [record.value() for record in first] == [b"one", b"two"]
     assert kafka.share_group(GROUP) == [

@@ -87,7 +87,8 @@ def results(cluster: Running, topic: str) -> list[int]:
 
 
 def test_each_record_is_processed_exactly_once(cluster: Running, tmp_path: Path) -> None:
-    source, target = "exactly-in", "exactly-out"
+    source = "exactly-in"
+    target = "exactly-out"
     for topic in (source, target):
         cluster.fresh_topic(topic, PARTITIONS, min_insync_replicas="2")
     # With an idempotent producer. Otherwise, the input may have duplicates when a broker is killed.

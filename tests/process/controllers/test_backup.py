@@ -252,7 +252,8 @@ def test_a_running_broker_that_is_newer_than_the_backup_keeps_its_records(
 ) -> None:
     """The restored controller's snapshot has neither the broker nor its topic."""
     until(lambda: nodes.leader() == 1, "the only controller to lead")
-    path, partition = tmp_path / "monday.klamm", tmp_path / "broker" / "data" / f"{TOPIC}-0"
+    path = tmp_path / "monday.klamm"
+    partition = tmp_path / "broker" / "data" / f"{TOPIC}-0"
     taken = nodes.back_up(path, node=1)
     nodes.start_broker()
     nodes.ask("topics", "create", TOPIC, "-p", "1", "-r", "1")

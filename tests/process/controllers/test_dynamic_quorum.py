@@ -42,9 +42,11 @@ class Nodes:
         if node in self.processes:
             self.stop(node)
             shutil.rmtree(self.root / str(node))
-        roles, listeners = "controller", f"CONTROLLER://{self.addresses[node]}"
+        roles = "controller"
+        listeners = f"CONTROLLER://{self.addresses[node]}"
         if has_broker:
-            roles, listeners = f"broker,{roles}", f"PLAINTEXT://{self.broker},{listeners}"
+            roles = f"broker,{roles}"
+            listeners = f"PLAINTEXT://{self.broker},{listeners}"
         Path(self.file(node)).write_text(
             f"process.roles={roles}\nnode.id={node}\nlisteners={listeners}\n"
             f"controller.listener.names=CONTROLLER\nlog.dirs={self.root / str(node)}\n"

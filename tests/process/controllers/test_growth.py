@@ -171,7 +171,10 @@ class Clients:
 
     async def _write(self, node_id: int, node: Node) -> None:
         self._next_value += 1
-        value, called, offset, outcome = str(self._next_value), time.monotonic(), -1, Outcome.OK
+        value = str(self._next_value)
+        called = time.monotonic()
+        offset = -1
+        outcome = Outcome.OK
         try:
             answer = await node.admin.IncrementalAlterConfigs(
                 set_config(TOPIC, value), timeout=CALL_DEADLINE_S
@@ -186,11 +189,14 @@ class Clients:
 
     async def _read(self, node_id: int, node: Node) -> None:
         called = time.monotonic()
-        value, offset, outcome = None, -1, Outcome.OK
+        value = None
+        offset = -1
+        outcome = Outcome.OK
         try:
             answer = await describe(node, Kind.LINEARIZABLE, 0, [TOPIC])
             (topic,) = answer.topics
-            value, offset = topic.configs.get(CONFIG), answer.header.offset
+            value = topic.configs.get(CONFIG)
+            offset = answer.header.offset
         except grpc.aio.AioRpcError:
             outcome = Outcome.FAILED
         self._note(Kind.LINEARIZABLE, outcome, node_id, value, called, offset)

@@ -91,7 +91,8 @@ def check_health(channel: grpc.Channel, service: str) -> health_pb2.HealthCheckR
 @pytest.mark.parametrize("service", ["", *OURS])
 def test_each_service_has_its_own_health(cluster: Running, service: str) -> None:
     """Only the active controller accepts changes."""
-    active, serving = cluster.active_controller(), set()
+    active = cluster.active_controller()
+    serving = set()
     for controller in CONTROLLERS:
         with grpc.insecure_channel(cluster.address(controller)) as channel:
             answer = check_health(channel, service)
@@ -293,7 +294,8 @@ def details(
     error: grpc.RpcError,
 ) -> tuple[error_details_pb2.ErrorInfo, error_details_pb2.BadRequest]:
     """The details in google.rpc.Status."""
-    info, bad = error_details_pb2.ErrorInfo(), error_details_pb2.BadRequest()
+    info = error_details_pb2.ErrorInfo()
+    bad = error_details_pb2.BadRequest()
     # The object is both a call and an exception.
     status = rpc_status.from_call(cast("grpc.Call", error))
     assert status is not None, error

@@ -103,7 +103,8 @@ def test_no_write_fails_or_is_repeated_when_the_leader_hands_over(
     cluster: Running, hand_over: Callable[..., Awaitable[None]], times: int
 ) -> None:
     async def under_load() -> Load:
-        client, other = cluster.controller_client(), cluster.controller_client()
+        client = cluster.controller_client()
+        other = cluster.controller_client()
         load = Load(client)
         try:
             async with asyncio.TaskGroup() as tasks:

@@ -64,7 +64,8 @@ def test_a_removed_controller_that_knows_it_does_not_start_without_its_vote_file
     quorum.change("remove", 2)
     until(lambda: quorum.has_all(2), "the removed to hear of it")
     quorum.kill(2)
-    data, log = tmp_path / "2" / "data", tmp_path / "2" / "controller.log"
+    data = tmp_path / "2" / "data"
+    log = tmp_path / "2" / "controller.log"
     (data / "__cluster_metadata-0" / "quorum-state").unlink()
     quorum.start(2, tmp_path / "2")
     says = "This controller is not a voter and does not need its old data: empty"

@@ -85,7 +85,8 @@ def test_a_repeated_value_in_the_log_is_found() -> None:
 
 
 def test_a_restarted_process_may_have_an_earlier_state() -> None:
-    ahead, behind = entry(Kind.LOCAL, "b", 1, 2, 13), entry(Kind.LOCAL, "a", 3, 4, 12)
+    ahead = entry(Kind.LOCAL, "b", 1, 2, 13)
+    behind = entry(Kind.LOCAL, "a", 3, 4, 12)
     assert judge([ahead, replace(behind, life=2)], LOG) == []
 
 

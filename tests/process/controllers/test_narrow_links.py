@@ -88,7 +88,8 @@ async def check_download(controllers: Controllers, client: ControllerClient) -> 
 
 async def download(controllers: Controllers, client: ControllerClient) -> str:
     """A follower that was away gets a snapshot on narrow links; what went wrong, or nothing."""
-    leader, writer = await controllers.wait_leader(DEADLINE_S), Writer(client)
+    leader = await controllers.wait_leader(DEADLINE_S)
+    writer = Writer(client)
     late, *others = sorted(IDS, key=lambda node_id: node_id == leader)
     installed = controllers.log(late).count(INSTALLED)
     trims = {other: controllers.log(other).count(TRIMMED) for other in others}

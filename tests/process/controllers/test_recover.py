@@ -78,7 +78,8 @@ def test_the_command_asks_before_it_changes_files_and_refuses_a_majority(tmp_pat
         one, two, three = (str(tmp_path / name / "data") for name in "123")
         (tmp_path / "2" / "data" / ".lock").unlink()  # As in a copy of the directory.
         before = _everything(tmp_path)
-        pair, alone = ("--dir", one, "--dir", two), ("--dir", three)
+        pair = ("--dir", one, "--dir", two)
+        alone = ("--dir", three)
         recover = ("quorum", "recover")
         told = json.loads(quorum.klamm(*recover, *pair, "--dry-run", "-o", "json"))
         assert told["has_majority"]
@@ -132,7 +133,8 @@ def test_a_snapshot_is_restored_into_a_new_cluster(tmp_path: Path) -> None:
     quorum = Quorum(tmp_path)
     try:
         where = tmp_path / "1"
-        quorum.cluster_id, quorum.addresses[1] = "another", free_address()
+        quorum.cluster_id = "another"
+        quorum.addresses[1] = free_address()
         servers = f"controller.quorum.bootstrap.servers={quorum.addresses[1]}"
         quorum.format(1, where, servers, how="--standalone")
         restored = ("metadata", "restore", "--from", str(source), "--dir", str(where))

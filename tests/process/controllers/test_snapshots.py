@@ -83,7 +83,8 @@ def trim(cluster: Running) -> str:
 
 
 def test_what_was_before_the_log_begins_has_no_reason(small: Running) -> None:
-    value, past = trim(small), History()
+    value = trim(small)
+    past = History()
 
     async def read() -> None:
         client = small.controller_client()

@@ -16,8 +16,10 @@ from tests.process.small_disks import fill, small_disk
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
 
-VICTIM, VICTIM_ID = "broker-1", 1
-TOPIC, PARTITIONS = "orders", 6
+VICTIM = "broker-1"
+VICTIM_ID = 1
+TOPIC = "orders"
+PARTITIONS = 6
 VALUE = b"v" * 100_000
 REFUSED = "disk full: rejecting writes"
 

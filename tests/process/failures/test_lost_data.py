@@ -158,7 +158,8 @@ def test_all_logs_are_damaged_and_everything_around_the_leaders_damage_is_served
 def around_damage(cluster: Running, topic: str) -> list[int]:
     """Read a topic, and seek behind the records for which there is an error."""
     consumer = Consumer({**cluster.client_settings, "group.id": "around-damage"})
-    at, values = 0, list[int]()
+    at = 0
+    values = list[int]()
     deadline = time.monotonic() + PROCESSES_S
     try:
         consumer.assign([TopicPartition(topic, 0, at)])
@@ -169,7 +170,8 @@ def around_damage(cluster: Running, topic: str) -> list[int]:
                 continue
             error = message.error()
             if error is None:
-                value, offset = message.value(), message.offset()
+                value = message.value()
+                offset = message.offset()
                 assert value is not None
                 assert offset is not None
                 values.append(int(value))

@@ -69,7 +69,8 @@ def test_a_leader_without_controllers_loses_no_record_that_it_has_acknowledged_a
 ) -> None:
     shared.create_topic("alone")
     wait_for_pings(shared)
-    lost, config = shared.leader("alone"), {"acks": "1", "enable.idempotence": "false"}
+    lost = shared.leader("alone")
+    config = {"acks": "1", "enable.idempotence": "false"}
     with Workload(shared.client_settings, "alone", 1, config) as load:
         load.wait_acknowledged(50)
         with shared.cut(lost, *shared.controllers):
@@ -123,7 +124,8 @@ def test_with_kafkas_timing_a_killed_node_is_replaced_only_after_its_timeout() -
     with Cluster(controllers=3, brokers=2, config=config) as kafka:
         kafka.create_topic("orders")
         for leader in (partial(kafka.leader, "orders"), partial(kafka.active_controller)):
-            killed, began_s = leader(), time.monotonic()
+            killed = leader()
+            began_s = time.monotonic()
             kafka.kill(killed)
             kafka.until(lambda: leader() != killed)  # noqa: B023 - it is called at once
             # Two seconds after the last heartbeat, or the last fetch.

@@ -123,9 +123,12 @@ class _Client:
         await (self._write(key) if kind is Kind.WRITE else self._read(kind, key))
 
     async def _write(self, key: str) -> None:
-        value, node, called = self._history.value(), self._leader, time.monotonic()
+        value = self._history.value()
+        node = self._leader
+        called = time.monotonic()
         life = self._controllers.lives[node]
-        offset, outcome = -1, Outcome.OK
+        offset = -1
+        outcome = Outcome.OK
         try:
             answer = await self._nodes[node].admin.IncrementalAlterConfigs(
                 set_config(key, value), timeout=CALL_DEADLINE_S
@@ -150,14 +153,18 @@ class _Client:
         )
 
     async def _read(self, kind: Kind, key: str) -> None:
-        node, called = self._chance.choice(IDS), time.monotonic()
+        node = self._chance.choice(IDS)
+        called = time.monotonic()
         min_offset = self._seen if kind is Kind.BOUNDED else 0
         life = self._controllers.lives[node]
-        value, offset, outcome = None, -1, Outcome.OK
+        value = None
+        offset = -1
+        outcome = Outcome.OK
         try:
             answer = await describe(self._nodes[node], kind, min_offset, [key])
             (topic,) = answer.topics
-            value, offset = topic.configs.get(CONFIG), answer.header.offset
+            value = topic.configs.get(CONFIG)
+            offset = answer.header.offset
             self._seen = max(self._seen, offset)
         except grpc.aio.AioRpcError:
             outcome = Outcome.FAILED

@@ -21,7 +21,8 @@ from tests.process.small_disks import fill, mount, unmount
 
 Answer = TypeVar("Answer")
 
-PORT, HTTP_PORT = 9_093, 9_644
+PORT = 9_093
+HTTP_PORT = 9_644
 BROKER = 101
 IDS = (1, 2, 3)
 ASK_DEADLINE_S = 2.0

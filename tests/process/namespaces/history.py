@@ -237,7 +237,8 @@ def _settled(unknown: Iterable[Operation], known: Sequence[Operation]) -> Iterat
     """Give writes with an unknown outcome a return time: they had happened when a later write in
     the log was acknowledged."""
     behind = sorted(known, key=lambda operation: operation.rank, reverse=True)
-    earliest, place = OPEN, 0
+    earliest = OPEN
+    place = 0
     for operation in sorted(unknown, key=lambda operation: operation.rank, reverse=True):
         while place < len(behind) and behind[place].rank > operation.rank:
             earliest = min(earliest, behind[place].returned)

@@ -24,7 +24,8 @@ CLIENT_HOST = 254
 """Last byte of the root namespace's address, from which the clients connect."""
 SWITCH = 0
 """Number of the namespace with the bridge."""
-BURST_BYTES, QUEUE_BYTES = 4_000, 40_000
+BURST_BYTES = 4_000
+QUEUE_BYTES = 40_000
 """For narrow links. A packet must fit into the burst; the queue holds a few tenths of a second."""
 NAMES = 1 << 24
 """Number of different names for runs. The name of a bridge has at most 15 characters."""

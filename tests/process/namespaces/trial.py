@@ -141,7 +141,8 @@ class Trial:
                 return
 
     async def _recover(self, clients: Clients) -> None:
-        began, goal = time.monotonic(), clients.history.count(Kind.WRITE) + WRITES_BETWEEN
+        began = time.monotonic()
+        goal = clients.history.count(Kind.WRITE) + WRITES_BETWEEN
 
         async def gone_on() -> bool | None:
             clients.check()
@@ -164,7 +165,8 @@ class Trial:
         finally:
             await client.close()
         end = answer.committed_offset
-        logs, states = {}, {}
+        logs = {}
+        states = {}
         for node_id, address in controllers.addresses.items():
             node = node_at(address)
             try:

@@ -110,7 +110,8 @@ def test_a_second_broker_with_the_same_id(extra: Extra) -> None:
 
 
 def test_a_controller_that_is_not_among_the_voters(extra: Extra) -> None:
-    extra.of, extra.keys = "controller-1", {"node.id": "9"}
+    extra.of = "controller-1"
+    extra.keys = {"node.id": "9"}
     said = extra.refused()
     assert "9" in said
     assert "controller.quorum.voters" in said
@@ -123,9 +124,11 @@ def test_a_port_in_use(extra: Extra, of: str, key: str) -> None:
     layout = extra.cluster.cluster.node("broker-2").layout
     listener = "PLAINTEXT" if of == "broker-1" else "CONTROLLER"
     if key == "listeners":
-        port, value = layout.port, f"{listener}://{layout.address}"
+        port = layout.port
+        value = f"{listener}://{layout.address}"
     else:
-        port, value = layout.http_port, str(layout.http_port)
+        port = layout.http_port
+        value = str(layout.http_port)
     extra.keys = {key: value}
     assert str(port) in extra.refused()
 

@@ -27,8 +27,10 @@ class Server:
     """Both processes, with a file like Kafka's for a combined node."""
 
     def __init__(self, directory: Path, advertised: str | None = None) -> None:
-        self.kafka, quorum = free_address(), free_address()
-        self.log, self.file = directory / "log", directory / "server.properties"
+        self.kafka = free_address()
+        quorum = free_address()
+        self.log = directory / "log"
+        self.file = directory / "server.properties"
         self.process: subprocess.Popen[bytes] | None = None
         self.file.write_text(
             f"""process.roles=broker,controller
@@ -56,7 +58,8 @@ offsets.topic.replication.factor=1
 
 def nodes_with(file: Path) -> set[int]:
     """Nodes whose configuration is `file`."""
-    found, prefix = set(), bytes(file)
+    found = set()
+    prefix = bytes(file)
     for path in Path("/proc").glob("[0-9]*"):
         try:
             words = (path / "cmdline").read_bytes().rstrip(b"\0").split(b"\0")

@@ -21,7 +21,8 @@ from tests.process.tools.test_doc_pages import COMMANDS
 pytestmark = [pytest.mark.process, pytest.mark.system, pytest.mark.long]
 
 PAGE = (doc_pages.ROOT / "docs" / "how-to" / "three-hosts.md").read_text()
-HOSTS, CLIENT = (1, 2, 3), 4
+HOSTS = (1, 2, 3)
+CLIENT = 4
 UNIT = "etc/systemd/system/klamm.service"
 PRODUCE = "sed 's/.*/&\\t&/' | kafka-console-producer --reader-property parse.key=true"
 """With keys, so that every partition gets records."""
@@ -35,7 +36,8 @@ class Machines:
     """The hosts and a client. Each has a directory in place of /etc and /var."""
 
     def __init__(self, net: Network, directory: Path) -> None:
-        self.net, self._directory = net, directory
+        self.net = net
+        self._directory = directory
         names = "".join(f"{net.address(host)} kafka-{host}\n" for host in HOSTS)
         (directory / "hosts").write_text(f"127.0.0.1 localhost\n{names}")
         for host in HOSTS:

@@ -59,7 +59,7 @@ def finalize_feature(log: Path, record: FeatureLevelRecord) -> None:
     """Write the record that the leader of a later version would write, while the node is down."""
     data = log.read_bytes()
     last = max((header for header, _ in iter_batches(data)), key=lambda header: header.last_offset)
-    (written,) = [encode((record,), Cause(principal="User:later", request="UpdateFeatures"))]
+    written = encode((record,), Cause(principal="User:later", request="UpdateFeatures"))
     batch = build_batch(
         written,
         base_offset=Offset(last.next_offset),

@@ -10,7 +10,8 @@ from tests.process.oracle.histories import Difference, Partition
 
 def _pairs(found: Difference) -> list[tuple[Partition, Partition]]:
     """Klamm's and Kafka's states of the partitions that differ; empty if anything else differs."""
-    ours, theirs = found.klamm, found.kafka
+    ours = found.klamm
+    theirs = found.kafka
     if ours.code != theirs.code or len(ours.partitions) != len(theirs.partitions):
         return []
     return [

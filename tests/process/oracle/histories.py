@@ -90,13 +90,15 @@ class Side:
 
     def __init__(self, node: Node, seed: int, ids: Sequence[int]) -> None:
         self._node = node
-        self._topic, self._marker = f"topic-{seed}", f"marker-{seed}"
+        self._topic = f"topic-{seed}"
+        self._marker = f"marker-{seed}"
         self._brokers = {broker_id: Broker(broker_id) for broker_id in ids}
         self._unfenced: set[int] = set()
         self._heartbeats = asyncio.Lock()
         self._described: Any = None
         self._partition_epochs: Counter[int] = Counter()
-        self._renewed_s, self._was_late = time.monotonic(), False
+        self._renewed_s = time.monotonic()
+        self._was_late = False
 
     async def begin(self, min_insync: int) -> None:
         ids = list(self._brokers)
@@ -114,7 +116,8 @@ class Side:
             async with self._heartbeats:
                 for broker_id in tuple(self._unfenced):
                     await self._node.heartbeat(self._brokers[broker_id])
-            self._renewed_s, self._was_late = began_s, self.was_late
+            self._renewed_s = began_s
+            self._was_late = self.was_late
 
     @property
     def was_late(self) -> bool:
@@ -181,7 +184,8 @@ class Side:
 
     async def _to_topic(self, event: Event) -> int:
         """Carry out the event if it is about the topic."""
-        node, name = self._node, self._topic
+        node = self._node
+        name = self._topic
         match event.kind:
             case "shrink" | "expand":
                 return await self._alter_isr(event)
@@ -280,7 +284,8 @@ def _is_possible(event: Event, partitions: list[Partition], stopped: set[int]) -
 
 async def run(klamm: Node, kafka: Node, seed: int, done: Counter[str]) -> Difference | None:
     """Run one history, and return its first difference. Counts compared events in `done`."""
-    rng, ids = random.Random(seed), [100 + 4 * seed + number for number in range(4)]
+    rng = random.Random(seed)
+    ids = [100 + 4 * seed + number for number in range(4)]
     sides = [Side(node, seed, ids) for node in (klamm, kafka)]
     async with asyncio.TaskGroup() as tasks:
         sessions = [tasks.create_task(side.keep_sessions()) for side in sides]

@@ -82,7 +82,8 @@ class Node(ABC):
     SERVER: Sequence[str]
 
     def __init__(self, port: int, controller_port: int) -> None:
-        self.port, self.controller_port = port, controller_port
+        self.port = port
+        self.controller_port = controller_port
         self._markers = itertools.count(1)
 
     @classmethod
@@ -134,7 +135,8 @@ class Node(ABC):
     async def describe(self, topic: str, marker: str) -> Any:
         """The topic, with all decisions so far. To know that the node's broker has applied them,
         change a config of the topic `marker`, and wait until the broker shows that."""
-        name, value = "retention.ms", str(next(self._markers))
+        name = "retention.ms"
+        value = str(next(self._markers))
         assert await self.set_config(marker, name, value) == ErrorCode.NONE
         asked = [{"resource_type": 2, "resource_name": marker, "configuration_keys": [name]}]
         while True:

@@ -111,10 +111,8 @@ with Cluster() as kafka:
 
 def test_an_application_does_not_outlive_a_test_that_is_killed(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
-    command, variables = (
-        [sys.executable, "-c", KILLED_TEST],
-        {**os.environ, "TMPDIR": str(tmp_path)},
-    )
+    command = [sys.executable, "-c", KILLED_TEST]
+    variables = {**os.environ, "TMPDIR": str(tmp_path)}
     with (
         subprocess.Popen(command, cwd=tmp_path, env=variables, stdin=subprocess.PIPE) as test,
         (tmp_path / "pipe").open() as pipe,

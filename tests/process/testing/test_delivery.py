@@ -62,7 +62,8 @@ def has_reached(application: subprocess.Popen[bytes], path: Path, count: int) ->
 def test_what_a_killed_application_processes_again(
     cluster: Running, commits_first: bool, tmp_path: Path
 ) -> None:
-    topic, path = f"payments-{commits_first}", tmp_path / "handled"
+    topic = f"payments-{commits_first}"
+    path = tmp_path / "handled"
     cluster.fresh_topic(topic, 1)
     producer = Producer({**cluster.client_settings})
     for value in range(RECORDS):
@@ -76,7 +77,8 @@ def test_what_a_killed_application_processes_again(
         application.kill()
         application.wait()
     values = handled(path)
-    again, missing = len(values) - len(set(values)), set(range(RECORDS)) - set(values)
+    again = len(values) - len(set(values))
+    missing = set(range(RECORDS)) - set(values)
     assert again == 0 if commits_first else not missing
     assert again <= KILLS, "more than one record was processed twice for each kill"
     assert len(missing) <= KILLS, "more than one record was lost for each kill"

@@ -121,7 +121,8 @@ def test_a_paused_broker_keeps_no_test_from_looking(kafka: Cluster) -> None:
 
 
 def test_nodes_can_be_paused_and_restarted(kafka: Cluster) -> None:
-    began_s, former = time.time(), kafka.active_controller()
+    began_s = time.time()
+    former = kafka.active_controller()
     with kafka.paused(former):
         kafka.until(lambda: kafka.active_controller() != former, "another controller to lead")
         kafka.create_topic("while-it-hangs")

@@ -32,7 +32,8 @@ from tests.process.commands import klamm
 
 pytestmark = [pytest.mark.process, pytest.mark.system]
 
-BROWSER, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
+BROWSER = shutil.which("chromium")
+DRIVER = shutil.which("chromedriver")
 PICTURE = os.environ.get("KLAMM_CONSOLE_PICTURE")
 """Where to save a screenshot of the first failovers, for the README."""
 

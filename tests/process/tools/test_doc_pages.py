@@ -61,7 +61,8 @@ def check_page(text: str, tmp_path: Path, alone: tuple[str, ...], before: str = 
         # `make release` sets COMMANDS, and must not pass without having run its pages.
         leave = pytest.fail if "COMMANDS" in os.environ else pytest.skip
         leave("this user cannot create namespaces for processes and networks")
-    here, home = tmp_path / "here", tmp_path / "home"
+    here = tmp_path / "here"
+    home = tmp_path / "home"
     here.mkdir()
     home.mkdir()
     script = tmp_path / "page.sh"

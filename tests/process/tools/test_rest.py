@@ -63,7 +63,8 @@ def follow_links(rest: httpx.Client, start: str) -> set[str]:
                     yield owner, f"{field}.{name}", inner
                 yield from links(inner, value.get("kind", owner), name)
 
-    waiting, followed = [("", "", start)], set()
+    waiting = [("", "", start)]
+    followed = set()
     while waiting:
         owner, field, address = waiting.pop()
         if (owner, field) not in followed:

@@ -42,7 +42,8 @@ if TYPE_CHECKING:
     from tests.sim.brokers.copies import Copies
     from tests.sim.brokers.world import BrokersWorld
 
-IN, OUT = "in", "out"
+IN = "in"
+OUT = "out"
 TRANSACTION_TIMEOUT_MS = 3_000
 PAUSE_S_MAX = 2.0
 """Maximum pause of a writer, in seconds; so long that it writes during the whole run."""
@@ -175,7 +176,8 @@ class Application(Transactional):
         """Copy records until a request is refused."""
         life = _Life(name, await self.begin(name))
         position = await self._position()
-        rng, waiting = self.world.rng, list[Read]()
+        rng = self.world.rng
+        waiting = list[Read]()
         while True:
             if not waiting:
                 waiting, end = await self.read(IN, self._index, position)
@@ -194,7 +196,8 @@ class Application(Transactional):
                 life = _Life(name, went_on)
             self.commits += is_commit
             if is_commit:
-                position, waiting = end, waiting[len(records) :]
+                position = end
+                waiting = waiting[len(records) :]
             await asyncio.sleep(rng.uniform(0, THINKS_S_MAX))
 
     async def _copy(self, life: _Life, records: list[Read]) -> None:
@@ -332,7 +335,8 @@ class PartitionsAtOnce(Transactional):
         self.is_done = False
 
     async def run(self) -> None:
-        producer, rng = await self.begin(self.name), self.world.rng
+        producer = await self.begin(self.name)
+        rng = self.world.rng
         for number in range(HURRIED):
             adding = (self.add_partitions(self.name, producer, OUT, [number]) for number in (0, 1))
             await asyncio.gather(*adding)

@@ -258,7 +258,8 @@ class SimBroker:
         """Replace the disk by another one, or by an empty one. The broker must be down."""
         assert not self.is_up, "its files are open"
         self.files = self.own_disk = by or new_disk(self._world.rng, self.id)
-        self.has_lost, self.is_damaged = True, by is not None and self.is_damaged
+        self.has_lost = True
+        self.is_damaged = by is not None and self.is_damaged
 
     def copy_disk(self) -> SimFiles:
         """Copy the disk as it is now."""
@@ -316,7 +317,8 @@ class SimBroker:
         self, config: BrokerConfig, replicas: ReplicaManager
     ) -> list[Coroutine[Any, Any, None]]:
         """Create the other parts of the broker. Returns the work of all."""
-        world, clock = self._world, AdvancedClock(self.running_clock)
+        world = self._world
+        clock = AdvancedClock(self.running_clock)
         groups = self.groups = GroupCoordinator(config, replicas, clock)
         transactions = Transactions(config, replicas, groups, world, clock, connect=self._connect)
         shares = self._shares = SharePartitions(config, replicas, groups, clock, self._connect)
@@ -439,7 +441,8 @@ class SimBroker:
         self, guard: DirectoryGuard, replicas: ReplicaManager, coordinators: Coordinators
     ) -> None:
         """Read the active controller's log, and apply it."""
-        world, session = self._world, self._session()
+        world = self._world
+        session = self._session()
         reader = LogReader(world.controllers, world.rng)
         while True:
             await asyncio.sleep(world.rng.uniform(*HEARS_S))

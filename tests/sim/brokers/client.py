@@ -194,7 +194,8 @@ class Client:
         found = image.topics.named(topic)
         if found is None:
             return NO_EPOCH, NO_NODE
-        row, place = found.partitions[index], (found.topic_id, index)
+        row = found.partitions[index]
+        place = (found.topic_id, index)
         known = self._leaders.get(place, (NO_EPOCH, NO_NODE))
         known = self._leaders[place] = max(known, (row.leader_epoch, row.leader))
         return known[0], NodeId(known[1])
@@ -247,7 +248,8 @@ class Client:
         while True:
             _, leader = self._leader(topic, index)
             if leader in self.world.brokers:
-                connection, sending = Connection(leader), []
+                connection = Connection(leader)
+                sending = []
                 for at in range(max(offsets, default=-1) + 1, len(requests)):
                     sending.append(asyncio.create_task(send(connection, at)))
                     await asyncio.sleep(rng.choice((0, rng.uniform(0, APART_S_MAX))))
@@ -351,7 +353,8 @@ class Client:
         self._positions[topic, index] = Position(offset, leader_epoch)
         found = self.world.controllers.image.topics.named(topic)
         assert found is not None, topic
-        place, known = (found.topic_id, index), (leader_epoch, NO_NODE)
+        place = (found.topic_id, index)
+        known = (leader_epoch, NO_NODE)
         self._leaders[place] = max(self._leaders.get(place, known), known)
 
     async def _validate(self, topic: str, index: int, offset: int, epoch: int) -> None:
@@ -363,7 +366,8 @@ class Client:
             return
         row = OffsetForLeaderPartition(partition=index, leader_epoch=last.leader_epoch)
         topics = [OffsetForLeaderTopic(topic=topic, partitions=[row])]
-        request, key = OffsetForLeaderEpochRequest(replica_id=-1, topics=topics), _EPOCHS
+        request = OffsetForLeaderEpochRequest(replica_id=-1, topics=topics)
+        key = _EPOCHS
         answer = await self.settle(topic, index, key, 4, request, _of_epochs, row)
         end = answer.topics[0].partitions[0]
         assert end.end_offset >= offset, (
@@ -386,7 +390,8 @@ def committed_records(data: bytes, aborted: Any, offset: int) -> tuple[list[Read
         elif not (header.is_transactional and header.producer_id in passed_over):
             for record in read_records(batch):
                 if record.offset >= offset:
-                    value, epoch = record.value or b"", header.leader_epoch
+                    value = record.value or b""
+                    epoch = header.leader_epoch
                     found.append(Read(record.offset, value, record.key, epoch))
         offset = max(offset, header.next_offset)
     return found, offset

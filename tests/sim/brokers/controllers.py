@@ -205,7 +205,8 @@ class Controllers:
 
     def elections_outside_isr(self, topic: str, index: int) -> list[Epoch]:
         """The leader epochs of a partition whose leader was not in the ISR before."""
-        view, epochs = View(), []
+        view = View()
+        epochs = []
         for first, records in self.history:
             before = view.image.topics.named(topic)
             end = OffsetAndEpoch(Epoch(1), Offset(first + len(records)))
@@ -248,7 +249,8 @@ class LogReader:
             self._seen = len(self._history)
             delta = snapshot.difference(image, controllers.image)
             return delta, delta.apply(controllers.image.provenance)
-        delta, last = MetadataDelta(image), image.provenance.offset
+        delta = MetadataDelta(image)
+        last = image.provenance.offset
         end = len(self._history)
         if self._rng.random() < IN_PARTS:
             end = self._rng.randint(self._seen + 1, end)

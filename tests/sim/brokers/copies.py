@@ -96,7 +96,9 @@ class Copies(Scenario):
         await _check_nothing_open(self.world)
 
     async def _committed(self, index: int) -> list[Read]:
-        reader, found, position = self.readers[index], [], 0
+        reader = self.readers[index]
+        found = []
+        position = 0
         while True:
             more, end = await reader.read(OUT, index, position)
             found += more

@@ -15,7 +15,9 @@ from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.quorum import SimController
 from tests.sim.planting import Mutant, Patch
 
-ALARMS, MACHINES, LEASES = "false alarms", "lost machines", "leases"
+ALARMS = "false alarms"
+MACHINES = "lost machines"
+LEASES = "leases"
 FALTERS = "falters"
 
 _on_elected = FailureDetector.on_elected

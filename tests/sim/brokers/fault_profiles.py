@@ -43,7 +43,8 @@ STALLS = 0.0, 0.05, 0.3
 
 def _batches(data: bytes) -> list[range]:
     """The positions of the batches in a segment, up to the first damaged one."""
-    found, end = [], 0
+    found = []
+    end = 0
     with suppress(CorruptBatchError):
         for header, _ in iter_batches(data):
             found.append(range(end, end + header.size_bytes))
@@ -133,7 +134,8 @@ class Faults(FaultProfile):
 
     def _end_soon(self) -> None:
         """The same between two file operations, perhaps those of a shutdown."""
-        rng, victim = self.world.rng, self.world.brokers[self._victim()]
+        rng = self.world.rng
+        victim = self.world.brokers[self._victim()]
         if victim.is_up:
             victim.end_after(rng.randrange(OPERATIONS_MAX), partial(self._loses_power, victim))
             if rng.random() < 0.3:
@@ -172,7 +174,8 @@ class Faults(FaultProfile):
 
     def _put_back_of(self, victim: SimBroker) -> None:
         victim.end()
-        copied, victim.copied_disk = victim.copied_disk, victim.copy_disk()
+        copied = victim.copied_disk
+        victim.copied_disk = victim.copy_disk()
         if copied is not None and self._may_lose(victim):
             victim.replace_disk(copied)
 
@@ -193,7 +196,8 @@ class Faults(FaultProfile):
 
     def _damage(self) -> None:
         """A bit in a stored batch flips."""
-        broker, rng = self.world.brokers[self._damaged], self.world.rng
+        broker = self.world.brokers[self._damaged]
+        rng = self.world.rng
         batches = [
             (path, batch)
             for path, data in broker.own_disk.snapshot().items()
@@ -205,7 +209,8 @@ class Faults(FaultProfile):
             broker.own_disk.damage(path, rng.choice(batch), 1 << rng.randrange(8))
 
     def _cut(self) -> None:
-        rng, victim = self.world.rng, self._victim()
+        rng = self.world.rng
+        victim = self._victim()
         ends = [*(broker for broker in BROKERS if broker != victim), CLIENTS, *CONTROLLERS]
         self._cut_from(victim, rng.sample(ends, rng.randint(1, len(ends))))
 
@@ -225,7 +230,8 @@ class Faults(FaultProfile):
 
     def _move(self) -> None:
         """An operator moves a partition's leader."""
-        topic, index = self.world.rng.choice(list(self.scenario.topics)), self._partition()
+        topic = self.world.rng.choice(list(self.scenario.topics))
+        index = self._partition()
         move = partial(self.world.controllers.move_leader, topic, index, self._victim())
         self.world.go_on(self.world.operate(move))
 
@@ -238,7 +244,8 @@ class Faults(FaultProfile):
     def _lose_controller(self) -> None:
         """One controller is killed, loses power or is paused. Those that were down start."""
         self._restart_controllers()
-        rng, quorum = self.world.rng, self.world.quorum
+        rng = self.world.rng
+        quorum = self.world.quorum
         victim = rng.choice([quorum.active, *quorum.all])
         if rng.random() < 0.3:
             self._pause_this(victim.process)
@@ -441,7 +448,8 @@ class Truncation(Decay):
 
     def _remove(self) -> None:
         """A segment, any other file, or a partition's directory is gone."""
-        rng, broker = self.world.rng, self._harmed()
+        rng = self.world.rng
+        broker = self._harmed()
         if broker is None:
             return
         disk = broker.own_disk
@@ -472,7 +480,8 @@ class DiskErrors(Disks):
     ANY = errno.EIO, errno.EROFS, errno.ENOSPC
 
     def _fail(self) -> None:
-        rng, disk = self.world.rng, self.world.brokers[self._damaged].own_disk
+        rng = self.world.rng
+        disk = self.world.brokers[self._damaged].own_disk
         operation = rng.choice(OPERATIONS)
         code = rng.choice(self.CODES.get(operation, self.ANY))
         disk.fail(operation, code, after=rng.choice((0, 0, 1, 3, 10, 50)), once=rng.random() < 0.8)
@@ -614,7 +623,8 @@ class ApplicationFaults(Faults):
 
     def _begin_again(self) -> None:
         """Start another instance. The last one is killed, paused, or goes on beside it."""
-        chance, index = self.world.rng.random(), self._partition()
+        chance = self.world.rng.random()
+        index = self._partition()
         if chance < 0.3:
             self._kill(index)
         elif chance < 0.6:
@@ -695,6 +705,7 @@ class Movers(ApplicationFaults):
             super().shake()
             return
         target = tuple(rng.sample(BROKERS, rng.randint(2, len(BROKERS))))
-        topic, index = rng.choice(list(self.scenario.topics)), self._partition()
+        topic = rng.choice(list(self.scenario.topics))
+        index = self._partition()
         to = target if rng.random() < 0.8 else None
         self.world.go_on(self.world.operate(partial(self.world.controllers.move, topic, index, to)))

@@ -22,10 +22,12 @@ _close = storage.PartitionStorage._close
 
 
 def _with_any_epochs(records: memoryview, at: Offset) -> Any:
-    end, batches = 0, []
+    end = 0
+    batches = []
     for _, batch in iter_batches(records):
         batches += _whole_batches(batch, at)[1]
-        end, at = end + len(batch), batches[-1][0].next_offset
+        end = end + len(batch)
+        at = batches[-1][0].next_offset
     return end, batches
 
 

@@ -14,6 +14,8 @@ place (`PLACES`), and the number of a bit in this place.
 With three replicas, no acknowledged record may be lost, no aborted one may be read, and all
 replicas must become equal again without a person. With one replica, nothing may be deleted, all
 other batches must be served, and producers must be able to go on.
+
+Long because the steps of a case and its checks depend on this one layout of the partition.
 """
 
 import argparse
@@ -53,8 +55,16 @@ MONTH_MS = 30 * 86_400_000
 WAIT_S = 20.0
 """Simulated seconds within which each step must end."""
 
-MOMENTS = RUNNING, STOPPED, KILLED, ALL_KILLED = "running", "stopped", "killed", "all killed"
-ROLES = LEADER, FOLLOWER, ALONE = "leader", "follower", "only replica"
+RUNNING = "running"
+STOPPED = "stopped"
+KILLED = "killed"
+ALL_KILLED = "all killed"
+MOMENTS = (RUNNING, STOPPED, KILLED, ALL_KILLED)
+
+LEADER = "leader"
+FOLLOWER = "follower"
+ALONE = "only replica"
+ROLES = (LEADER, FOLLOWER, ALONE)
 
 BATCHES = {"first": 0, "middle": 2, "plain": 5, "last": 6}
 FIELDS = {
@@ -177,7 +187,10 @@ class Flip(Scenario):
     # The two courses of events.
 
     async def _with_three_replicas(self) -> None:
-        victim, second, third, moment = self.victim, self.second, self.third, self.case.moment
+        victim = self.victim
+        second = self.second
+        third = self.third
+        moment = self.case.moment
         await self._until("the start", lambda: len(self.image.isr) == 3)
         if moment == RUNNING:
             await self._end(third)  # It will copy the damaged batch from the running broker.
@@ -299,7 +312,8 @@ class Flip(Scenario):
         of a transaction. The producer does without a coordinator, which would take most of the
         time."""
         await self._until("a leader", self._is_writable)
-        leader, is_plain = self.leader, sequence is None
+        leader = self.leader
+        is_plain = sequence is None
         batch = build_batch(
             [
                 NewRecord(key=b"%d" % (leader.log.end_offset + at), value=value)
@@ -329,7 +343,9 @@ class Flip(Scenario):
 
     async def _read(self) -> dict[int, bytes]:
         """What a read_committed consumer gets. Raises: RefusedError."""
-        client, found, offset = Client(self.world), dict[int, bytes](), LOG_START
+        client = Client(self.world)
+        found = dict[int, bytes]()
+        offset = LOG_START
         while offset <= max(self.acknowledged):
             records, offset = await client.read(TOPIC, 0, offset)
             for record in records:
@@ -357,7 +373,8 @@ class Flip(Scenario):
     # Brokers.
 
     async def _until(self, what: str, condition: Callable[[], bool]) -> None:
-        self.waits_for, end_s = what, self.world.loop.time() + WAIT_S
+        self.waits_for = what
+        end_s = self.world.loop.time() + WAIT_S
         while not condition():
             self.world.check()
             assert self.world.loop.time() < end_s, f"still {self.describe()}"
@@ -398,14 +415,16 @@ class Flip(Scenario):
         data = b"".join(self._segments(broker).values())
         if like is None:
             return {header.base_offset: bytes(batch) for header, batch in iter_batches(data)}
-        found, position = {}, 0
+        found = {}
+        position = 0
         for offset, batch in like.items():
             found[offset] = data[position : position + len(batch)]
             position += len(batch)
         return found
 
     def _flip(self) -> None:
-        files, (_, _, place, bit) = self.victim.files, self.case
+        files = self.victim.files
+        (_, _, place, bit) = self.case
         self.victim.is_damaged = self.victim.is_up  # After a start, it verifies what it sends.
         for path, pattern in FILES.items():
             if path.name == place:
@@ -425,7 +444,8 @@ class Flip(Scenario):
                 starts.append((path, position))
                 position += header.size_bytes
         batch, _, field = place.partition(" ")
-        (path, position), (byte, shift) = starts[BATCHES[batch]], divmod(FIELDS[field][bit], 8)
+        (path, position) = starts[BATCHES[batch]]
+        (byte, shift) = divmod(FIELDS[field][bit], 8)
         files.damage(path, position + byte, 1 << shift)
 
 
@@ -440,7 +460,8 @@ def run_case(bit: int, profile: str) -> None:
         AssertionError: A check failed.
     """
     moment, role, place = profile.split("/")
-    case, loop = Case(moment, role, place, bit % PLACES[place]), SimulatedLoop(random.Random(bit))
+    case = Case(moment, role, place, bit % PLACES[place])
+    loop = SimulatedLoop(random.Random(bit))
 
     async def main() -> None:
         world = FlipWorld(loop)

@@ -16,7 +16,8 @@ _on_loaded = GroupPartition.on_loaded
 
 
 def _free_at_once(self: ConsumerGroup, *more: Any) -> Any:
-    owners, self._owners = self._owners, {}
+    owners = self._owners
+    self._owners = {}
     try:
         return _reconcile(self, *more)
     finally:
@@ -45,7 +46,8 @@ def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
     return lambda: [(owner, name, value)]
 
 
-GROUPS, CROWDS = "groups", "crowds"
+GROUPS = "groups"
+CROWDS = "crowds"
 
 MUTANTS = (
     Mutant(

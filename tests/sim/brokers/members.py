@@ -149,7 +149,8 @@ class Member(Transactional, ABC):
         topics = [OffsetFetchRequestTopics(name=IN, partition_indexes=new)]
         group = OffsetFetchRequestGroup(group_id=self.group, topics=topics)
         if self.version > 8:
-            group.member_id, group.member_epoch = self.member_id, self.generation
+            group.member_id = self.member_id
+            group.member_epoch = self.generation
         request = OffsetFetchRequest(groups=[group], require_stable=True)
         answer = await self.coordinate(
             OFFSETS_TOPIC, self.group, ApiKey.OFFSET_FETCH, self.version, request, _of_fetched

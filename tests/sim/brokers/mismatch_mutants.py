@@ -79,7 +79,8 @@ def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
     return lambda: [(owner, name, value)]
 
 
-RESTORES, NEW_DISKS = "restores", "new disks"
+RESTORES = "restores"
+NEW_DISKS = "new disks"
 REPLACEMENTS = "replacements"
 RECREATIONS = "recreations"
 

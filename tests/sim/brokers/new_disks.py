@@ -148,7 +148,8 @@ class Replacements(Mismatches):
 
     async def _replace(self) -> None:
         await self._until_in_sync()
-        world, frozen = self.world, self._victim()
+        world = self.world
+        frozen = self._victim()
         world.loop.pause(frozen.process)
         await self._until(f"broker {frozen.id} is fenced", lambda: self._is_fenced(frozen))
         successor = SimBroker(world, frozen.id)

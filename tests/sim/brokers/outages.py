@@ -174,7 +174,8 @@ class FalseAlarms(Outages):
     async def _cause(self, kind: str) -> None:
         """Nothing is written to the metadata log, and no producer gets an error. Only a busy broker
         may leave ISRs, since it fetches nothing."""
-        world, before = self.world, len(self.world.controllers.history)
+        world = self.world
+        before = len(self.world.controllers.history)
         for writer in self.writers:
             writer.passing = Writer.passing if kind == "busy" else frozenset()
         await super()._cause(kind)
@@ -201,7 +202,8 @@ class FalseAlarms(Outages):
 
     async def _blip(self, longest_s: float = 3) -> None:
         """The active controller is cut off from all brokers, in both directions or in one."""
-        active, rng = self.world.quorum.active.id, self.world.rng
+        active = self.world.quorum.active.id
+        rng = self.world.rng
         ways = [(broker, active) for broker in BROKERS], [(active, broker) for broker in BROKERS]
         self.world.network.cuts.update(*rng.sample(ways, rng.randint(1, 2)))
         await asyncio.sleep(rng.uniform(0, longest_s))
@@ -220,7 +222,8 @@ class LostMachines(Outages):
     KINDS = ("kill_broker", "lose_power", "freeze", "cut_off", "mute")
 
     async def _cause(self, kind: str) -> None:
-        world, quorum = self.world, self.world.quorum
+        world = self.world
+        quorum = self.world.quorum
         controller = world.rng.choice([quorum.active, *quorum.all])
         broker = self._beside(controller)
         if world.rng.random() < 0.4:  # Only two brokers.
@@ -244,7 +247,8 @@ class LostMachines(Outages):
 
     def _mute(self, broker: SimBroker, controller: SimController) -> None:
         """The machine's packets are lost in one direction."""
-        machine, way = (broker.id, controller.id), self.world.rng.choice((1, -1))
+        machine = (broker.id, controller.id)
+        way = self.world.rng.choice((1, -1))
         others = {*BROKERS, *CONTROLLERS, CLIENTS}.difference(machine)
         pairs = [[one, other][::way] for one in machine for other in others]
         self.world.network.cuts.update((sender, receiver) for sender, receiver in pairs)
@@ -374,7 +378,8 @@ class Leases(Outages):
 
     async def _move_unheard(self) -> None:
         """An operator elects another leader, while the former one's metadata lags."""
-        world, index = self.world, self.world.rng.randrange(len(BROKERS))
+        world = self.world
+        index = self.world.rng.randrange(len(BROKERS))
         world.brokers[BROKERS[index]].hears_metadata = False
         await world.operate(lambda: world.controllers.move_leader(TOPIC, index, BROKERS[index - 1]))
         await asyncio.sleep(2)
@@ -388,7 +393,8 @@ class Leases(Outages):
 
     async def _alone_in_isr(self) -> None:
         """A leader with too few in-sync replicas, and without controllers, goes on with acks=1."""
-        world, index = self.world, self.world.rng.randrange(len(BROKERS))
+        world = self.world
+        index = self.world.rng.randrange(len(BROKERS))
         others = [world.brokers[other] for other in BROKERS if other != BROKERS[index]]
         for broker in others:
             await self._until(lambda: self._is_copied(broker))  # noqa: B023 - called at once
@@ -414,7 +420,10 @@ class Leases(Outages):
 
     async def _check_at_end(self) -> None:
         for writer in self.writers:
-            acked, stored, position, end = list(writer.acked), set[bytes](), 0, -1
+            acked = list(writer.acked)
+            stored = set[bytes]()
+            position = 0
+            end = -1
             await asyncio.sleep(0.5)
             reader = Client(self.world)
             while position != end:

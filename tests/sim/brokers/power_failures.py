@@ -22,7 +22,10 @@ from tests.sim.brokers.client import Client
 from tests.sim.brokers.fault_profiles import OPERATIONS_MAX, Disks
 from tests.sim.brokers.world import BROKERS, END_S, PARTITIONS, BrokersWorld, Scenario
 
-LOG, SINGLE, LATEST, AGAIN = "log", "single", "latest", "again"
+LOG = "log"
+SINGLE = "single"
+LATEST = "latest"
+AGAIN = "again"
 
 SMALL = {"internal.segment.bytes": "500", "index.interval.bytes": "100"}
 COMPACTED = {**SMALL, "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01"}

@@ -49,7 +49,8 @@ class Producer(Client):
         """The number that has sequence number 0."""
 
     async def run(self) -> None:
-        rng, start = self.world.rng, 0
+        rng = self.world.rng
+        start = 0
         while start < self._count:
             end = min(self._count, start + rng.randint(1, REMEMBERED_BATCHES_MAX))
             batches = {
@@ -58,7 +59,8 @@ class Producer(Client):
             }
             is_new = start == 0 or rng.random() < REPLACED
             if is_new:
-                self._producer, self._first = ProducerEpoch(await self.world.next_id(0), 0), start
+                self._producer = ProducerEpoch(await self.world.next_id(0), 0)
+                self._first = start
             if is_new and rng.random() < ON_ONE_CONNECTION:
                 await self._send_in_order(batches)
             else:

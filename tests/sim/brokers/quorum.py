@@ -143,7 +143,8 @@ class Pings:
     """A connection with pings. gRPC's threads keep it, so a busy event loop does not end it."""
 
     def __init__(self, world: "BrokersWorld", broker: "SimBroker", to: SimController) -> None:
-        self.broker, self.controller = broker, to
+        self.broker = broker
+        self.controller = to
         self.closed_at_broker = world.loop.create_future()
         self._is_open_at_controller = True
         self._world = world
@@ -197,7 +198,9 @@ class Pings:
             self.controller.detector.on_port_accepted(self._registration)
 
     def _on_ended(self) -> None:
-        world, broker, detector = self._world, self.broker, self.controller.detector
+        world = self._world
+        broker = self.broker
+        detector = self.controller.detector
         now_ms = self.controller.clock.monotonic_ms()
         detector.on_pings_ended(self._registration, world.controllers.image.brokers, now_ms)
         is_closed = not broker.is_up and broker.has_power and not world.firewall

@@ -34,7 +34,9 @@ if TYPE_CHECKING:
 
 _read_verified = Log.read_verified  # A planted bug replaces it for brokers.
 
-LOG, LATEST, AGAIN = "log", "latest", "again"
+LOG = "log"
+LATEST = "latest"
+AGAIN = "again"
 
 NUMBERS = 60
 """Records of each producer."""
@@ -77,7 +79,8 @@ class KeyWriter(Client):
         self.is_done = False
 
     async def run(self) -> None:
-        producer, rng = ProducerEpoch(await self.world.next_id(0), 0), self.world.rng
+        producer = ProducerEpoch(await self.world.next_id(0), 0)
+        rng = self.world.rng
         sequence = 0
         for number in range(NUMBERS):
             keys = [b"%d" % rng.randrange(KEYS) for _ in range(rng.randint(1, 3))]
@@ -104,7 +107,8 @@ class Renewing(Client):
 
     async def run(self) -> None:
         for number in range(NUMBERS):
-            value, asked = b"again %d" % number, self.attempts
+            value = b"again %d" % number
+            asked = self.attempts
             await self.append(0, AGAIN, [NewRecord(value)])
             if self.attempts == asked + 1:
                 self.acked.append(value)
@@ -138,7 +142,8 @@ class Reader(Client):
         """The high watermark, by ListOffsets."""
         row = ListOffsetsPartition(partition_index=self.index, timestamp=-1)
         topics = [ListOffsetsTopic(name=self.topic, partitions=[row])]
-        request, key = ListOffsetsRequest(replica_id=-1, topics=topics), ApiKey.LIST_OFFSETS
+        request = ListOffsetsRequest(replica_id=-1, topics=topics)
+        key = ApiKey.LIST_OFFSETS
         answer = await self.settle(self.topic, self.index, key, 5, request, _of_offsets, row)
         return int(answer.topics[0].partitions[0].offset)
 
@@ -228,7 +233,8 @@ class Records(Scenario):
 
     def _check_isr(self, broker: SimBroker, index: int, partition: Partition) -> None:
         """A replica that has dropped committed records is not in the ISR: it could be elected."""
-        end, highest = partition.log.end_offset, self._highest[index]
+        end = partition.log.end_offset
+        highest = self._highest[index]
         topic = self.world.controllers.image.topics.named(LOG)
         if end < highest and topic is not None and broker.id in topic.partitions[index].isr:
             why = f"broker {broker.id} is in the ISR with {end} of {highest} committed records"
@@ -296,7 +302,9 @@ class Records(Scenario):
 
     async def _all(self, topic: str, index: int) -> list[Read]:
         reader = self.readers[0]
-        found, position, end = [], 0, -1
+        found = []
+        position = 0
+        end = -1
         while position != end:
             end = position
             more, position = await reader.read(topic, index, end, wait_ms=0)
@@ -345,14 +353,16 @@ class Records(Scenario):
             return
         expected = self.keepers[index].values
         for key in (b"%d" % key for key in range(KEYS)):
-            now, last = values.get(key, b""), expected.get(key, b"")
+            now = values.get(key, b"")
+            last = expected.get(key, b"")
             where = f"broker {broker.id}"
             assert now == last, f"{key!r} was set to {last!r}, and is {now!r} on {where}"
 
 
 def last_values(partition: Partition) -> dict[bytes, bytes]:
     """The last value of each key; empty if it was deleted. Raises as `entries`."""
-    log, values = partition.log, dict[bytes, bytes]()
+    log = partition.log
+    values = dict[bytes, bytes]()
     at = log.log_start_offset
     while data := _read_verified(log, at, 1 << 20):
         for header, batch in iter_batches(data):

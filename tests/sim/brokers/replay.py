@@ -81,7 +81,8 @@ def run_seed(seed: int, profile: str = "") -> Scenario:
     loop = SimulatedLoop(random.Random(seed))
 
     async def main() -> Scenario:
-        world, (scenario_of, faults) = BrokersWorld(loop), PROFILES[profile]
+        world = BrokersWorld(loop)
+        (scenario_of, faults) = PROFILES[profile]
         scenario = scenario_of(world)
         has_own_faults = isinstance(scenario, outages.Outages | mismatches.Mismatches)
         await world.run(scenario, faults, 0 if has_own_faults else ROUNDS)
@@ -95,7 +96,8 @@ def run_seed(seed: int, profile: str = "") -> Scenario:
 
 
 def describe(scenario: Scenario) -> str:
-    loop, trace = scenario.world.loop, scenario.world.network.trace.hexdigest()
+    loop = scenario.world.loop
+    trace = scenario.world.network.trace.hexdigest()
     return f"{loop.steps} steps, {loop.time():.1f} s, {scenario.describe()}, history {trace}"
 
 

@@ -84,14 +84,16 @@ def _without_producers(self: Partition, image: PartitionImage) -> bool:
 
 
 def _at_its_start(self: Partition, epoch: Epoch) -> OffsetAndEpoch | None:
-    found, chain = _end_of_epoch(self, epoch), self.log.epochs
+    found = _end_of_epoch(self, epoch)
+    chain = self.log.epochs
     if found is None or found.epoch not in chain.epochs:
         return found
     return replace(found, offset=chain.starts[chain.epochs.index(found.epoch)])
 
 
 def _up_to_the_end(self: Partition, row: FetchRow, at_least_one_batch: bool) -> FetchedRow:
-    state, high_watermark = self.leader, self.high_watermark
+    state = self.leader
+    high_watermark = self.high_watermark
     if state is None or row.replica_id >= 0:
         return _read(self, row, at_least_one_batch)
     self.leader = replace(state, high_watermark=state.end_offset)
@@ -99,7 +101,8 @@ def _up_to_the_end(self: Partition, row: FetchRow, at_least_one_batch: bool) -> 
     try:
         return _read(self, row, at_least_one_batch)
     finally:
-        self.leader, self.high_watermark = state, high_watermark
+        self.leader = state
+        self.high_watermark = high_watermark
 
 
 def _followers_up_to_the_end(
@@ -138,7 +141,10 @@ def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
     return lambda: [(owner, name, value)]
 
 
-RECORDS, DISKS, POWER, LEADERS = "records", "disks", "power", "leaders"
+RECORDS = "records"
+DISKS = "disks"
+POWER = "power"
+LEADERS = "leaders"
 DECAY = "decay"
 
 MUTANTS = (

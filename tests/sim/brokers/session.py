@@ -52,7 +52,8 @@ class _Stream:
         self._request = request
 
     async def receive(self) -> pb.SessionResponse:
-        world, controller = self._world, self._controller
+        world = self._world
+        controller = self._controller
         registration = self._broker.registration
         await world.network.carry(self._broker.id, controller.id)
         if not controller.is_up:
@@ -111,7 +112,8 @@ class SimClient:
         await asyncio.sleep(self._world.network.delay_s())
         if self.loses_requests or not self._world.reaches_active(self._broker):
             raise UnreachableError("no controller is active")
-        asked, image = requests.registration(request), self._world.controllers.image
+        asked = requests.registration(request)
+        image = self._world.controllers.image
         stored = requests.stored_topics(request)
         is_refused = is_foreign(image, asked.broker_id, asked.log_dirs, stored)
         return pb.RegisterBrokerResponse(strays=request.stored if is_refused else ())
@@ -148,7 +150,8 @@ class SimSession(BrokerSession):
         """No other broker leads a partition for which this one may acknowledge alone."""
         if not self._lease.is_held(self._clock.monotonic_ms()):
             return
-        me, topics = self._broker.id, self._world.controllers.image.topics.by_id
+        me = self._broker.id
+        topics = self._world.controllers.image.topics.by_id
         for topic_id, known in self._broker.image.topics.by_id.items():
             now = topics.get(topic_id, known)
             for before, row in zip(known.partitions, now.partitions, strict=False):

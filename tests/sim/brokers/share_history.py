@@ -61,7 +61,8 @@ class History:
         """Those that were delivered for the last time."""
         self._accepted_s: dict[int, float] = {}
         """When it was first confirmed that an offset is accepted."""
-        self._world, self._index = world, index
+        self._world = world
+        self._index = index
         self._deliveries: dict[int, list[Delivery]] = {}
 
     def delivered(self, offset: int, value: bytes | None, now: Delivery) -> None:

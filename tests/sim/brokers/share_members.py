@@ -90,7 +90,8 @@ class Session:
 class ShareMember(Transactional):
     def __init__(self, world: "BrokersWorld", group: str, histories: Sequence[History]) -> None:
         super().__init__(world)
-        self.group, self.member_id = group, str(UUID(int=world.rng.getrandbits(128)))
+        self.group = group
+        self.member_id = str(UUID(int=world.rng.getrandbits(128)))
         self._histories = histories
         self._epoch = 0
         self._heard_s = 0.0
@@ -116,7 +117,8 @@ class ShareMember(Transactional):
 
     def close_connections(self) -> None:
         """The process was killed. Brokers may notice that."""
-        world, member = self.world, (self.group, self.member_id)
+        world = self.world
+        member = (self.group, self.member_id)
         for broker_id, session in self._sessions.items():
             session.release(world.loop.time())
             on_closed = partial(world.brokers[broker_id].on_closed, member)
@@ -141,7 +143,8 @@ class ShareMember(Transactional):
         answer = await self.coordinate(OFFSETS_TOPIC, self.group, key, 1, request, top_code)
         if is_leaving:
             raise RefusedError(key, ErrorCode.UNKNOWN_MEMBER_ID)
-        self._heard_s, self._epoch = self.world.loop.time(), answer.member_epoch
+        self._heard_s = self.world.loop.time()
+        self._epoch = answer.member_epoch
         if answer.assignment is not None:
             rows = answer.assignment.topic_partitions
             self._assigned = frozenset(index for row in rows for index in row.partitions)
@@ -164,7 +167,8 @@ class ShareMember(Transactional):
     # Requests.
 
     async def _fetch(self, broker: NodeId, session: Session, partitions: frozenset[int]) -> None:
-        rng, answers = self.world.rng, self._take_answers(session)
+        rng = self.world.rng
+        answers = self._take_answers(session)
         if session.epoch == 0:  # The broker releases what the member has from the last session.
             session.release(self.world.loop.time())
         new = partitions - session.partitions
@@ -215,7 +219,8 @@ class ShareMember(Transactional):
     async def _acknowledge(
         self, broker: NodeId, session: Session, *, is_last: bool = False
     ) -> None:
-        answers, asked_s = self._take_answers(session, renews=not is_last), self.world.loop.time()
+        answers = self._take_answers(session, renews=not is_last)
+        asked_s = self.world.loop.time()
         request = share_acknowledge.ShareAcknowledgeRequest(
             is_renew_ack=any(Answer.RENEW in given.values() for given in answers.values()),
             topics=self._topics(share_acknowledge, answers),
@@ -260,7 +265,8 @@ class ShareMember(Transactional):
         self, broker: NodeId, session: Session, key: ApiKey, request: Any
     ) -> Mapping[int, Any] | None:
         """Returns the parts of the response by partition. None: the session is over."""
-        request.group_id, request.member_id = self.group, self.member_id
+        request.group_id = self.group
+        request.member_id = self.member_id
         request.share_session_epoch = session.epoch
         code = ErrorCode.SHARE_SESSION_NOT_FOUND
         try:
@@ -270,7 +276,8 @@ class ShareMember(Transactional):
         except ConnectionError:
             await asyncio.sleep(self.world.rng.uniform(*AGAIN_S))
         if code:
-            session.epoch, session.partitions = 0, frozenset()
+            session.epoch = 0
+            session.partitions = frozenset()
             session.answers.clear()
             self._read_from.clear()
             return None

@@ -52,7 +52,8 @@ def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
     return lambda: [(owner, name, value)]
 
 
-SHARES, LEADERS = "shares", "share leaders"
+SHARES = "shares"
+LEADERS = "share leaders"
 
 MUTANTS = (
     Mutant(

@@ -78,7 +78,8 @@ class Shares(GroupScenario):
                     self.histories[index].check(stored)
 
     async def judge(self) -> None:
-        end_s, admin = self.world.loop.time() + END_S, Transactional(self.world)
+        end_s = self.world.loop.time() + END_S
+        admin = Transactional(self.world)
         while self._starts != [COUNT] * PARTITIONS:
             self.world.check()
             self.check()

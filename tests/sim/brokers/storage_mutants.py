@@ -91,7 +91,8 @@ def _if_sizes_match(
     files: Files, directory: Path, config: LogConfig, flushed: FlushedLog
 ) -> Recovered | None:
     """Ignores when files were modified."""
-    state, segments = files.stat(directory), list[FlushedSegment]()
+    state = files.stat(directory)
+    segments = list[FlushedSegment]()
     for segment in flushed.segments:
         found = files.stat(log_path(directory, segment.base_offset))
         if found is None:
@@ -119,8 +120,12 @@ def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
     return lambda: [(owner, name, value)]
 
 
-RECORDS, DISKS, DECAY, BLACKOUTS = "records", "disks", "decay", "blackouts"
-SUCCESSORS, OLD_DISKS = "successors", "old disks"
+RECORDS = "records"
+DISKS = "disks"
+DECAY = "decay"
+BLACKOUTS = "blackouts"
+SUCCESSORS = "successors"
+OLD_DISKS = "old disks"
 
 MUTANTS = (
     Mutant(

@@ -116,7 +116,8 @@ class Administrator:
                 directory_id=node.disk.directory_id,
                 endpoint=endpoint(node.id),
             )
-        world, asked = self._world, ReplaceVoter(voter=voter)
+        world = self._world
+        asked = ReplaceVoter(voter=voter)
         world.tell("replace", voter.node_id, leader.incarnation)
 
         def ask() -> None:

@@ -26,7 +26,8 @@ class Clients:
     async def propose_for_ever(self, every_s: float, value_bytes: int = 40) -> None:
         """Propose records, mostly to nodes that have claimed leadership, and sometimes to
         others."""
-        world, rng = self._world, self._rng
+        world = self._world
+        rng = self._rng
         while True:
             await asyncio.sleep(exponential(rng, every_s))
             claimants = [node for node in world.nodes if node.claims]
@@ -34,14 +35,16 @@ class Clients:
             some = claimants if claimants and rng.random() < 0.95 else running
             if not some:
                 continue
-            node, ahead = rng.choice(some), 0
+            node = rng.choice(some)
+            ahead = 0
             for _ in range(rng.choice((1, 1, 1, 6))):
                 count = rng.choice((1, 1, 3))
                 self.propose(node, count, ahead, value_bytes)
                 ahead += rng.choice((count, count, count, 0))
 
     async def read_for_ever(self, every_s: float) -> None:
-        world, rng = self._world, self._rng
+        world = self._world
+        rng = self._rng
         while True:
             await asyncio.sleep(exponential(rng, every_s))
             running = [node for node in world.nodes if node.running]
@@ -63,7 +66,9 @@ class Clients:
         self._world.network.spawn(node.incarnation, self._propose, node, base, values)
 
     async def _propose(self, node: Node, base: Offset, values: list[bytes]) -> None:
-        history, quorum, recorder = self._world.history, node.quorum, node.recorder
+        history = self._world.history
+        quorum = node.quorum
+        recorder = node.recorder
         called = self._world.loop.time()
         assert quorum is not None
         epoch = quorum.epoch if recorder.epoch is None else recorder.epoch
@@ -100,7 +105,8 @@ class Clients:
 
     async def _read(self, quorum: Quorum) -> None:
         history = self._world.history
-        known_before, called = history.end, self._world.loop.time()
+        known_before = history.end
+        called = self._world.loop.time()
         try:
             index = await quorum.read_index(READ_WAIT_MS)
         except UnreachableError:

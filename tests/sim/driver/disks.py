@@ -58,7 +58,8 @@ class Disk:
     def lose(self) -> None:
         """Replace the disk by an empty one."""
         self._bury()
-        before, self.files = self.files, SimFiles(self._rng)
+        before = self.files
+        self.files = SimFiles(self._rng)
         self.files.scatters = before.scatters
         self._known = None
 

@@ -79,8 +79,10 @@ class Brokers:
         await world.until(lambda: not node.alive, PEACE_S, "end of the leader")
 
     async def _act(self, active: ActiveController) -> None:
-        rng, image = self._rng, active.log.image
-        broker_id, chance = rng.choice(BROKERS), rng.random()
+        rng = self._rng
+        image = active.log.image
+        broker_id = rng.choice(BROKERS)
+        chance = rng.random()
         broker = image.brokers.get(broker_id)
         with suppress(KlammError):
             if broker is None or (chance < 0.1 and not broker.active):
@@ -143,7 +145,8 @@ def check(images: list[MetadataImage]) -> int:
     found a failover incomplete."""
     inherited = 0
     for before, after in pairwise(images):
-        was_active, active = active_brokers(View(before)), active_brokers(View(after))
+        was_active = active_brokers(View(before))
+        active = active_brokers(View(after))
         assert not (active - was_active) & _in_isrs(before), "unfenced before its last part"
         for broker in after.brokers.values():
             is_new = broker.broker_epoch >= before.provenance.offset

@@ -181,7 +181,8 @@ class FaultSchedule:
     def _rot(self) -> None:
         """Damage the log of a node, if the quorum can go on without it: the lost records must be on
         a majority of the other disks. Only one node is damaged at a time."""
-        world, node = self._world, self._some()
+        world = self._world
+        node = self._some()
         if not all(node.whole for node in world.nodes) or not voting.may_lose(world, node):
             return
         if self._rng.random() < 0.5:
@@ -296,7 +297,8 @@ class FaultSchedule:
 
     def _cut(self, links: list[tuple[int, int]]) -> Callable[[], None]:
         """Cut these links for some time. Returns a function that ends it earlier."""
-        network, still = self._world.network, [*links]
+        network = self._world.network
+        still = [*links]
         for link in links:
             network.cut(*link)
 

@@ -81,7 +81,8 @@ def _whoever_has_the_id_asks() -> list[Patch]:
 
 def _the_last_one_takes_its_place() -> list[Patch]:
     """Any disk other than the voter's counts as new, even one that the node had before."""
-    honest, asked = VoterChanges._complete_voter, VoterChanges._not_replaceable
+    honest = VoterChanges._complete_voter
+    asked = VoterChanges._not_replaceable
 
     def filled_voter(
         self: VoterChanges,

@@ -37,7 +37,8 @@ class ModelCheck:
 @contextmanager
 def with_model_check(model_check: Callable[[], ModelCheck]) -> Iterator[None]:
     """Patch the driver so that the model checks each step."""
-    honest, honest_stepped = vars(driver)["step"], QuorumDriver._after_step
+    honest = vars(driver)["step"]
+    honest_stepped = QuorumDriver._after_step
 
     def step(before: RaftState, event: Event, moment: Moment) -> tuple[RaftState, Effects]:
         after, effects = honest(before, event, moment)

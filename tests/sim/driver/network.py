@@ -217,7 +217,8 @@ class Pipe:
             network.after(delay_s, self._pump)
 
     def _pump(self) -> None:
-        network, conversation = self._network, self._conversation
+        network = self._network
+        conversation = self._conversation
         if conversation.over:
             self._flight.clear()
             return

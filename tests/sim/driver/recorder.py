@@ -74,7 +74,8 @@ class History:
     def acknowledge(self, value: bytes, end: int) -> None:
         assert self.place.get(value) == end, f"{value!r} is acknowledged, and not committed"
         self.acknowledged[value] = end
-        what, self.when_acknowledged = self.when_acknowledged, None
+        what = self.when_acknowledged
+        self.when_acknowledged = None
         if what is not None:
             what()
 
@@ -102,7 +103,8 @@ class Recorder(StateMachine):
         self, snapshot_id: OffsetAndEpoch, pieces: Iterator[tuple[memoryview, ...]]
     ) -> None:
         assert self.epoch is None, f"{self._incarnation} leads, and loads a snapshot"
-        end, found = snapshot_id.offset, list[bytes]()
+        end = snapshot_id.offset
+        found = list[bytes]()
         assert end > self.end, f"{self._incarnation} has seen {self.end}, and loads {end}"
         assert end <= self._history.end, f"a snapshot of {end}, {self._history.end} is committed"
         for piece in pieces:
@@ -119,7 +121,8 @@ class Recorder(StateMachine):
     def on_commit(self, batches: tuple[memoryview, ...]) -> None:
         for batch in batches:
             for header, data in iter_batches(batch):
-                base, end = header.base_offset, header.next_offset
+                base = header.base_offset
+                end = header.next_offset
                 assert base == self.end, (
                     f"{self._incarnation} is told of {base}, and has seen all below {self.end}"
                 )

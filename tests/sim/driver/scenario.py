@@ -31,7 +31,8 @@ PEACE_S = 10.0
 async def trouble_and_peace(
     world: DriverWorld, trouble_s: float = TROUBLE_S, without: Sequence[str] = (), profile: str = ""
 ) -> None:
-    clients, faults = Clients(world), FaultSchedule(world, without, profile)
+    clients = Clients(world)
+    faults = FaultSchedule(world, without, profile)
     administrator = Administrator(world)
     for node in world.nodes:
         node.start()
@@ -75,7 +76,8 @@ async def stop_for_good(world: DriverWorld, faults: FaultSchedule) -> None:
         if world.rng.random() < 0.5:
             node.kill()
     await world.watch([], WIPED_S)  # Requests that were on their way may still complete.
-    claims, end = len(world.history.claims), world.history.end
+    claims = len(world.history.claims)
+    end = world.history.end
     for node in world.nodes:
         if not node.alive:
             node.start()

@@ -54,7 +54,8 @@ class Snapshots:
 
     async def go_on(self) -> None:
         """Write snapshots, or trim logs to them, until cancelled."""
-        world, rng = self._world, self._rng
+        world = self._world
+        rng = self._rng
         while True:
             await asyncio.sleep(exponential(rng, self._every_s))
             running = [node for node in world.nodes if node.running]

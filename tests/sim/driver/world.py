@@ -244,7 +244,8 @@ class Node:
                 self.files.lose_sector(path, position)
             else:
                 self.files.damage(path, position, 1 << self._world.rng.randrange(8))
-            self.rotten, self.healed = True, False
+            self.rotten = True
+            self.healed = False
         return bool(places)
 
     def forget(self) -> bool:
@@ -277,7 +278,8 @@ class Node:
     def _end(self, how: str, *, silently: bool) -> None:
         world = self._world
         world.tell(how, self.incarnation)
-        self.quorum, self.alive = None, False
+        self.quorum = None
+        self.alive = False
         world.network.servers.pop(self.id, None)
         world.loop.resume(self.incarnation)
         world.loop.kill(self.incarnation)

@@ -64,10 +64,13 @@ WHAT = {
 def replica(state: RaftState, last: Replica | None, of: RaftState | None) -> Replica:
     """Convert a state. What has not changed since the state `of` is taken from its conversion
     `last`."""
-    role, leader, hears = state.role, NOBODY, False
+    role = state.role
+    leader = NOBODY
+    hears = False
     name = type(role).__name__
     if isinstance(role, Follower):
-        leader, hears = role.leader, not role.lost
+        leader = role.leader
+        hears = not role.lost
     elif isinstance(role, Prospective):
         leader = role.leader
     if leader == NO_NODE:
@@ -80,7 +83,8 @@ def replica(state: RaftState, last: Replica | None, of: RaftState | None) -> Rep
             tuple(_end(held.snapshot_id) for held in state.snapshots),
             state.recovering is not None,
         )  # fmt: skip
-    same_log, same_rest = state.log is of.log, state.snapshots is of.snapshots
+    same_log = state.log is of.log
+    same_rest = state.snapshots is of.snapshots
     same_voters = state.voter_history is of.voter_history
     if (
         same_log and same_rest and same_voters
@@ -132,7 +136,8 @@ def cause(event: ev.Event, state: RaftState) -> Cause:
 
 
 def _asked(event: ev.RequestReceived, _: RaftState) -> Cause:
-    sender, request = event.sender, event.request
+    sender = event.sender
+    request = event.request
     who = Key(sender.node_id, sender.directory_id)
     match request:
         case ms.FetchRequest(epoch=epoch, log_end=end):
@@ -146,8 +151,12 @@ def _asked(event: ev.RequestReceived, _: RaftState) -> Cause:
 
 
 def _answered(event: ev.ResponseReceived, _: RaftState) -> Cause:
-    request, told, good = event.request, event.response, event.response.refusal == 0
-    asked, epoch, leader = request.epoch, told.epoch, told.leader
+    request = event.request
+    told = event.response
+    good = event.response.refusal == 0
+    asked = request.epoch
+    epoch = told.epoch
+    leader = told.leader
     match request, told:
         case ms.FetchRequest(), ms.FetchResponse():
             return Answered(

@@ -34,7 +34,8 @@ from tests.sim.model.values import (
 
 def log(before: Replica, messages: Messages, cause: Cause, after: Replica) -> str | None:
     """Check changes of the records, of the log's start, and of what is durable."""
-    old, new = before.log, after.log
+    old = before.log
+    new = after.log
     if old is new or old == new:
         return _durable(before, cause, after, before.durable)
     if isinstance(cause, Named) and cause.what == VERIFIED:
@@ -55,7 +56,8 @@ def log(before: Replica, messages: Messages, cause: Cause, after: Replica) -> st
 
 
 def _led(before: Replica, messages: Messages, cause: Cause, after: Replica) -> str | None:
-    old, new = before.log, after.log
+    old = before.log
+    new = after.log
     if new.end <= old.end or new != old.plus(after.epoch, new.end - old.end):
         return f"a leader changes its log from {old} to {new}"
     if before.role == LEADER:
@@ -70,7 +72,8 @@ def _led(before: Replica, messages: Messages, cause: Cause, after: Replica) -> s
 
 
 def _followed(before: Replica, messages: Messages, told: Answered, after: Replica) -> str | None:
-    old, new = before.log, after.log
+    old = before.log
+    new = after.log
     if told.who.id != messages.leader or told.epoch != after.epoch or told.asked != after.epoch:
         return f"takes {told.who}, of {told.epoch}, for the leader that it follows"
     if not told.good or told.end != old.last:
@@ -93,7 +96,8 @@ def _followed(before: Replica, messages: Messages, told: Answered, after: Replic
 
 
 def _installed(before: Replica, cause: Named, after: Replica) -> str | None:
-    end, new = cause.end, after.log
+    end = cause.end
+    new = after.log
     assert end is not None
     if before.role == LEADER or end.offset <= before.committed:
         return f"installs {end}, and has committed {before.committed}"

@@ -33,7 +33,8 @@ def members(before: Replica, messages: Messages, cause: Cause, after: Replica) -
         done = after.records[-1][0] < after.committed
         if done and not any(voter.id == after.me.id for voter in after.voters):
             return "leads, and is not a voter any more"
-    old, new = before.records, after.records
+    old = before.records
+    new = after.records
     if new is old and after.log.end >= before.log.end:
         return None
     if isinstance(cause, Named) and cause.what in (VERIFIED, TRIM):
@@ -62,7 +63,8 @@ def _differ(one: Voters, other: Voters) -> set[int]:
     being a difference."""
     found: set[int] = set()
     for member in one + other:
-        here, there = _find(one, member.id), _find(other, member.id)
+        here = _find(one, member.id)
+        there = _find(other, member.id)
         if here is None or there is None or (here.disk != there.disk and here.disk is not None):
             found.add(member.id)
     return found

@@ -43,7 +43,9 @@ class Monitor:
         if self._state is not None and self._now.me == now.me:
             before, was = self._before
             self._raise_if(restarted(before, self._now, (was, self._messages.saved), now))
-        self._state, self._now, self._messages = state, now, Messages(saved)
+        self._state = state
+        self._now = now
+        self._messages = Messages(saved)
         self._before = now, saved
         self._messages.leader = now.leader
 
@@ -56,14 +58,16 @@ class Monitor:
             self._state, self._now, self._messages = self._undo
         assert before is self._state, "a step that was not seen"
         self.transitions += 1
-        was, messages = self._now, self._messages
+        was = self._now
+        messages = self._messages
         if self._undoes:
             self._undo = before, was, messages.copy()
         cause = conversion.cause(event, before)
         now = was if after is before else conversion.replica(after, was, before)
         actions = conversion.actions(effects) if effects else []
         self._before = was, messages.saved
-        self._state, self._now = after, now
+        self._state = after
+        self._now = now
         messages.add_received(was, cause, now)
         self._raise_if(allowed(was, messages, cause, now, actions))
         messages.add_sent(cause, actions)
@@ -75,8 +79,10 @@ class Monitor:
     def copy(self) -> "Monitor":
         """A copy, to try another continuation."""
         other = Monitor()
-        other.transitions, other._state = self.transitions, self._state
-        other._now, other._before = self._now, self._before
+        other.transitions = self.transitions
+        other._state = self._state
+        other._now = self._now
+        other._before = self._before
         other._messages = self._messages.copy()
         return other
 

@@ -46,7 +46,8 @@ def restarted(
     if now.log.end < durable:
         return f"comes back with {now.log.end}, {durable} was durable"
     if now.log.start.offset <= durable and last.log.start.offset <= durable:
-        known, found = last.log.cut(durable), now.log.cut(durable)
+        known = last.log.cut(durable)
+        found = now.log.cut(durable)
         if known.start.offset < found.start.offset:
             known = known.from_(found.start)
         elif found.start.offset < known.start.offset:
@@ -65,7 +66,8 @@ def recovered(before: Replica, messages: Messages, after: Replica) -> str | None
     others = {voter.id for voter in before.voters} - {before.me.id}
     if before.log.end == 0 and others and others <= messages.empty:
         return None
-    log, first = after.log, _first_of(after)
+    log = after.log
+    first = _first_of(after)
     done = log.start.epoch == after.epoch or (first is not None and after.committed > first)
     if (
         after.role != FOLLOWER

@@ -135,7 +135,8 @@ class Search:
                 except AssertionError as error:
                     raise AssertionError(f"{error}\n{self._tell(came, state)}") from error
             level = found
-        self.states, self.complete = len(came), True
+        self.states = len(came)
+        self.complete = True
 
     # ── events ───────────────────────────────────────────────────────────────────────────────
 
@@ -164,7 +165,8 @@ class Search:
 
     def _moves(self, state: State, node: int) -> Iterator[tuple[str, Outcome, Left]]:
         """The events that need no message."""
-        left, calls = state.left, self.calls
+        left = state.left
+        calls = self.calls
         own: list[tuple[str, Callable[[Node], Turn | None], Left]] = [
             ("flush", lambda node: small_node.flush(node, calls), left),
             ("stand", lambda node: small_node.campaign(node, calls, self.bounds.epochs), left),
@@ -207,7 +209,9 @@ class Search:
         steps = turn.steps
         flushed = None if self.bounds.slow_disks else small_node.flush(turn.node, self.calls)
         while flushed is not None:
-            turn, sent, steps = flushed, sent + flushed.sent, steps + flushed.steps
+            turn = flushed
+            sent = sent + flushed.sent
+            steps = steps + flushed.steps
             flushed = small_node.flush(turn.node, self.calls)
         if self.bounds.judged:
             monitor = monitor.copy()
@@ -260,7 +264,8 @@ class Search:
         self, state: State, at: int, what: str, outcome: Outcome, rest: tuple[int, ...], left: Left
     ) -> Iterator[tuple[str, State]]:
         nodes = state.nodes
-        leaders, committed = state.leaders, state.committed
+        leaders = state.leaders
+        committed = state.committed
         if outcome.node != nodes[at]:
             nodes = (*nodes[:at], outcome.node, *nodes[at + 1 :])
             leaders, committed = self._check(state, nodes, at)
@@ -276,7 +281,8 @@ class Search:
         self, state: State, nodes: tuple[int, ...], at: int
     ) -> tuple[tuple[int, ...], Committed]:
         me = self._nodes[nodes[at]][1]
-        leaders, committed = state.leaders, state.committed
+        leaders = state.leaders
+        committed = state.committed
         for other in nodes:
             self._match(nodes[at], other)
         if me.leads:
@@ -297,7 +303,8 @@ class Search:
     def _match(self, one: int, other: int) -> None:
         if one == other or (one, other) in self._matching:
             return
-        mine, theirs = self._nodes[one][1].records, self._nodes[other][1].records
+        mine = self._nodes[one][1].records
+        theirs = self._nodes[other][1].records
         end = next(
             (
                 offset + 1

@@ -108,7 +108,8 @@ def begin(node_id: int, nodes: int) -> Node:
 
 def restart(config: RaftConfig, disk: Disk) -> Node:
     """A node that starts from this disk, whose whole log is durable."""
-    chain, end = EpochChain(), 0
+    chain = EpochChain()
+    end = 0
     voters: tuple[tuple[Offset, VoterSet], ...] = ()
     for batch in disk.log:
         chain = chain.append(Epoch(batch.epoch), batch.size)
@@ -169,7 +170,8 @@ class Turn:
         before = self.state
         self.state, effects = step(before, event, NOW)
         self.steps.append(Step(before, event, self.state, effects))
-        self.sent, self.sent_before_saving = [], []
+        self.sent = []
+        self.sent_before_saving = []
         for effect in effects:
             self._carry_out(effect)
 
@@ -188,7 +190,8 @@ class Turn:
         self.state = replace(self.state, role=role)
 
     def _carry_out(self, effect: ef.Effect) -> None:
-        disk, me = self.disk, self.state.config.me
+        disk = self.disk
+        me = self.state.config.me
         match effect:
             case ef.SaveQuorumState(epoch=epoch, voted_for=voted_for, leader=leader):
                 saved = SavedState(epoch=epoch, voted_for=voted_for, leader=leader)
@@ -224,7 +227,9 @@ class Turn:
 
 def _records(effect: ef.SendRecords, disk: Disk) -> ms.FetchResponse:
     """The response to a fetch, with all records from its offset on."""
-    offset, batches, data = 0, [], []
+    offset = 0
+    batches = []
+    data = []
     for batch in disk.log:
         if offset >= effect.start_offset:
             voters = () if batch.voters is None else ((Offset(offset + 1), batch.voters),)

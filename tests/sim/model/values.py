@@ -6,8 +6,12 @@ from typing import NamedTuple
 NOBODY = -1
 """No leader is known."""
 
-UNATTACHED, FOLLOWER, PROSPECTIVE = "Unattached", "Follower", "Prospective"
-CANDIDATE, LEADER, RESIGNED = "Candidate", "Leader", "Resigned"
+UNATTACHED = "Unattached"
+FOLLOWER = "Follower"
+PROSPECTIVE = "Prospective"
+CANDIDATE = "Candidate"
+LEADER = "Leader"
+RESIGNED = "Resigned"
 
 Disk = object
 """A directory id, or None if it is not known."""
@@ -122,8 +126,12 @@ class Replica(NamedTuple):
 
 # ── events ───────────────────────────────────────────────────────────────────────────────────────
 
-VOTE, PRE_VOTE, BEGIN, GOODBYE = "Vote", "PreVote", "BeginQuorumEpoch", "EndQuorumEpoch"
-FETCH, FETCH_SNAPSHOT = "Fetch", "FetchSnapshot"
+VOTE = "Vote"
+PRE_VOTE = "PreVote"
+BEGIN = "BeginQuorumEpoch"
+GOODBYE = "EndQuorumEpoch"
+FETCH = "Fetch"
+FETCH_SNAPSHOT = "FetchSnapshot"
 
 
 class Asked(NamedTuple):
@@ -189,8 +197,14 @@ class Named(NamedTuple):
     voters: Voters = ()
 
 
-PROPOSED, CHANGE, READ, TRANSFER = "propose", "change voters", "read", "transfer"
-WRITTEN, TRIM, VERIFIED, OTHER = "snapshot written", "trim", "snapshot verified", "other"
+PROPOSED = "propose"
+CHANGE = "change voters"
+READ = "read"
+TRANSFER = "transfer"
+WRITTEN = "snapshot written"
+TRIM = "trim"
+VERIFIED = "snapshot verified"
+OTHER = "other"
 NO_ROOM = "no room"
 
 Cause = Asked | Answered | Flushed | Named

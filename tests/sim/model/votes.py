@@ -97,7 +97,8 @@ def _votes(messages: Messages, cause: Cause, after: Replica, given: Key | None) 
 
 
 def _stands(before: Replica, messages: Messages, cause: Cause, after: Replica) -> str | None:
-    me, voters = before.me, before.voters
+    me = before.me
+    voters = before.voters
     if after.vote != me:
         return "stands, and votes for another"
     if after.distrusted or before.distrusted:

@@ -193,7 +193,8 @@ class Clients:
         """Check that the value which the node shows is the one in the log at its applied offset."""
         read.is_over = True
         machine = read.node.machine
-        seen, true = machine.values.get(read.key), self.versions.value(read.key, machine.end)
+        seen = machine.values.get(read.key)
+        true = self.versions.value(read.key, machine.end)
         assert seen == true, f"node {read.node.id} shows {seen} at {machine.end}, it was {true}"
 
     def committed(self, node: "Node") -> None:
@@ -203,7 +204,8 @@ class Clients:
         while len(self._commit_times) < len(committed):
             self.versions.write(len(self._commit_times), committed[len(self._commit_times)][1])
             self._commit_times.append(now)
-        end, open_ = node.machine.end, self._open.get(node.id)
+        end = node.machine.end
+        open_ = self._open.get(node.id)
         while open_ and open_[0].end_offset <= end:
             self._acknowledge(open_.pop(0))
         waiting = self._waiting.get(node.id)

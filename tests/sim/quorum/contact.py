@@ -27,7 +27,8 @@ class Contact:
         if state is None or not isinstance(state.role, Leader):
             return
         if state.epoch != self._epoch:
-            self._epoch, self._since_ms = state.epoch, node.now_ms
+            self._epoch = state.epoch
+            self._since_ms = node.now_ms
             self._heard_ms.clear()
         match event:
             case RequestReceived(sender=sender, request=FetchRequest() | FetchSnapshotRequest()):

@@ -179,7 +179,8 @@ def cut_torn_end(disk: "Disk") -> None:
 def cut_at_hole(disk: "Disk") -> None:
     """Truncate the log where a batch is missing. Nothing after it was acknowledged, so the node may
     go on voting."""
-    hole, disk.decay.hole = disk.decay.hole, None
+    hole = disk.decay.hole
+    disk.decay.hole = None
     if hole is not None:
         disk.truncate(hole)
 
@@ -240,7 +241,8 @@ def replace_vote(disk: "Disk", last_epoch: int) -> SavedState:
 def flip_record(node: "Node") -> bool:
     """Damage a batch below the end in quorum-bounds. Above it, the batch would count as a torn
     write."""
-    disk, rng = node.disk, node.world.rng
+    disk = node.disk
+    rng = node.world.rng
     known = disk.decay.bounds.end_offset
     places = [batch.base_offset for batch in disk.batches if batch.base_offset < known]
     if places:
@@ -251,7 +253,8 @@ def flip_record(node: "Node") -> bool:
 
 def flip_snapshot(node: "Node") -> bool:
     """Damage a snapshot. If the log begins at it and there is no other, the whole log is lost."""
-    disk, rng = node.disk, node.world.rng
+    disk = node.disk
+    rng = node.world.rng
     places = [snapshot.snapshot_id for snapshot in disk.held()]
     if places:
         disk.decay.flipped_snapshots.add(rng.choice(places))
@@ -261,7 +264,8 @@ def flip_snapshot(node: "Node") -> bool:
 
 def lose_vote(node: "Node") -> None:
     """Lose the vote file, or replace it by a version from an older epoch."""
-    decay, disk = node.disk.decay, node.disk
+    decay = node.disk.decay
+    disk = node.disk
     old = [save for save in decay.saves if save.epoch < decay.bounds.epoch]
     if old and node.world.rng.random() < 0.5:
         disk.saved = node.world.rng.choice(old)

@@ -53,7 +53,8 @@ def _whole_in_the_page_cache() -> list[Patch]:
 
 
 def _votes_while_recovering() -> list[Patch]:
-    honest_may, honest_would = vote._may_grant, vote._would_grant
+    honest_may = vote._may_grant
+    honest_would = vote._would_grant
 
     def may_grant(now: RaftState, *rest: Any) -> bool:
         return honest_may(replace(now, recovering=None), *rest)
@@ -110,7 +111,8 @@ def _damage_is_a_torn_end() -> list[Patch]:
 
 def _half_a_batch_is_one() -> list[Patch]:
     def cut_torn_end(disk: Disk) -> None:
-        torn, disk.decay.torn = disk.decay.torn, None
+        torn = disk.decay.torn
+        disk.decay.torn = None
         if torn is not None and torn.base_offset == disk.end_offset:
             disk.append(torn)
 

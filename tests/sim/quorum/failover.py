@@ -50,7 +50,8 @@ class Failovers:
 
     def _until_committed(self, after_epoch: int) -> float:
         world = self.world
-        epochs, began_ms = world.invariants.commit_epochs, world.now_ms
+        epochs = world.invariants.commit_epochs
+        began_ms = world.now_ms
         while not epochs or epochs[-1] <= after_epoch:
             assert world.now_ms < began_ms + LIMIT_MS, "no commit after a failover"
             world.until(world.now_ms + 1)
@@ -60,7 +61,8 @@ class Failovers:
 def measure(seconds: float, voters: int = 3) -> str:
     """Simulate failovers for this many seconds of CPU time. Returns a summary as text."""
     took_ms: list[float] = []
-    began, seed = time.process_time(), 0
+    began = time.process_time()
+    seed = 0
     while time.process_time() - began < seconds:
         failovers = Failovers(seed, voters)
         took_ms += [failovers.kill_leader() for _ in range(FAILOVERS_PER_WORLD)]

@@ -89,7 +89,8 @@ class FaultSchedule:
         if self.world.peaceful:
             return
         self.go_on()
-        kind, victim = self.rng.choice(self.kinds), self.rng.choice(self.world.nodes)
+        kind = self.rng.choice(self.kinds)
+        victim = self.rng.choice(self.world.nodes)
         self.counts[kind] = self.counts.get(kind, 0) + 1
         getattr(self, f"_{kind}")(victim)
 

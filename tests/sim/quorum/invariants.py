@@ -117,7 +117,8 @@ class Invariants:
         base = batch.base_offset
         before = node.disk.entries[base - 1][0] if base else 0
         for index, payload in enumerate(batch.payload):
-            place, record = (base + index, batch.epoch), (before, payload)
+            place = (base + index, batch.epoch)
+            record = (before, payload)
             known = self.records.setdefault(place, record)
             assert known == record, f"node {node.id}: two records at {place}: {known}, {record}"
             before = batch.epoch
@@ -219,7 +220,8 @@ class Invariants:
 
     def on_disk(self, node: "Node") -> None:
         """12. Checks the start of the log and the snapshots after all effects of a step."""
-        state, disk = node.state, node.disk
+        state = node.state
+        disk = node.disk
         assert state is not None
         assert disk.start == state.log.start, f"node {node.id}: another start on its disk"
         assert disk.start.offset == 0 or disk.start in disk.snapshots, (
@@ -237,7 +239,8 @@ class Invariants:
         """3. Checks after a truncation that committed records are still on a majority of the
         disks."""
         if self.committed:
-            end, lost = len(self.committed), self._disks_lost(node)
+            end = len(self.committed)
+            lost = self._disks_lost(node)
             self._durable_at_majority(node, end - 1, self.last_voters, lost)
 
     def whole_again(self, node: "Node") -> None:

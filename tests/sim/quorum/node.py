@@ -214,7 +214,8 @@ class Node:
         if not self.paused:
             return
         self.paused = False
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for event in waiting:
             self.happen(event)
         self.wake()
@@ -397,7 +398,8 @@ class Node:
         if self.flushing or self.state is None or self.disk.durable_end >= self.disk.end_offset:
             return
         self.flushing = True
-        incarnation, end_offset = self.incarnation, self.disk.end_offset
+        incarnation = self.incarnation
+        end_offset = self.disk.end_offset
         truncations = self.state.truncations
 
         def done() -> None:
@@ -423,7 +425,9 @@ class Node:
         self._answer(effect.call, replace(effect.response, batches=batches, data=found))
 
     def _send_request(self, to: int, request: Request) -> None:
-        world, me, incarnation = self.world, self.id, self.incarnation
+        world = self.world
+        me = self.id
+        incarnation = self.incarnation
         key = self.config.key
         world.invariants.requesting(self, request)
         world.fault_schedule.after_request(self, to, request)

@@ -95,7 +95,8 @@ def _tokens(writer: int, entries: list[Entry]) -> tuple[Token, ...]:
 def chunk(node: "Node", effect: SendChunk) -> FetchSnapshotResponse:
     """The response with the next chunk of a snapshot, which the disk or the network may have
     damaged."""
-    answer, world = effect.response, node.world
+    answer = effect.response
+    world = node.world
     tokens = node.disk.snapshots[answer.snapshot_id].tokens
     first = answer.position // TOKEN_BYTES
     sent = list(tokens[first : first + max(1, effect.max_bytes // TOKEN_BYTES)])
@@ -106,7 +107,8 @@ def chunk(node: "Node", effect: SendChunk) -> FetchSnapshotResponse:
 
 
 def carry_out(node: "Node", effect: SnapshotEffect) -> None:
-    disk, world = node.disk, node.world
+    disk = node.disk
+    world = node.world
     match effect:
         case AppendChunk(snapshot_id=snapshot_id, position=position, data=data):
             assert isinstance(data, tuple)
@@ -136,7 +138,8 @@ def _sound(tokens: tuple[Token, ...]) -> bool:
 
 
 def _verify(node: "Node", snapshot_id: OffsetAndEpoch) -> None:
-    life, world = node.incarnation, node.world
+    life = node.incarnation
+    world = node.world
     tokens = node.disk.parts[snapshot_id]
 
     def done() -> None:

@@ -47,8 +47,10 @@ async def repaired(bootstrap_servers: str, payments: str, receipts: str) -> None
 async def test_each_payment_has_a_receipt(
     async_kafka: AsyncCluster, send_receipts: Callable[[str, str, str], Awaitable[None]]
 ) -> None:
-    kafka, run = async_kafka, uuid4().hex[:4]
-    payments, receipts = f"payments-{run}", f"receipts-{run}"
+    kafka = async_kafka
+    run = uuid4().hex[:4]
+    payments = f"payments-{run}"
+    receipts = f"receipts-{run}"
     for topic in (payments, receipts):
         await kafka.create_topic(topic)
     await kafka.produce(payments, "alice", "bob")

@@ -19,7 +19,8 @@ from klamm.testing import AsyncCluster
 async def work(bootstrap_servers: str, parcels: str, *, skip_printed: bool) -> list[str]:
     """Returns the labels."""
     labels: list[str] = []
-    partition, next_offset = TopicPartition(parcels, 0), 0
+    partition = TopicPartition(parcels, 0)
+    next_offset = 0
     async with AIOKafkaConsumer(
         parcels,
         bootstrap_servers=bootstrap_servers,

@@ -72,7 +72,8 @@ class FakeQuorum(Quorum):
     def elect(self, leader: int = ME) -> None:
         """Begin an epoch. The records that were not committed are lost. If this controller leads,
         it has committed a LeaderChange record."""
-        former, self.leader = self.leader, NodeId(leader)
+        former = self.leader
+        self.leader = NodeId(leader)
         if former == ME and self.machine is not None:
             self.machine.on_renounce(self.epoch)
         self.epoch = Epoch(self.epoch + 1)
@@ -122,7 +123,8 @@ class FakeQuorum(Quorum):
     ) -> Offset:
         if self.refuse_next is not None:
             self.refused_proposals += 1
-            error, self.refuse_next = self.refuse_next, None
+            error = self.refuse_next
+            self.refuse_next = None
             raise error
         if self.leader != ME or epoch != self.epoch:
             raise NotControllerError(self.leader, self.epoch)

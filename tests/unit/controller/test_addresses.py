@@ -81,7 +81,8 @@ async def test_a_blocked_port_for_pings_is_logged_once(
 ) -> None:
     monkeypatch.setattr(liveness, "PING_TIMEOUT_MS", 1)
     monkeypatch.setattr(liveness, "PINGS_RETRY_MS", 0)
-    transport, server = Transport(), GrpcServer("127.0.0.1", 0)
+    transport = Transport()
+    server = GrpcServer("127.0.0.1", 0)
     address = f"127.0.0.1:{server.port}"
     with socket.create_server(("127.0.0.1", 0)) as silent:
         service = LivenessService(cast("Any", None), port := silent.getsockname()[1])

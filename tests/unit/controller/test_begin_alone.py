@@ -59,7 +59,8 @@ def counts_as_wiped(path: Path) -> bool:
 
 def test_one_of_several_voters_records_that_its_disk_may_have_been_wiped(tmp_path: Path) -> None:
     """But only if the directory is new."""
-    config, files = ControllerConfig.for_tests(), SystemFiles()
+    config = ControllerConfig.for_tests()
+    files = SystemFiles()
     assert len(config.controller_quorum_voters) > 1
     new = tmp_path / "new"
     check_unformatted_directory(config, new, files)
@@ -111,7 +112,8 @@ TWO = f"--initial-controllers=1@one:9093:{DISK},2@two:9093:{DISK}"
 async def test_the_format_decides_who_the_first_voters_are(
     option: str, servers: str, listener: str, voters: str, tmp_path: Path
 ) -> None:
-    file, data = tmp_path / "server.properties", tmp_path / "data"
+    file = tmp_path / "server.properties"
+    data = tmp_path / "data"
     file.write_text(
         f"process.roles=controller\nnode.id=1\nlog.dirs={data}\nlisteners=CONTROLLER://{listener}\n"
         f"controller.quorum.bootstrap.servers={servers}\n"

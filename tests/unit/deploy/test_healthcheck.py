@@ -29,7 +29,8 @@ async def adjacent_servers(reasons: Sequence[str]) -> tuple[int, HealthServer, H
     """A port, a broker there that is ready, and on the next port a controller with these
     reasons."""
     while True:
-        broker, controller = server(()), server(reasons)
+        broker = server(())
+        controller = server(reasons)
         port = await broker.start("127.0.0.1", 0)
         try:
             await controller.start("127.0.0.1", port + 1)

@@ -7,7 +7,8 @@ KIP-734), -4 earliest local (8, KIP-405), -5 latest tiered (9, KIP-1005), -6 ear
 
 from klamm.common.protocol.schema import Int8, Int16, Int32, Int64, String, array, message, wire
 
-LATEST, EARLIEST = -1, -2
+LATEST = -1
+EARLIEST = -2
 """Timestamps that stand for the end and the start of the log."""
 
 

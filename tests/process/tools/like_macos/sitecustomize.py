@@ -21,7 +21,8 @@ for name in MISSING:
 del fcntl.F_OFD_SETLK  # It exists, but `struct flock` has another order.
 
 open_files = (256, resource.RLIM_INFINITY)
-getrlimit, setrlimit = resource.getrlimit, resource.setrlimit
+getrlimit = resource.getrlimit
+setrlimit = resource.setrlimit
 
 
 def get_limit(which: int) -> tuple[int, int]:

@@ -109,7 +109,8 @@ class FakeLog:
 
     def __init__(self, metadata: FakeMetadata) -> None:
         self._metadata = metadata
-        self.draw, self.new_id = Random(1).randrange, uuid4
+        self.draw = Random(1).randrange
+        self.new_id = uuid4
 
     async def decide(
         self, decide: Callable[[View, Offset], Decision[Any]], *_: object, **__: object

@@ -24,10 +24,21 @@ from klamm.common.protocol.messages.list_config_resources import ListConfigResou
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import ME, OneBroker
 
-DESCRIBE, ALTER = ApiKey.DESCRIBE_CONFIGS, ApiKey.INCREMENTAL_ALTER_CONFIGS
-TOPIC, BROKER, LOGGER, METRICS, GROUP = 2, 4, 8, 16, 32
-SET, DELETE, APPEND = 0, 1, 2
-OWN, ONE_BROKER, ALL_BROKERS, STATIC, DEFAULT = 1, 2, 3, 4, 5
+DESCRIBE = ApiKey.DESCRIBE_CONFIGS
+ALTER = ApiKey.INCREMENTAL_ALTER_CONFIGS
+TOPIC = 2
+BROKER = 4
+LOGGER = 8
+METRICS = 16
+GROUP = 32
+SET = 0
+DELETE = 1
+APPEND = 2
+OWN = 1
+ONE_BROKER = 2
+ALL_BROKERS = 3
+STATIC = 4
+DEFAULT = 5
 
 
 async def describe(

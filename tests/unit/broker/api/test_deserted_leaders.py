@@ -85,7 +85,8 @@ async def test_acks_1_without_a_lease_waits_although_too_few_are_in_sync(
     cut_off: Replicas, ended_by: str
 ) -> None:
     """The high watermark stands still then, and Kafka refuses only acks=all."""
-    cut_off.in_session, configs = True, {"min.insync.replicas": "3"}
+    cut_off.in_session = True
+    configs = {"min.insync.replicas": "3"}
     cut_off.publish(partition_image(isr=(ME, TWO), partition_epoch=2), configs=configs)
     waiting = send(cut_off, request(batch(b"a"), acks=1))
     assert not waiting.done()

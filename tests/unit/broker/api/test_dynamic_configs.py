@@ -25,9 +25,15 @@ from tests.unit.broker.api.asking import ask
 from tests.unit.broker.api.one_broker import ME, FakeMetadata, OneBroker, RawClient
 from tests.unit.broker.api.test_configs_admin import describe
 
-BROKER, LOGGER, METRICS = 4, 8, 16
-SET, DELETE = 0, 1
-OWN, ALL, STATIC, DEFAULT = 2, 3, 4, 5
+BROKER = 4
+LOGGER = 8
+METRICS = 16
+SET = 0
+DELETE = 1
+OWN = 2
+ALL = 3
+STATIC = 4
+DEFAULT = 5
 NAME = "broker.replica.manager"
 
 

@@ -16,7 +16,8 @@ from klamm.common.protocol.messages.update_features import FeatureUpdateKey, Upd
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker
 
-UPDATE, TOLD = ApiKey.UPDATE_FEATURES, ApiKey.API_VERSIONS
+UPDATE = ApiKey.UPDATE_FEATURES
+TOLD = ApiKey.API_VERSIONS
 
 
 def told(one: OneBroker, version: int, **meant: Any) -> Any:

@@ -71,7 +71,8 @@ class Client:
 
     def __init__(self, replicas: Replicas) -> None:
         self._replicas = replicas
-        self._session_id, self._epoch = 0, 0
+        self._session_id = 0
+        self._epoch = 0
         self._changed: set[int] = set()
         self._forgotten: set[int] = set()
         self.offsets: dict[int, int] = {}
@@ -108,7 +109,8 @@ class Client:
             forgotten_topics_data=[] if is_full else gone,
         )
         assert response.error_code == ErrorCode.NONE
-        self._session_id, self._epoch = response.session_id, self._epoch + 1
+        self._session_id = response.session_id
+        self._epoch = self._epoch + 1
         self._changed.clear()
         self._forgotten.clear()
         answered = rows(response)
@@ -178,7 +180,8 @@ class LeaderWithClient:
         it.delete_before(it.high_watermark)
 
     def another_leads(self) -> None:
-        self.leads, self.epoch = not self.leads, self.epoch + 1
+        self.leads = not self.leads
+        self.epoch = self.epoch + 1
         self.publish()
 
     def happen(self, random: Random, *, at_the_leader: bool = False) -> None:
@@ -326,7 +329,8 @@ def test_partitions_in_sessions_are_limited(monkeypatch: pytest.MonkeyPatch) -> 
     assert begin(sessions, request(half), 0) == 0
     small = begin(sessions, request(1), 0)
     more = request(half)
-    more.session_id, more.session_epoch = small, 1
+    more.session_id = small
+    more.session_epoch = 1
     with pytest.raises(ApiError, match="too many partitions"):
         begin(sessions, more, 0)
     assert begin(sessions, request(half - 3), 0) > 0
@@ -376,7 +380,9 @@ def test_a_fetch_from_a_followers_former_connection_is_ignored() -> None:
         )
         return session.session_id
 
-    first, other, consumer = begin(2), begin(3), begin(-1)
+    first = begin(2)
+    other = begin(3)
+    consumer = begin(-1)
     second = begin(2)
     with pytest.raises(ApiError) as caught:
         begin(2, session_id=first, session_epoch=1)

@@ -12,7 +12,9 @@ from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import ME, OneBroker
 
 FIND = ApiKey.FIND_COORDINATOR
-GROUP, TRANSACTION, SHARE = 0, 1, 2
+GROUP = 0
+TRANSACTION = 1
+SHARE = 2
 
 
 async def coordinator(

@@ -40,7 +40,10 @@ from klamm.common.protocol.schema import Buffer
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.worlds import ME, TOPIC, Replicas, batch, context, partition_image
 
-ATTRIBUTES, LAST_DELTA, MAX_TIME, COUNT = 21, 23, 35, 57
+ATTRIBUTES = 21
+LAST_DELTA = 23
+MAX_TIME = 35
+COUNT = 57
 END_OF_TIME = 2**63 - 1
 NOW_MS = 1_700_000_000_000
 
@@ -116,7 +119,8 @@ def test_batches_with_an_invalid_header_are_refused(
 
 
 def varint(value: int) -> bytes:
-    zigzag, out = (value << 1) ^ (value >> 63), bytearray()
+    zigzag = (value << 1) ^ (value >> 63)
+    out = bytearray()
     while zigzag >= 0x80:
         out.append(zigzag & 0x7F | 0x80)
         zigzag >>= 7

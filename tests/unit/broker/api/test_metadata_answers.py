@@ -32,7 +32,8 @@ from klamm.common.protocol.messages.metadata import (
 )
 from tests.unit.broker.api.one_broker import ME, OneBroker
 
-TWO, THREE = NodeId(2), NodeId(3)
+TWO = NodeId(2)
+THREE = NodeId(3)
 LATEST = ApiKey.METADATA.max_version
 EVERY = range(LATEST + 1)
 ORDERS = TopicId(UUID(int=1))

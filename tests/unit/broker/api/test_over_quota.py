@@ -102,7 +102,8 @@ async def test_a_producer_over_its_quota_is_throttled_after_its_request(broker: 
 async def test_a_producer_with_acks_0_is_throttled_without_a_response(broker: OneBroker) -> None:
     """The broker does not read its next request for a while."""
     limit(broker, "producer_byte_rate")
-    client, other = await client_of(broker), await client_of(broker)
+    client = await client_of(broker)
+    other = await client_of(broker)
     client.writer.write(client.frame(ApiKey.PRODUCE, 9, produce(acks=0)))
     client.writer.write(client.frame(ApiKey.PRODUCE, 9, produce()))
     while True:
@@ -116,7 +117,8 @@ async def test_a_producer_with_acks_0_is_throttled_without_a_response(broker: On
 async def test_the_quota_limits_the_size_of_a_fetch_but_not_for_followers(
     broker: OneBroker,
 ) -> None:
-    client, follower = await client_of(broker), await client_of(broker)
+    client = await client_of(broker)
+    follower = await client_of(broker)
     for _ in range(3):
         await client.ask(ApiKey.PRODUCE, 9, produce())
     limit(broker, "consumer_byte_rate")

@@ -91,7 +91,8 @@ async def test_the_refusal_ends_when_the_batch_is_replicated(tmp_path: Path) -> 
     replicas = Replicas(tmp_path)
     follow(replicas)
     produce(replicas, 0)
-    follower, fetched = replicas.partition(), records(0)
+    follower = replicas.partition()
+    fetched = records(0)
     position = follower.fetch_position()
     assert position is not None
     assign_offsets(fetched, Offset(0), Epoch(1))

@@ -25,7 +25,8 @@ from klamm.v1 import admin_pb2 as pb
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker
 
-ELECT, DESCRIBE = ApiKey.ELECT_LEADERS, ApiKey.DESCRIBE_TOPIC_PARTITIONS
+ELECT = ApiKey.ELECT_LEADERS
+DESCRIBE = ApiKey.DESCRIBE_TOPIC_PARTITIONS
 
 
 def election(*partitions: int, kind: int = 0) -> ElectLeadersRequest:
@@ -73,7 +74,8 @@ async def test_a_refused_election_returns_its_error_for_each_partition(
 
 def create(one: OneBroker, name: str, partitions: int) -> TopicId:
     """Led by this broker."""
-    topic_id, me = TopicId(uuid4()), (NodeId(1),)
+    topic_id = TopicId(uuid4())
+    me = (NodeId(1),)
     new = [
         PartitionImage(partition=partition, replicas=me, isr=me, leader=me[0])
         for partition in range(partitions)
@@ -94,7 +96,8 @@ def pages(answer: Any) -> list[tuple[str, list[int]]]:
 async def test_partitions_are_described_page_by_page(one: OneBroker) -> None:
     for name, count in (("b", 3), ("a", 2), ("c", 1)):
         create(one, name, count)
-    seen, cursor = [], None
+    seen = []
+    cursor = None
     while True:
         request = DescribeTopicPartitionsRequest(response_partition_limit=2, cursor=cursor)
         answer = await ask(one, DESCRIBE, request)

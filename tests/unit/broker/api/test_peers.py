@@ -38,14 +38,17 @@ async def test_requests_that_wait_for_a_silent_broker_fail_with_the_first() -> N
 
 def test_requests_fail_soon_after_their_broker_is_fenced() -> None:
     """Another broker has its roles by then, and the callers have to ask that one."""
-    loop, broker = SimulatedLoop(random.Random(0)), Mock(fenced=False)
+    loop = SimulatedLoop(random.Random(0))
+    broker = Mock(fenced=False)
 
     async def connect(*_: object) -> Silent:
         return Silent()
 
     async def ask() -> None:
-        config, image = Mock(replica_socket_timeout_ms=30_000), Mock(brokers={2: broker})
-        peers, began_s = Peers(config, lambda: image, connect), loop.time()
+        config = Mock(replica_socket_timeout_ms=30_000)
+        image = Mock(brokers={2: broker})
+        peers = Peers(config, lambda: image, connect)
+        began_s = loop.time()
         loop.call_later(3, setattr, broker, "fenced", True)
         asked = [peers.ask(NodeId(2), ApiKey.PRODUCE, 12, None) for _ in range(3)]
         errors = await asyncio.gather(*asked, return_exceptions=True)

@@ -286,7 +286,7 @@ def test_a_refused_produce_names_the_new_leader(replicas: Replicas) -> None:
     hint = row(response).current_leader
     assert hint is not None
     assert (hint.leader_id, hint.leader_epoch) == (TWO, 4)
-    ((endpoint,),) = (response.node_endpoints,)
+    (endpoint,) = response.node_endpoints
     assert (endpoint.node_id, endpoint.host) == (TWO, "broker-2")
     assert row(send(replicas, request(batch(b"a"), acks=1), version=9)).current_leader is None
 
@@ -309,7 +309,8 @@ async def test_a_connections_records_keep_their_order(replicas: Replicas) -> Non
     the later one was appended first."""
     images = [partition_image(number) for number in range(2)]
     replicas.publish(*images, configs={"cleanup.policy": "compact"})
-    connection, first = ConnectionState(), (keyed(3), keyed(20_000))
+    connection = ConnectionState()
+    first = (keyed(3), keyed(20_000))
     answers = [
         send(replicas, request(*batches, acks=1), connection=connection)
         for batches in (first, [keyed(1)])

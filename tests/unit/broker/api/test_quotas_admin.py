@@ -21,9 +21,13 @@ from klamm.common.protocol.messages.describe_client_quotas import (
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker
 
-DESCRIBE, ALTER = ApiKey.DESCRIBE_CLIENT_QUOTAS, ApiKey.ALTER_CLIENT_QUOTAS
-BYTES, CONNECTIONS = "producer_byte_rate", "connection_creation_rate"
-EXACT, DEFAULT, ANY = 0, 1, 2
+DESCRIBE = ApiKey.DESCRIBE_CLIENT_QUOTAS
+ALTER = ApiKey.ALTER_CLIENT_QUOTAS
+BYTES = "producer_byte_rate"
+CONNECTIONS = "connection_creation_rate"
+EXACT = 0
+DEFAULT = 1
+ANY = 2
 
 SET = {
     "u c": entity(user="u", client_id="c"),

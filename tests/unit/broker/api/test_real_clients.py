@@ -79,7 +79,8 @@ class TestKafkaPython:
         def work() -> tuple[Any, Any]:
             admin = kafka.admin.KafkaAdminClient(bootstrap_servers=broker.address)
             admin.create_topics([kafka.admin.NewTopic("orders", 2, 1)])
-            cluster, groups = admin.describe_cluster(), admin.list_groups()
+            cluster = admin.describe_cluster()
+            groups = admin.list_groups()
             admin.delete_topics(["orders"])
             admin.close()
             return cluster, groups

@@ -20,7 +20,8 @@ from klamm.common.protocol.messages.list_partition_reassignments import (
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker
 
-ALTER, LIST = ApiKey.ALTER_PARTITION_REASSIGNMENTS, ApiKey.LIST_PARTITION_REASSIGNMENTS
+ALTER = ApiKey.ALTER_PARTITION_REASSIGNMENTS
+LIST = ApiKey.LIST_PARTITION_REASSIGNMENTS
 
 
 def nodes(*ids: int) -> tuple[NodeId, ...]:
@@ -39,7 +40,8 @@ def request(*indexes: int) -> AlterPartitionReassignmentsRequest:
 
 def create(one: OneBroker, name: str, *partitions: PartitionImage) -> None:
     """With two partitions on this broker, unless others are given."""
-    me, topic_id = nodes(1), TopicId(uuid4())
+    me = nodes(1)
+    topic_id = TopicId(uuid4())
     own = (
         PartitionImage(partition=number, replicas=me, isr=me, leader=me[0]) for number in range(2)
     )

@@ -32,7 +32,8 @@ from tests.deadline import DEADLINE_MS
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker
 
-CREATE, DELETE = ApiKey.CREATE_TOPICS, ApiKey.DELETE_TOPICS
+CREATE = ApiKey.CREATE_TOPICS
+DELETE = ApiKey.DELETE_TOPICS
 
 
 def topic(name: str, partitions: int = 2, replicas: int = 1, **keys: str | None) -> CreatableTopic:

@@ -30,7 +30,9 @@ from klamm.common.persistent_map import Map
 from klamm.common.protocol.api import ApiKey
 from tests.clock import FakeClock
 
-ME, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
+ME = NodeId(1)
+TWO = NodeId(2)
+THREE = NodeId(3)
 TOPIC = "orders"
 TOPIC_ID = TopicId(UUID(int=0xABC))
 EPOCHS = {ME: 11, TWO: 12, THREE: 13}

@@ -49,7 +49,8 @@ class Controller(FakeController, ControllerServiceServicer):  # type: ignore[mis
 
     def offer(self, image: MetadataImage) -> None:
         """Give this snapshot to the broker's next fetch."""
-        self.snapshot, self.snapshot_end = snapshot_of(image), image.provenance.offset
+        self.snapshot = snapshot_of(image)
+        self.snapshot_end = image.provenance.offset
         self.log.end = self.snapshot_end
 
     async def RegisterBroker(self, request: Any, context: Any) -> Any:

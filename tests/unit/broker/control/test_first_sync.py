@@ -9,7 +9,8 @@ from klamm.common.ids import NO_NODE, Epoch, NodeId, TopicId
 from klamm.common.metadata.image import PartitionImage, TopicImage, TopicsImage
 from klamm.common.persistent_map import Map
 
-ME, OTHER = NodeId(1), NodeId(2)
+ME = NodeId(1)
+OTHER = NodeId(2)
 IN_SYNC = PartitionImage(0, (ME, OTHER), (OTHER, ME), OTHER, Epoch(0), 0)
 BEHIND = IN_SYNC._replace(isr=(OTHER,))
 OFFLINE = IN_SYNC._replace(isr=(), leader=NO_NODE)

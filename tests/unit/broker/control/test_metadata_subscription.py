@@ -344,7 +344,8 @@ async def test_the_follower_downloads_a_snapshot_if_the_log_begins_later(trouble
         it.log.commit(int(image.provenance.offset))
         del it.log.batches[:]
         for controller in it.controllers:
-            controller.snapshot, controller.snapshot_end = whole, image.provenance.offset
+            controller.snapshot = whole
+            controller.snapshot_end = image.provenance.offset
         first = it.controllers[0]
         match trouble:
             case "breaks":

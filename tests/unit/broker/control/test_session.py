@@ -158,7 +158,8 @@ async def test_a_broker_keeps_its_stream_after_a_pause_of_its_process(
 ) -> None:
     """When it resumes, all its timeouts are over before it reads what has arrived."""
     loop = asyncio.get_running_loop()
-    time_s, paused_s = loop.time, 0.0
+    time_s = loop.time
+    paused_s = 0.0
     monkeypatch.setattr(loop, "time", lambda: time_s() + paused_s)
     async with started() as world:
         await world.serve()

@@ -36,7 +36,8 @@ class FaultyBroker:
     faults."""
 
     def __init__(self, one: OneBroker, service: FaultService) -> None:
-        self.one, self.service = one, service
+        self.one = one
+        self.service = service
 
     async def client(self) -> RawClient:
         return await RawClient.connect(self.one.listeners.ports["PLAINTEXT"])
@@ -247,7 +248,8 @@ async def test_requests_under_way_are_refused_after_not_leader(
     client = await world.client()
     await client.ask(ApiKey.PRODUCE, 9, records(("u", 1)))
     fault = await world.inject(api="Produce", topic="t", then="NOT_LEADER_OR_FOLLOWER")
-    both, large = records(("t", 0), ("u", 0)), records(("t", 0), ("u", 0))
+    both = records(("t", 0), ("u", 0))
+    large = records(("t", 0), ("u", 0))
     large.topic_data[0].partition_data[0].records = batch(0, size=size)
     for request in (records(("t", 0)), both, large, both):
         client.writer.write(client.frame(ApiKey.PRODUCE, 9, request))

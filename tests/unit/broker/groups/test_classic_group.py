@@ -24,7 +24,8 @@ from klamm.common.protocol.messages.sync_group import (
     SyncGroupResponse,
 )
 
-SESSION_MS, REBALANCE_MS = 10_000, 30_000
+SESSION_MS = 10_000
+REBALANCE_MS = 30_000
 PARTITIONS = 6
 
 
@@ -113,7 +114,8 @@ def two_members(**limits: int) -> RequestedGroup:
 def test_two_members_share_the_partitions() -> None:
     it = two_members()
     assert it.group.state is GroupState.STABLE
-    leader, follower = it.told["a again"], it.told["b"]
+    leader = it.told["a again"]
+    follower = it.told["b"]
     assert (leader.generation_id, follower.generation_id) == (2, 2)
     assert (leader.leader, follower.leader) == ("id-1", "id-1")
     assert ([member.member_id for member in leader.members], follower.members) == (
@@ -287,7 +289,8 @@ class ClassicHistory:
     def join(self, consumer: Consumer) -> None:
         consumer.owned = frozenset()
         request = join_request(consumer.member_id, group_instance_id=consumer.instance_id)
-        client, ticket = Client(consumer.name, "/h"), self.ticket(consumer)
+        client = Client(consumer.name, "/h")
+        ticket = self.ticket(consumer)
         new_id = f"{consumer.name}-{ticket}"
         try:
             decision = self.group.join(request, client, ticket, self.now, new_id=new_id, version=9)
@@ -318,7 +321,8 @@ class ClassicHistory:
                 )
 
     def sync(self, consumer: Consumer, joined: JoinGroupResponse) -> None:
-        consumer.member_id, consumer.generation = joined.member_id, joined.generation_id
+        consumer.member_id = joined.member_id
+        consumer.generation = joined.generation_id
         members = [member.member_id for member in joined.members]
         leads = joined.leader == joined.member_id and not joined.skip_assignment
         assignments = [
@@ -360,7 +364,8 @@ class ClassicHistory:
                 self.live(self.random.randrange(1, 4_000))
 
     def restart(self, consumer: Consumer) -> None:
-        consumer.member_id, consumer.waits = "", None
+        consumer.member_id = ""
+        consumer.waits = None
         self.join(consumer)
 
     def leave(self, consumer: Consumer) -> None:
@@ -435,7 +440,8 @@ def _told_too_early(patch: pytest.MonkeyPatch) -> None:
     on_written = ClassicGroup.on_written
 
     def early(self: ClassicGroup, code: ErrorCode, now: Now) -> Answers:
-        state, self.state = self.state, GroupState.STABLE
+        state = self.state
+        self.state = GroupState.STABLE
         answers = on_written(self, code, now)
         self.state = state
         return answers

@@ -31,7 +31,8 @@ from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGrou
 from klamm.common.protocol.messages.sync_group import SyncGroupRequest
 from tests.unit.broker.api.worlds import partition_image
 
-SESSION_MS, REBALANCE_MS = 10_000, 30_000
+SESSION_MS = 10_000
+REBALANCE_MS = 30_000
 LIMITS = GroupLimits(session_timeout_ms=SESSION_MS, heartbeat_interval_ms=1_000)
 CLIENT = Client("c", "/h")
 
@@ -45,13 +46,15 @@ Owned = frozenset[tuple[UUID, int]]
 
 
 def topics(**partitions: int) -> TopicsImage:
-    by_id, ids = Map[TopicId, TopicImage](), Map[str, TopicId]()
+    by_id = Map[TopicId, TopicImage]()
+    ids = Map[str, TopicId]()
     for name, count in partitions.items():
         topic_id = TopicId(UUID(int=int.from_bytes(name.encode())))
         image = TopicImage(
             topic_id=topic_id, name=name, partitions=tuple(map(partition_image, range(count)))
         )
-        by_id, ids = by_id.set(topic_id, image), ids.set(name, topic_id)
+        by_id = by_id.set(topic_id, image)
+        ids = ids.set(name, topic_id)
     return TopicsImage(by_id, ids)
 
 
@@ -136,13 +139,16 @@ class ConsumerHistory:
         except ApiError as error:
             if error.code not in EXPECTED:
                 raise
-            consumer.epoch, consumer.owned, consumer.told = 0, frozenset(), False
+            consumer.epoch = 0
+            consumer.owned = frozenset()
+            consumer.told = False
             return
         if not self.write(decision) or self.random.random() < self.failing:
             consumer.told = False  # It got no response, so it sends all fields again.
             return
         answer = decision.response
-        consumer.epoch, consumer.told = answer.member_epoch, True
+        consumer.epoch = answer.member_epoch
+        consumer.told = True
         consumer.heard_ms = self.now_ms
         if answer.assignment is not None:
             now = frozenset(
@@ -163,7 +169,8 @@ class ConsumerHistory:
             except ApiError as error:
                 if error.code is not ErrorCode.REBALANCE_IN_PROGRESS:
                     consumer.member_id = ""
-        consumer.owned, consumer.epoch = frozenset(), 0
+        consumer.owned = frozenset()
+        consumer.epoch = 0
         said = consumer_protocol.Subscription(topics=["a", "b"])
         protocol = JoinGroupRequestProtocol(
             name="range", metadata=consumer_protocol.encode_subscription(said)
@@ -193,7 +200,8 @@ class ConsumerHistory:
             synced = self.group.sync(sync, None, self.now).response
         except ApiError:
             return
-        consumer.epoch, consumer.heard_ms = joined.generation_id, self.now_ms
+        consumer.epoch = joined.generation_id
+        consumer.heard_ms = self.now_ms
         consumer.owned = by_name(consumer_protocol.assignment(synced.assignment), self.topics)
 
     # ── Random events ──
@@ -227,7 +235,8 @@ class ConsumerHistory:
         """Leave for good or, with an instance id, until a restart with another member id."""
         comes_back = consumer.instance_id is not None and self.random.random() < 0.7
         epoch = -2 if comes_back else -1
-        owned, consumer.owned = consumer.owned, frozenset()
+        owned = consumer.owned
+        consumer.owned = frozenset()
         request = ConsumerGroupHeartbeatRequest(
             group_id="g",
             member_id=consumer.member_id,
@@ -242,7 +251,9 @@ class ConsumerHistory:
         except ApiError:
             assert not owned or consumer.epoch, "a consumer has partitions, but is no member"
         if comes_back:
-            consumer.member_id, consumer.epoch, consumer.told = f"{consumer.member_id}+", 0, False
+            consumer.member_id = f"{consumer.member_id}+"
+            consumer.epoch = 0
+            consumer.told = False
         else:
             consumer.state = "dead"
 
@@ -255,7 +266,8 @@ class ConsumerHistory:
                 consumer.state = "alive"
             if self.now_ms - consumer.heard_ms >= SESSION_MS:
                 # The consumer knows that others may have these partitions by now.
-                consumer.owned, consumer.told = frozenset(), False
+                consumer.owned = frozenset()
+                consumer.told = False
         for consumer in self.random.sample(self.alive, len(self.alive)):
             self.speak(consumer)
             self.check()

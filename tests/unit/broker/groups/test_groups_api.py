@@ -131,7 +131,8 @@ async def test_a_damaged_offset_is_skipped_only_if_no_other_replica_is_complete(
     data = bytearray(path.read_bytes())
     data[data.index(b"\0\1\0\1g\0\1t")] = 64  # The version of the key.
     path.write_bytes(data)
-    complete, held._complete = held._complete, frozenset((NodeId(1), NodeId(2)))
+    complete = held._complete
+    held._complete = frozenset((NodeId(1), NodeId(2)))
     one.groups.partitions.close()
     one.groups.partitions.follow(one.replicas.image)
     async with asyncio.timeout(DEADLINE_S):

@@ -382,7 +382,8 @@ async def test_only_offsets_of_unsubscribed_topics_can_be_deleted(
     if is_classic:
         member_id, epoch, _ = await classic_member(one)
     else:
-        member_id, epoch = "m", (await begun(one)).member_epoch
+        member_id = "m"
+        epoch = (await begun(one)).member_epoch
     assert await delete(one) == [0, ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC]
     assert await delete(one, "nope") == [0, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
     if is_classic:

@@ -97,7 +97,8 @@ async def test_responses_do_not_show_whether_a_user_exists(clock: FakeClock, use
     """Both kinds of users get a challenge, which is the same each time, and fail at the proof."""
     challenges = set()
     for _ in range(2):
-        client, session = connected(clock), ClientSession(SHA_256, user, "wrong", "nonce")
+        client = connected(clock)
+        session = ClientSession(SHA_256, user, "wrong", "nonce")
         client.choose_mechanism(SCRAM)
         challenge, _lifetime = await client.authenticate(session.first())
         challenges.add(challenge.split(b",", 1)[1])

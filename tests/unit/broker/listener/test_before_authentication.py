@@ -213,7 +213,8 @@ async def test_tls_clients_that_send_nothing_take_little_memory(tmp_path: Path) 
     (tmp_path / "data").mkdir()
     keys = {"listeners": "SSL://127.0.0.1:0", "ssl_keystore_location": str(store)}
     context = ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     count = 20
     async with OneBroker(tmp_path / "data", **keys).serving() as broker:
         port = broker.listeners.ports["SSL"]

@@ -30,7 +30,8 @@ async def test_the_connection_remembers_the_software(
         return answer("")
 
     async with listening({COORDINATOR: handle}) as listeners:
-        client, other = await connect(listeners), await connect(listeners)
+        client = await connect(listeners)
+        other = await connect(listeners)
         if software is not None:
             name, version = software
             named = ApiVersionsRequest(client_software_name=name, client_software_version=version)

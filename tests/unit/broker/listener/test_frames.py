@@ -65,7 +65,8 @@ def test_memory_is_taken_for_received_bytes_and_not_for_announced_ones() -> None
 
 def test_each_frame_has_its_own_writable_buffer() -> None:
     scratch = Scratch()
-    one, two = FrameReader(scratch, LIMIT), FrameReader(scratch, LIMIT)
+    one = FrameReader(scratch, LIMIT)
+    two = FrameReader(scratch, LIMIT)
     data = sized(b"12345678")
     one.buffer()[: len(data)] = data
     (frame,) = one.on_received(len(data))

@@ -87,7 +87,8 @@ async def test_idle_connections_are_closed_early_when_descriptors_are_few(
     monkeypatch.setattr(descriptors, "are_few", lambda: True)
     handler = DelayedHandler()
     async with listening({COORDINATOR: handler.handle}, connections_max_idle_ms="100") as it:
-        client, silent = await connect(it), await connect(it)
+        client = await connect(it)
+        silent = await connect(it)
         client.writer.write(client.frame(COORDINATOR, VERSION, ask("later")))
         await handler.asked.wait()
         assert await silent.is_closed()
@@ -113,7 +114,8 @@ async def test_connections_that_send_single_bytes_count_as_idle() -> None:
 async def test_connections_that_wait_for_a_response_do_not_count_as_idle() -> None:
     handler = DelayedHandler()
     async with listening({COORDINATOR: handler.handle}, connections_max_idle_ms="60") as it:
-        client, silent = await connect(it), await connect(it)
+        client = await connect(it)
+        silent = await connect(it)
         client.writer.write(client.frame(COORDINATOR, VERSION, ask("later")))
         await handler.asked.wait()
         assert await silent.is_closed()
@@ -155,7 +157,8 @@ async def test_a_slow_client_gets_a_complete_large_response() -> None:
 async def test_stopping_answers_pending_requests() -> None:
     handler = DelayedHandler()
     async with listening({COORDINATOR: handler.handle}) as it:
-        busy, idle = await connect(it), await connect(it)
+        busy = await connect(it)
+        idle = await connect(it)
         busy.writer.write(busy.frame(COORDINATOR, VERSION, ask("later")))
         await handler.asked.wait()
         port = it.ports["PLAINTEXT"]
@@ -279,9 +282,11 @@ async def test_brokers_can_connect_although_clients_use_all_connections() -> Non
 
 
 async def test_large_requests_do_not_delay_small_ones_of_other_clients() -> None:
-    later, many = DelayedHandler(), 2_000
+    later = DelayedHandler()
+    many = 2_000
     async with listening({COORDINATOR: later.handle}, queued_max_requests="1") as it:
-        greedy, modest = await connect(it), await connect(it)
+        greedy = await connect(it)
+        modest = await connect(it)
         greedy.writer.write(greedy.frame(COORDINATOR, VERSION, ask("many")) * many)
         await later.asked.wait()
         for key in ("one", "two"):

@@ -39,14 +39,16 @@ async def test_a_response_waits_for_earlier_ones() -> None:
 
 async def test_a_request_sees_the_changes_of_earlier_requests() -> None:
     """For example, clients commit an offset and fetch it without waiting for the response."""
-    handler, changes = DelayedHandler(), []
+    handler = DelayedHandler()
+    changes = []
 
     def change(services: Any, context: Any, request: DeleteGroupsRequest) -> Any:
         changes.append(asyncio.get_running_loop().create_future())
         return changes[-1]
 
     async with listening({COORDINATOR: handler.handle, ApiKey.DELETE_GROUPS: change}) as listeners:
-        client, other = await connect(listeners), await connect(listeners)
+        client = await connect(listeners)
+        other = await connect(listeners)
         frames = [client.frame(COORDINATOR, VERSION, ask("later"))]
         frames += [client.frame(ApiKey.DELETE_GROUPS, 0, DeleteGroupsRequest()) for _ in range(2)]
         frames += [client.frame(COORDINATOR, VERSION, ask("at once"))]
@@ -66,7 +68,8 @@ async def test_a_request_sees_the_changes_of_earlier_requests() -> None:
 async def test_other_connections_do_not_wait_for_a_slow_response() -> None:
     handler = DelayedHandler()
     async with listening({COORDINATOR: handler.handle}) as listeners:
-        slow, quick = await connect(listeners), await connect(listeners)
+        slow = await connect(listeners)
+        quick = await connect(listeners)
         slow.writer.write(slow.frame(COORDINATOR, VERSION, ask("later")))
         assert (await quick.ask(COORDINATOR, VERSION, ask("quick"))).host == "quick"
         handler.answer("later")

@@ -81,7 +81,8 @@ async def test_invalid_requests_close_the_connection_and_log_the_reason(
     async with listening(
         {COORDINATOR: DelayedHandler().handle}, socket_request_max_bytes=LIMIT
     ) as it:
-        bad, good = await connect(it), await connect(it)
+        bad = await connect(it)
+        good = await connect(it)
         bad.writer.write(data)
         assert await bad.is_closed()
         (line,) = lines(caplog, "connection closed")

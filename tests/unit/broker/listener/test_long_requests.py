@@ -92,7 +92,8 @@ async def test_other_clients_are_served_meanwhile() -> None:
 
     keys = [str(number) for number in range(PIECE_ELEMENTS_MAX * 20)]
     async with listening({COORDINATOR: find}) as listeners:
-        client, other = await connect(listeners), await connect(listeners)
+        client = await connect(listeners)
+        other = await connect(listeners)
         many = FindCoordinatorRequest(coordinator_keys=keys)
         one = FindCoordinatorRequest(coordinator_keys=["last"])
         frames = [client.frame(COORDINATOR, KEYS_VERSION, request) for request in (many, one)]
@@ -164,7 +165,8 @@ async def test_the_memory_for_a_request_is_free_when_its_client_has_disconnected
     gc.disable()
     try:
         async with listening({COORDINATOR: find}, **{"queued.max.request.bytes": "1000"}) as it:
-            client, other = await connect(it), await connect(it)
+            client = await connect(it)
+            other = await connect(it)
             client.writer.write(client.frame(COORDINATOR, KEYS_VERSION, many))
             await began.wait()
             await client.close()

@@ -47,7 +47,8 @@ def test_data_is_sent_in_order(buffers: list[tuple[int, bool]], room: int) -> No
     transport = Transport(outbox, room)
     for _ in range(100):
         outbox.flush(transport)
-        transport.taken, outbox.is_blocked = 0, False
+        transport.taken = 0
+        outbox.is_blocked = False
     assert b"".join(transport.writes) == b"".join(data)
     assert outbox.waiting_bytes == 0
     assert all(len(write) <= PIECE_BYTES_MAX for write in transport.writes)

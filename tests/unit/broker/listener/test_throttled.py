@@ -31,7 +31,8 @@ def with_quota(*, ip: str | None = None) -> tuple[ClientQuotas, ConnectionQuotas
         new = ClientQuotaRecord(entity(ip=ip), "connection_creation_rate", ONE_A_WINDOW)
         delta.replay(new, Offset(1))
     image = delta.apply(OffsetAndEpoch(Epoch(1), Offset(2)))
-    clients, connections = ClientQuotas(), ConnectionQuotas(QUICK)
+    clients = ClientQuotas()
+    connections = ConnectionQuotas(QUICK)
     clients.publish(delta, image)
     connections.publish(delta, image)
     return clients, connections
@@ -54,7 +55,8 @@ async def seconds(client: RawClient, key: str) -> float:
 async def test_a_throttled_client_has_to_wait_and_others_do_not() -> None:
     clients, _ = with_quota()
     async with listening({COORDINATOR: slow_down}, clients) as it:
-        slow, other = await connect(it), await connect(it)
+        slow = await connect(it)
+        other = await connect(it)
         told = await slow.ask(COORDINATOR, VERSION, ask("slow"))
         assert told.throttle_time_ms == WAIT_MS
         waits = asyncio.create_task(seconds(slow, "next"))
@@ -109,7 +111,8 @@ async def test_addresses_with_too_many_new_connections_are_throttled(ip: str) ->
 
 
 async def test_new_connections_over_the_total_limit_wait() -> None:
-    connections, rate = ConnectionQuotas(QUICK), str(round(ONE_A_WINDOW))
+    connections = ConnectionQuotas(QUICK)
+    rate = str(round(ONE_A_WINDOW))
     limit = {"max_connection_creation_rate": rate}
     async with listening({COORDINATOR: slow_down}, None, connections, **limit) as it:
         await seconds(await connect(it), "first")

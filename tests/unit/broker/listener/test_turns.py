@@ -73,7 +73,9 @@ async def test_time_used_in_earlier_turns_does_not_count() -> None:
 
 async def test_waiting_work_is_done_in_order_even_if_some_of_it_fails() -> None:
     loop = asyncio.get_running_loop()
-    taken, served, failed = ConnectionTurns(loop), list[int](), list[Any]()
+    taken = ConnectionTurns(loop)
+    served = list[int]()
+    failed = list[Any]()
     loop.set_exception_handler(lambda _, context: failed.append(context["exception"]))
     assert taken.share() > SHARE, "without other clients, the share must not be used up"
     taken.spent(TURN_S_MAX)
@@ -100,7 +102,8 @@ async def test_requests_before_the_end_of_a_tls_connection_are_handled(
     """For example, a member commits, leaves its group and disconnects. asyncio would close the
     connection at once."""
     monkeypatch.setattr(turns, "TURN_S_MAX", 0.0)  # One connection in each turn.
-    authority, store = Authority.new("tests"), tmp_path / "broker.pem"
+    authority = Authority.new("tests")
+    store = tmp_path / "broker.pem"
     issued = authority.issue("CN=broker", ("127.0.0.1",))
     store.write_bytes(issued.key + issued.certificate)
     context = ssl.create_default_context(cadata=authority.pem.certificate.decode())

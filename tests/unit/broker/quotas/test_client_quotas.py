@@ -15,8 +15,11 @@ from klamm.common.metadata.image import EMPTY
 from klamm.common.metadata.quotas import Client, entity
 from klamm.common.metadata.records import ClientQuotaRecord, QuotaEntity
 
-PRODUCE, FETCH, REQUEST = "producer_byte_rate", "consumer_byte_rate", "request_percentage"
-APP, OTHER = Client("ada", "app"), Client("bob", "app")
+PRODUCE = "producer_byte_rate"
+FETCH = "consumer_byte_rate"
+REQUEST = "request_percentage"
+APP = Client("ada", "app")
+OTHER = Client("bob", "app")
 SPAN_MS = 10_000
 """The time over which an idle client's rate is measured."""
 
@@ -47,7 +50,10 @@ def test_without_quotas_nothing_is_limited() -> None:
 @pytest.mark.parametrize("seed", range(5))
 def test_a_client_that_waits_as_told_keeps_its_quota(seed: int) -> None:
     """In any minute, except for one window at the beginning."""
-    rng, rate, now_ms, used = random.Random(seed), Rate(Windows()), 0, 0.0
+    rng = random.Random(seed)
+    rate = Rate(Windows())
+    now_ms = 0
+    used = 0.0
     while now_ms < 60_000:
         amount = rng.choice([10, 100, 2_000])
         rate.record(amount, now_ms)

@@ -141,10 +141,12 @@ def contents(log: Log) -> Contents:
 
 
 async def test_a_compacted_partition_is_smaller_and_has_the_same_values(tmp_path: Path) -> None:
-    world, rng = CompactedPartition(tmp_path), Random(1)
+    world = CompactedPartition(tmp_path)
+    rng = Random(1)
     for _ in range(4):
         world.produce(rng, 40)
-        before, size_bytes = contents(world.partition.log), world.partition.log.size_bytes
+        before = contents(world.partition.log)
+        size_bytes = world.partition.log.size_bytes
         await world.compact()
         assert contents(world.partition.log) == before
         assert world.partition.log.size_bytes < size_bytes
@@ -159,7 +161,8 @@ async def test_with_little_memory_for_keys_there_are_several_passes(tmp_path: Pa
     world = CompactedPartition(tmp_path)
     world.replicas.config.dynamic.update({"log.cleaner.dedupe.buffer.size": "320"})
     world.produce(Random(1), 40)
-    before, ends = contents(world.partition.log), set()
+    before = contents(world.partition.log)
+    ends = set()
     for _ in range(60):
         await world.compact()
         assert contents(world.partition.log) == before
@@ -173,7 +176,8 @@ async def test_the_time_between_compactions_can_change_meanwhile(
     monkeypatch.setattr("broker.replica.compaction.PAUSE_MS_MAX", 1)
     world = CompactedPartition(tmp_path)
     world.produce(Random(1), 40)
-    config, clock = world.replicas.config, world.replicas.clock
+    config = world.replicas.config
+    clock = world.replicas.clock
     periodic = Compaction([world.partition], config, clock)
     task = asyncio.create_task(periodic.run())
     config.dynamic.update({"log.cleaner.backoff.ms": "1"})
@@ -189,13 +193,15 @@ async def test_a_crash_during_compaction_loses_nothing(
     """It happens before each operation on the disk. Then the log is opened and compacted again."""
     monkeypatch.setattr(upkeep, "PASSED_ON", (Exception,))
     for operation in count():
-        world, rng = CompactedPartition(tmp_path), Random(operation)
+        world = CompactedPartition(tmp_path)
+        rng = Random(operation)
         world.produce(rng, 12)
         await world.compact()
         world.produce(rng, 12)
         log = world.partition.log
         log.checkpoint()
-        before, end = contents(log), log.end_offset
+        before = contents(log)
+        end = log.end_offset
         world.files.crash_at_operation = world.files.operations + operation
         try:
             await world.compact()
@@ -223,7 +229,8 @@ async def test_records_truncated_during_compaction_stay_deleted(tmp_path: Path) 
     while not [name for name in world.files.list(log.directory) if "cleaned" in name]:
         await asyncio.sleep(0)
     log.truncate_to(Offset(12))
-    before, end = contents(log), log.end_offset
+    before = contents(log)
+    end = log.end_offset
     await task
     assert (contents(log), log.end_offset) == (before, end)
     assert not [name for name in world.files.list(log.directory) if "cleaned" in name]
@@ -251,13 +258,15 @@ async def test_a_batch_that_is_damaged_everywhere_does_not_prevent_compaction(
     tmp_path: Path, number: int
 ) -> None:
     """It stays damaged, whatever is written anew. Once, the log grew without end."""
-    world, rng = CompactedPartition(tmp_path), Random(1)
+    world = CompactedPartition(tmp_path)
+    rng = Random(1)
     world.produce(rng, 40)
     log = world.partition.log
     damaged = log.closed_segments(log.end_offset)[number]
     ((header, _),) = list(iter_batches(log.read(damaged.base_offset, 1)))
     world.files.damage(damaged.path, header.size_bytes - 1, 1)
-    before, end = log.size_bytes, log.end_offset
+    before = log.size_bytes
+    end = log.end_offset
     for _ in range(2):
         await world.compact()
     assert world.partition.log.damaged_from is not None
@@ -269,7 +278,8 @@ async def test_a_batch_that_is_damaged_everywhere_does_not_prevent_compaction(
 
 
 async def test_a_follower_can_fetch_from_a_leader_that_has_compacted_more(tmp_path: Path) -> None:
-    leads, follows = CompactedPartition(tmp_path / "one"), CompactedPartition(tmp_path / "two")
+    leads = CompactedPartition(tmp_path / "one")
+    follows = CompactedPartition(tmp_path / "two")
     rng = Random(1)
     batches = [keyed(rng) for _ in range(40)]
     for batch in batches:

@@ -275,7 +275,8 @@ class TestDamage:
         await other.manager.load()
         image = partition_image(isr=(ME,), replicas=(ME, TWO), leader_epoch=1)
         other.publish(image)
-        follower, leader = other.partition(), again.partition()
+        follower = other.partition()
+        leader = again.partition()
         while follower.log.end_offset < leader.log.end_offset:
             records = self.read(again, follower.log.end_offset, by=TWO)
             position = follower.fetch_position()
@@ -312,7 +313,8 @@ class TestDamage:
 
     async def test_damage_is_found_by_reading_the_whole_log(self, replicas: Replicas) -> None:
         again = await self.damaged(replicas, ME, TWO)
-        held, at = again.partition(), Offset(0)
+        held = again.partition()
+        at = Offset(0)
         while at < held.log.end_offset:
             at = held.verify_from(at, 1)
         assert again.losses.reported == [(0, None, False)]

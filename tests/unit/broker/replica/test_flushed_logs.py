@@ -182,7 +182,8 @@ def test_a_directory_without_files_does_not_count_as_a_partition(tmp_path: Path)
 def test_appends_succeed_after_unnoticed_damage(tmp_path: Path) -> None:
     stop(tmp_path, records=3)
     path = tmp_path / str(NAME) / LOG
-    data, modified_ns = bytearray(path.read_bytes()), path.stat().st_mtime_ns
+    data = bytearray(path.read_bytes())
+    modified_ns = path.stat().st_mtime_ns
     data[8] ^= 1  # The length of the first batch.
     path.write_bytes(data)
     os.utime(path, ns=(modified_ns, modified_ns))
@@ -194,7 +195,8 @@ def test_appends_succeed_after_unnoticed_damage(tmp_path: Path) -> None:
 def test_no_record_is_lost_in_a_power_cut_after_the_next_start() -> None:
     """The file about the shutdown may be lost. Then the logs are read."""
     for seed in range(20):
-        files, root = SimFiles(), Path("/data")
+        files = SimFiles()
+        root = Path("/data")
         files.make_directory(root)
         config = TopicConfig.effective({})
         storage = PartitionStorage(files, root, SystemClock())

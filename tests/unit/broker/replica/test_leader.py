@@ -23,7 +23,9 @@ from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset
 from klamm.common.metadata.image import PartitionImage
 
-ME, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
+ME = NodeId(1)
+TWO = NodeId(2)
+THREE = NodeId(3)
 ACTIVE = {ME: 11, TWO: 12, THREE: 13}
 LAG_MS = 30_000
 NOW_MS = 1_000_000
@@ -208,7 +210,8 @@ class TestShrink:
 
     def test_a_follower_that_keeps_up_under_load_stays(self) -> None:
         """It never reaches the end of the log, but always the end at its last fetch."""
-        state, now_ms = epoch_state(), NOW_MS
+        state = epoch_state()
+        now_ms = NOW_MS
         for end in range(20, 100, 10):
             now_ms += LAG_MS // 2
             state = append(state, end, now_ms)

@@ -120,11 +120,13 @@ async def test_replication_continues_after_the_leader_was_down(tmp_path: Path) -
     directories = (tmp_path / "1", tmp_path / "2")
     for directory in directories:
         directory.mkdir()
-    one, two = Replicas(directories[0]), Replicas(directories[1], node_id="2")
+    one = Replicas(directories[0])
+    two = Replicas(directories[1], node_id="2")
     two.broker_epoch = EPOCHS[TWO]
     for replicas in (one, two):
         replicas.publish(partition_image(leader=ME, replicas=(ME, TWO)))
-    leader, copy = one.manager.partition(TOPIC, 0), two.manager.partition(TOPIC, 0)
+    leader = one.manager.partition(TOPIC, 0)
+    copy = two.manager.partition(TOPIC, 0)
     assert leader is not None
     assert copy is not None
     ports: list[int] = []

@@ -40,7 +40,8 @@ async def test_before_a_truncation(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         send(before.partition(), producer_id, 0)
     again = await restarted(before)
     again.publish(partition_image(replicas=(ME, TWO), leader=TWO, leader_epoch=2))
-    held, work = again.partition(), list[Iterator[None]]()
+    held = again.partition()
+    work = list[Iterator[None]]()
     held._context.in_pieces = work.append
     position = held.fetch_position()
     assert position is not None

@@ -88,7 +88,8 @@ def test_partitions_with_records_are_synced_in_parallel(tmp_path: Path) -> None:
     storage.sync_new()
     for _, stored in partitions:
         stored.log.append(bytes(batch(b"kept")))
-    both, here = threading.Barrier(2), threading.get_ident()
+    both = threading.Barrier(2)
+    here = threading.get_ident()
     waited = set[int]()
 
     def meanwhile() -> None:

@@ -30,7 +30,8 @@ def batch(first: int, count: int = 1, epoch: int = 0) -> Incoming:
 
 def after(*batches: Incoming) -> Producers:
     """Returns the producer state after these batches, beginning at offset 100."""
-    producers, offset = NO_PRODUCERS, 100
+    producers = NO_PRODUCERS
+    offset = 100
     for one_batch in batches:
         producers = appended(producers, one_batch, Offset(offset), now_ms=0)
         offset += one_batch.last_offset_delta + 1
@@ -79,7 +80,9 @@ def test_which_batches_are_accepted(
 
 @given(st.lists(st.integers(1, 9), min_size=1, max_size=20), st.integers(0, SEQUENCE_MAX))
 def test_each_batch_is_appended_once(counts: list[int], first: int) -> None:
-    producers, sequence, offset = NO_PRODUCERS, first, 0
+    producers = NO_PRODUCERS
+    sequence = first
+    offset = 0
     for count in counts:
         sent = batch(sequence, count)
         assert check(producers, sent) is ErrorCode.NONE
@@ -106,7 +109,8 @@ def test_the_least_active_producers_are_forgotten_if_there_are_too_many() -> Non
 
 
 def test_the_partitions_with_the_most_producers_lose_some_if_a_broker_has_too_many() -> None:
-    sizes, limit = [90_000] * 10 + [200] * 100, PRODUCERS_MAX
+    sizes = [90_000] * 10 + [200] * 100
+    limit = PRODUCERS_MAX
     for _ in range(20):
         limit = adapted_limit(limit, sum(sizes))
         sizes = [min(size, limit) for size in sizes]

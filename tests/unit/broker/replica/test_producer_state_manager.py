@@ -44,12 +44,11 @@ def append(log: Log, memory: ProducerStateManager, producer_id: int, sequence: i
 def test_the_state_equals_one_rebuilt_from_the_log(
     steps: list[tuple[str, int]], spacing: int
 ) -> None:
-    real, producer_state_manager.SAVE_INTERVAL_BATCHES = (
-        producer_state_manager.SAVE_INTERVAL_BATCHES,
-        spacing,
-    )
+    real = producer_state_manager.SAVE_INTERVAL_BATCHES
+    producer_state_manager.SAVE_INTERVAL_BATCHES = spacing
     try:
-        log, memory = Log.open(SimFiles(), Path("/log")), ProducerStateManager()
+        log = Log.open(SimFiles(), Path("/log"))
+        memory = ProducerStateManager()
         for number, (kind, value) in enumerate(steps):
             if kind == "append":
                 append(log, memory, value, number)
@@ -64,7 +63,8 @@ def test_the_state_equals_one_rebuilt_from_the_log(
 
 
 def test_a_snapshot_is_used_only_for_its_own_log() -> None:
-    log, memory = Log.open(SimFiles(), Path("/log")), ProducerStateManager()
+    log = Log.open(SimFiles(), Path("/log"))
+    memory = ProducerStateManager()
     for sequence in range(7):
         append(log, memory, 4, sequence)
     data = memory.snapshot(log.epochs)

@@ -28,8 +28,10 @@ def park(
 
 
 async def test_waits_are_completed_in_the_order_of_offsets() -> None:
-    purgatory, waits = Purgatory(), OffsetWaits()
-    late, early = park(purgatory, waits, 9), park(purgatory, waits, 3)
+    purgatory = Purgatory()
+    waits = OffsetWaits()
+    late = park(purgatory, waits, 9)
+    early = park(purgatory, waits, 3)
     waits.complete_to(Offset(3), ErrorCode.NONE)
     assert await early == [ErrorCode.NONE]
     assert not late.done()
@@ -39,7 +41,8 @@ async def test_waits_are_completed_in_the_order_of_offsets() -> None:
 
 
 async def test_each_partition_of_a_request_gets_its_own_result() -> None:
-    purgatory, waits = Purgatory(), OffsetWaits()
+    purgatory = Purgatory()
+    waits = OffsetWaits()
     both = park(purgatory, waits, 3, 9, timeout_ms=1)
     waits.complete_to(Offset(5), ErrorCode.NONE)
     assert await both == [ErrorCode.NONE, ErrorCode.REQUEST_TIMED_OUT]
@@ -49,7 +52,8 @@ async def test_each_partition_of_a_request_gets_its_own_result() -> None:
 
 async def test_expired_waits_are_removed() -> None:
     """The high watermark of a partition may not change for a long time while clients retry."""
-    purgatory, waits = Purgatory(), OffsetWaits()
+    purgatory = Purgatory()
+    waits = OffsetWaits()
     for _ in range(20):
         await asyncio.gather(*(park(purgatory, waits, 9, timeout_ms=0) for _ in range(50)))
     assert len(waits) == 0
@@ -77,7 +81,8 @@ async def test_many_events_cause_one_read() -> None:
 async def test_woken_fetches_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     """One client can have thousands of them wait for the same partition."""
     monkeypatch.setattr("broker.replica.purgatory.READ_S_MAX", 0.0)  # One in each iteration.
-    purgatory, loop = Purgatory(), asyncio.get_running_loop()
+    purgatory = Purgatory()
+    loop = asyncio.get_running_loop()
     readings = [0]
 
     def read(is_deadline: bool) -> bool:
@@ -98,7 +103,8 @@ async def test_an_error_of_a_delayed_read_is_returned_at_once() -> None:
     def broken(is_deadline: bool) -> None:
         raise RuntimeError("a bug")
 
-    purgatory, loop = Purgatory(), asyncio.get_running_loop()
+    purgatory = Purgatory()
+    loop = asyncio.get_running_loop()
     parked: ParkedFetch[None] = ParkedFetch(purgatory, loop, 60_000, broken)
     parked.wake()
     with pytest.raises(RuntimeError, match="a bug"):

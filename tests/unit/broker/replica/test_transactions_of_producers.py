@@ -30,8 +30,10 @@ from klamm.common.log.record_batch import build_batch, iter_batches
 from klamm.common.log.records import NewRecord
 from tests.sim.disk import SimFiles
 
-PID, NOW_MS = 7, 5
-CHECKSUM_AT, PRODUCER_ID_AT = 17, 43
+PID = 7
+NOW_MS = 5
+CHECKSUM_AT = 17
+PRODUCER_ID_AT = 43
 """Positions in the header of a batch."""
 
 
@@ -184,10 +186,8 @@ def test_open_and_aborted_transactions_are_those_in_the_log(
 ) -> None:
     """After any truncation. Compares the state after a replay, from a snapshot, and from a simple
     implementation."""
-    real, producer_state_manager.SAVE_INTERVAL_BATCHES = (
-        producer_state_manager.SAVE_INTERVAL_BATCHES,
-        spacing,
-    )
+    real = producer_state_manager.SAVE_INTERVAL_BATCHES
+    producer_state_manager.SAVE_INTERVAL_BATCHES = spacing
     try:
         world = ProducerLog()
         for kind, value in steps:

@@ -18,7 +18,8 @@ from tests.sim.loop import SimulatedLoop
 @pytest.mark.parametrize(("outage_s", "is_written"), [(15, True), (60, False)])
 def test_dead_letters_outlast_a_restart(outage_s: int, is_written: bool) -> None:
     """Kafka tries for 15 s."""
-    loop, written = SimulatedLoop(random.Random(0)), []
+    loop = SimulatedLoop(random.Random(0))
+    written = []
     back_s = loop.time() + outage_s
 
     class Letters(DeadLetters):

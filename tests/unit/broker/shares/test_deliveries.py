@@ -18,13 +18,11 @@ from broker.shares.deliveries import (
 )
 from klamm.common.errors import ApiError, ErrorCode
 
-ACCEPT, RELEASE, REJECT, GAP, RENEW = (
-    Answer.ACCEPT,
-    Answer.RELEASE,
-    Answer.REJECT,
-    Answer.GAP,
-    Answer.RENEW,
-)
+ACCEPT = Answer.ACCEPT
+RELEASE = Answer.RELEASE
+REJECT = Answer.REJECT
+GAP = Answer.GAP
+RENEW = Answer.RENEW
 
 
 LIMITS = Limits()
@@ -129,7 +127,8 @@ def test_whole_batches_unless_the_member_wants_an_exact_number() -> None:
 
 
 def test_no_more_than_the_limit_of_locks() -> None:
-    deliveries, limits = Deliveries(0), Limits(locks_max=20)
+    deliveries = Deliveries(0)
+    limits = Limits(locks_max=20)
     assert take(deliveries, 49, limits=limits) == [Acquired(0, 19, 1)]
     assert deliveries.next_offset(20) is None
 
@@ -187,7 +186,9 @@ def test_any_order_of_events(seed: int) -> None:
     """A record is with one member at a time, each delivery is counted, and finished records never
     come again. Long because each kind of event has its own checks."""
     rng = Random(seed)
-    deliveries, end, now_ms = Deliveries(0), 0, 0
+    deliveries = Deliveries(0)
+    end = 0
+    now_ms = 0
     limits = Limits(
         lock_ms=10,
         deliveries_max=rng.choice([2, 3, 5]),

@@ -31,14 +31,18 @@ from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.broker.api.one_broker import OneBroker, RawClient
 
-ACCEPT, RELEASE, REJECT = 1, 2, 3
+ACCEPT = 1
+RELEASE = 2
+REJECT = 3
 
 
 class Member:
     """A member of the group `g` that reads partition 0 of `t`."""
 
     def __init__(self, one: OneBroker, client: RawClient, member_id: str = "m") -> None:
-        self.one, self.client, self.member_id = one, client, member_id
+        self.one = one
+        self.client = client
+        self.member_id = member_id
         topic = one.metadata.image.topics.named("t")
         assert topic is not None
         self.topic_id: UUID = topic.topic_id
@@ -273,7 +277,8 @@ async def test_a_response_has_at_most_one_batch_beyond_its_limit(
             append(one, "a record", index=index)
         while read < expected:
             response = await member.fetch(epoch, topics=topics, max_bytes=max_bytes)
-            read, epoch = read + len(acquired(response)), epoch + 1
+            read = read + len(acquired(response))
+            epoch = epoch + 1
         assert read == expected
 
 

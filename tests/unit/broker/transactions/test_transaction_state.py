@@ -11,8 +11,12 @@ from broker.transactions.state import EPOCH_MAX, Status, Transaction
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition
 
-ONE, TWO = TopicPartition("t", 1), TopicPartition("t", 2)
-ID, NEW_ID, EPOCH, NOW_MS = 40, 41, 5, 1_000
+ONE = TopicPartition("t", 1)
+TWO = TopicPartition("t", 2)
+ID = 40
+NEW_ID = 41
+EPOCH = 5
+NOW_MS = 1_000
 MINE = ProducerEpoch(ID, EPOCH)
 
 
@@ -132,7 +136,8 @@ def test_no_partition_is_added_while_the_transaction_ends(status: Status) -> Non
     assert raised.value.code is ErrorCode.CONCURRENT_TRANSACTIONS
 
 
-COMMIT, ABORT = True, False
+COMMIT = True
+ABORT = False
 
 
 @pytest.mark.parametrize(
@@ -222,7 +227,8 @@ def aborted(epoch: int) -> Transaction:
 def test_a_producer_goes_on_after_its_transaction_took_too_long(
     epoch: int, after: tuple[int, int]
 ) -> None:
-    late, done = ProducerEpoch(ID, epoch), aborted(epoch)
+    late = ProducerEpoch(ID, epoch)
+    done = aborted(epoch)
     first = begun(done, late)
     assert (first.producer, first.status) == (after, Status.EMPTY)
     assert begun(first, late).producer == after, "a retry must succeed"

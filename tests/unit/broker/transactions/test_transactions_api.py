@@ -72,7 +72,8 @@ from tests.unit.broker.api.one_broker import OneBroker
 ID = "payments"
 MONTH_MS = 30 * 24 * 3_600_000
 ALL = ErrorCode.NONE
-PRODUCE_VERSION, ADDS_VERSION = 11, 12
+PRODUCE_VERSION = 11
+ADDS_VERSION = 12
 
 
 @pytest.fixture

@@ -41,7 +41,8 @@ class ActiveWorld:
     """An active controller with its quorum and clock."""
 
     def __init__(self) -> None:
-        self.quorum, self.clock = FakeQuorum(), FakeClock()
+        self.quorum = FakeQuorum()
+        self.clock = FakeClock()
         config = ControllerConfig.for_tests()
         self.active = ActiveController(self.quorum, config, self.clock, random.Random(1))
         self.quorum.machine = self.active.log
@@ -403,7 +404,8 @@ async def test_only_a_leader_that_a_majority_confirms_grants_leases(world: Activ
 
 
 async def test_a_leader_keeps_its_partition_until_its_lease_has_ended(world: ActiveWorld) -> None:
-    epoch, _ = await world.serving(1), await world.serving(2)
+    epoch = await world.serving(1)
+    _ = await world.serving(2)
     topic = NewTopic(name="a", assignments=((0, (NodeId(1), NodeId(2))),))
     await world.committed(world.active.create_topics((topic,), CAUSE, DEADLINE_MS))
     world.quorum.index = world.quorum.high_watermark

@@ -17,7 +17,8 @@ from klamm.v1.admin_pb2 import ChangeVotersRequest
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse, ReplicaState
 from tests.unit.controller.fake_quorum import ME, FakeQuorum
 
-OWN_DISK, FORMER_DISK = DirectoryId(UUID(int=1)), DirectoryId(UUID(int=2))
+OWN_DISK = DirectoryId(UUID(int=1))
+FORMER_DISK = DirectoryId(UUID(int=2))
 CONFIG = QuorumConfig.from_config(ControllerConfig.for_tests(), OWN_DISK)
 LEADER = Voter(node_id=NodeId(2), directory_id=DirectoryId(UUID(int=3)))
 FORMER = Voter(node_id=ME, directory_id=FORMER_DISK)

@@ -33,7 +33,8 @@ def after(*events: str) -> FailureDetector:
         detector.on_heartbeat(broker, 0)
     for event in events:
         at, number, what = event.split(maxsplit=2)
-        now_ms, broker = int(at.rstrip(":")), BROKERS[NodeId(int(number))]
+        now_ms = int(at.rstrip(":"))
+        broker = BROKERS[NodeId(int(number))]
         match what:
             case "pings end":
                 detector.on_pings_ended(broker, BROKERS, now_ms)
@@ -125,7 +126,8 @@ def test_pings_that_stay_blocked_for_most_brokers_do_not_delay_another_verdict()
 
 
 def test_what_was_seen_of_one_process_says_nothing_about_the_next() -> None:
-    detector, again = after(*DEAD), replace(ONE, broker_epoch=Offset(99))
+    detector = after(*DEAD)
+    again = replace(ONE, broker_epoch=Offset(99))
     detector.on_heartbeat(again, 100)
     detector.on_port_refused(ONE, 101)
     detector.on_pings_began(ONE, BROKERS, 102)

@@ -52,7 +52,8 @@ def test_the_limits_of_a_request_count_also_what_a_quota_refuses(
     def refuse(_: int) -> None:
         raise ApiError(ErrorCode.THROTTLING_QUOTA_EXCEEDED, "wait")
 
-    view, replicas = cluster(range(1, 101)), tuple(range(1, factor + 1))
+    view = cluster(range(1, 101))
+    replicas = tuple(range(1, factor + 1))
     for number, name in enumerate("ab"):
         view = with_topic(view, (replicas, (1,), 1), name=name, topic_id=TopicId(UUID(int=number)))
     new = tuple(
@@ -70,7 +71,8 @@ def test_the_limits_of_a_request_count_also_what_a_quota_refuses(
 
 
 async def test_the_event_loop_runs_between_long_decisions() -> None:
-    world, happened = ActiveWorld(), list[str]()
+    world = ActiveWorld()
+    happened = list[str]()
     world.lead()
 
     def long(*_: object) -> Decision[None]:
@@ -87,7 +89,8 @@ async def test_the_event_loop_runs_between_brokers_that_ask_whether_they_may_sto
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Each answer may have to examine all partitions."""
-    world, happened = ActiveWorld(), list[str]()
+    world = ActiveWorld()
+    happened = list[str]()
     world.lead()
     epochs = {NodeId(broker): await world.register(broker) for broker in (1, 2, 3)}
 
@@ -109,7 +112,8 @@ async def test_a_broker_may_stop_only_after_the_last_part_of_its_shutdown() -> N
     world = ActiveWorld()
     world.lead()
     world.clock.now_ms += 1_000
-    one, two = await world.serving(1), await world.serving(2)
+    one = await world.serving(1)
+    two = await world.serving(2)
     topic = NewTopic(name="a", num_partitions=20, replication_factor=2)
     await world.committed(world.active.create_topics((topic,), CAUSE, DEADLINE_MS))
     await world.beat(2, two, 1_000)
@@ -130,7 +134,8 @@ async def test_a_controller_that_is_elected_again_examines_all_partitions_again(
     world.lead()
     await world.serving(1)
     await world.committed(world.create("a"))
-    log, tasks = world.active.log, asyncio.create_task(world.active.run())
+    log = world.active.log
+    tasks = asyncio.create_task(world.active.run())
 
     async def settle() -> None:
         world.clock.now_ms += 1_000

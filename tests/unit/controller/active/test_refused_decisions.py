@@ -54,7 +54,8 @@ class LateQuorum(FakeQuorum):
 
 class LateController:
     def __init__(self) -> None:
-        self.quorum, self.clock = LateQuorum(), FakeClock()
+        self.quorum = LateQuorum()
+        self.clock = FakeClock()
         config = ControllerConfig.for_tests()
         self.active = ActiveController(self.quorum, config, self.clock, random.Random(1))
         self.quorum.machine = self.active.log

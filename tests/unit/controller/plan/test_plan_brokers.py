@@ -214,7 +214,8 @@ def test_a_controlled_shutdown_moves_leaders_and_keeps_the_last_replica_eligible
 
 def test_a_broker_gets_new_replicas_again_once_it_has_stopped() -> None:
     """Otherwise, no topic with three replicas could be created during a rolling restart."""
-    one, view = NodeId(1), cluster()
+    one = NodeId(1)
+    view = cluster()
     view = replayed(view, brokers.begin_shutdown(view, view.image.brokers[one]).records)
     assert one not in [broker.broker_id for broker in usable_brokers(view)]
     view = replayed(view, brokers.fence(view, (one,)).records)

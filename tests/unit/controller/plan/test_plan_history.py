@@ -119,7 +119,8 @@ def check(view: View) -> None:
 def test_the_rules_hold_in_random_histories(steps: list[tuple[str, int]]) -> None:
     view = cluster((1, 2, 3, 4, 5), rack=True)
     for verb, number in steps:
-        before, records = view, decided(view, verb, number)
+        before = view
+        records = decided(view, verb, number)
         view = replayed(view, records)
         check(view)
         for topic in view.image.topics:
@@ -164,7 +165,8 @@ def test_a_failover_in_parts_has_the_same_result(
         view = replayed(view, decided(view, *earlier))
     at_once = replayed(view, decided(view, verb, number))
     with small_parts():
-        parts, progress = [decided(view, verb, number)], failover.Progress()
+        parts = [decided(view, verb, number)]
+        progress = failover.Progress()
         while not progress.is_complete(view := replayed(view, parts[-1])):
             for broker in view.image.brokers.values():
                 if not broker.active:

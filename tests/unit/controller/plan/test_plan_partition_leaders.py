@@ -88,7 +88,8 @@ def test_the_only_replica_leads_again() -> None:
 def test_replicas_are_not_eligible_any_more_when_enough_are_in_sync() -> None:
     view = back(fenced(orders(), 3, 2), 3)
     assert state(view) == (1, (1,), (2,))
-    found, me = partition(view), NodeId(1)
+    found = partition(view)
+    me = NodeId(1)
     asked = IsrChange(
         topic_id=TOPIC,
         partition=0,
@@ -115,7 +116,8 @@ class TestLosses:
     @pytest.mark.parametrize("view", [orders(), fenced(orders(), 3), fenced(orders(), 2, 3)])
     def test_a_follower_that_lost_records_causes_a_new_leader_epoch(self, view: View) -> None:
         """Whether it is in the ISR, eligible or neither: its last fetch must not count any more."""
-        before, after = partition(view), partition(reported(view, 3))
+        before = partition(view)
+        after = partition(reported(view, 3))
         assert (after.leader, after.leader_epoch) == (1, before.leader_epoch + 1)
         assert 3 not in (*after.isr, *after.elr)
 

@@ -13,11 +13,9 @@ from tests.unit.controller.plan.views import cluster, replayed
 
 VIEW = cluster()
 ADA: QuotaEntity = (("user", "ada"),)
-BYTES, MUTATIONS, CONNECTIONS = (
-    "producer_byte_rate",
-    "controller_mutation_rate",
-    "connection_creation_rate",
-)
+BYTES = "producer_byte_rate"
+MUTATIONS = "controller_mutation_rate"
+CONNECTIONS = "connection_creation_rate"
 
 
 def altered(view: View, entity: QuotaEntity, **values: float | None) -> View:

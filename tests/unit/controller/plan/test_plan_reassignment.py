@@ -242,7 +242,8 @@ SAFE = ConfigRecord(ResourceType.TOPIC, "orders", "min.insync.replicas", value="
 
 
 def step(view: View, verb: str, number: int) -> View:
-    rng, now = random.Random(number), partition(view)
+    rng = random.Random(number)
+    now = partition(view)
     broker = view.image.brokers.get(NodeId(1 + number % len(BROKERS)))
     match verb:
         case "move":
@@ -284,7 +285,8 @@ def test_no_committed_record_is_lost_in_random_reassignments(steps: list[tuple[s
     view = replayed(with_topic(cluster(BROKERS), ((1, 2, 3), (1, 2, 3), 1)), [SAFE])
     complete = set(nodes(1, 2, 3))
     for verb, number in steps:
-        before, view = partition(view), step(view, verb, number)
+        before = partition(view)
+        view = step(view, verb, number)
         now = partition(view)
         if now.leader != NO_NODE:
             assert now.leader in complete | set(now.isr if verb == "join" else ())

@@ -81,7 +81,8 @@ class Cluster:
         self.write(losses.report(self.view, NodeId(broker), epoch, rows, ends).records)
 
     def end(self, broker: int, end: End, committed: int = 0, damaged: bool = False) -> ReportedEnd:
-        last_epoch, offset = Epoch(end[0]), Offset(end[1])
+        last_epoch = Epoch(end[0])
+        offset = Offset(end[1])
         epoch = self.epoch_of(broker)
         log_end = LogEnd(NodeId(broker), epoch, last_epoch, offset, Offset(committed), damaged)
         return ReportedEnd(TOPIC, 0, partition(self.view).leader_epoch, log_end)

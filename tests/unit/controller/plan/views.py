@@ -48,7 +48,8 @@ def cluster(
     level: int = METADATA_VERSION_LEVEL,
 ) -> View:
     """Brokers, which are active except for `fenced`. With `rack`, broker n is in rack r{n % 3}."""
-    view, fenced = View(), set(fenced)
+    view = View()
+    fenced = set(fenced)
     if level:
         view = replayed(view, [FeatureLevelRecord(name=METADATA_VERSION, level=level)])
     for broker in brokers:

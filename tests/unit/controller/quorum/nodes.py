@@ -56,7 +56,8 @@ class Machine:
                     if not header.is_control:
                         values += [record.value or b"" for record in read_records(data)]
             await asyncio.sleep(0)
-        self.values, self.end = values, snapshot_id.offset
+        self.values = values
+        self.end = snapshot_id.offset
         self.turns.append(f"load {snapshot_id.offset}")
         self._wake()
 
@@ -184,7 +185,8 @@ class Member:
         a process."""
         if self._task is None:
             return
-        task, self._task = self._task, None
+        task = self._task
+        self._task = None
         server = asyncio.create_task(self.server.stop(grace_ms=0))
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)

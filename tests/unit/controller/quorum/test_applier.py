@@ -33,7 +33,8 @@ def read(start: Offset, max_bytes: int, up_to: Offset) -> bytes:
 
 @asynccontextmanager
 async def applying() -> AsyncIterator[tuple[Applier, Machine]]:
-    applier, machine = Applier(read, lambda *_: b"", Offset(0)), Machine()
+    applier = Applier(read, lambda *_: b"", Offset(0))
+    machine = Machine()
     task = asyncio.create_task(applier.run(machine))
     try:
         yield applier, machine

@@ -29,7 +29,8 @@ def key(node_id: int) -> ReplicaKey:
 
 HELD = tuple(HeldSnapshot(snapshot_id=at(number), size_bytes=1) for number in (100, 200, 300))
 FILES = SnapshotFiles(disk(0), DIRECTORY)
-SLOW, QUICK = key(2), key(3)
+SLOW = key(2)
+QUICK = key(3)
 NAMELESS = ReplicaKey(node_id=NO_NODE, directory_id=None)
 
 
@@ -98,7 +99,8 @@ async def test_a_snapshot_is_verified_again_after_a_read_error_but_not_after_dam
 ) -> None:
     """There may have been no file descriptor, or a single error of the disk. The snapshot is not
     written again by itself."""
-    files, snapshot_id = disk(0), HELD[0].snapshot_id
+    files = disk(0)
+    snapshot_id = HELD[0].snapshot_id
     put(files, snapshot_id)
     snapshots = SnapshotFiles(files, DIRECTORY)
     held = Downloads(FakeClock(), snapshots, SnapshotScrub(snapshots))
@@ -120,7 +122,8 @@ async def test_a_snapshot_that_is_deleted_just_as_it_is_opened_is_gone_and_not_d
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """Other threads delete snapshots than read them."""
-    snapshots, system_open = SnapshotFiles(SystemFiles(), tmp_path), os.open
+    snapshots = SnapshotFiles(SystemFiles(), tmp_path)
+    system_open = os.open
     (tmp_path / format_name(at(100))).write_bytes(b"records")
 
     def too_late(file: Path, flags: int, mode: int) -> int:

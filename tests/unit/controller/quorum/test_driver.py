@@ -160,12 +160,10 @@ class FakePeers:
 
 class DrivenNode:
     def __init__(self, size: int) -> None:
-        self.clock, self.store, self.peers, self.machine = (
-            FakeClock(),
-            FakeStore(),
-            FakePeers(),
-            Machine(),
-        )
+        self.clock = FakeClock()
+        self.store = FakeStore()
+        self.peers = FakePeers()
+        self.machine = Machine()
         voters = VoterSet(tuple(Voter(node_id=NodeId(number)) for number in range(1, size + 1)))
         config = RaftConfig(me=NodeId(1), directory_id=DirectoryId(UUID(int=1)), voters=voters)
         moment = Moment(now_ms=1_000, draw=0.0)
@@ -215,7 +213,8 @@ def values(*texts: bytes) -> tuple[NewRecord, ...]:
 
 async def test_proposals_during_an_fsync_share_the_next_one() -> None:
     async with leading() as world:
-        store, propose = world.store, world.driver.calls.proposals.add
+        store = world.store
+        propose = world.driver.calls.proposals.add
         assert await propose(Epoch(1), Offset(2), values(b"a")) == 3
         for base in (3, 4, 5):
             await propose(Epoch(1), Offset(base), values(b"x"))

@@ -92,7 +92,8 @@ async def test_the_end_of_a_voters_stream_is_reported(
     voter: NodeId, *, newest: bool, posted: list[object]
 ) -> None:
     world = StreamServer()
-    world.voter, world.newest = voter, newest
+    world.voter = voter
+    world.newest = newest
     await world.stream.answer(REQUEST)
     world.stream.close()
     assert world.posted == posted

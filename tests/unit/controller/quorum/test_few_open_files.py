@@ -91,7 +91,9 @@ async def test_a_vote_is_saved_or_refused(left: int, few: FakeOs, tmp_path: Path
 async def test_a_new_segment_is_created_or_refused(left: int, few: FakeOs, tmp_path: Path) -> None:
     store = opened(tmp_path)
     await store.save(vote(1))
-    few.left, end, refused = left, 0, 0
+    few.left = left
+    end = 0
+    refused = 0
 
     def append() -> None:
         records = (NewRecord(value=b"v" * 30),)

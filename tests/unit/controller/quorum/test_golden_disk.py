@@ -189,7 +189,8 @@ QUOTAS_AND_ACLS = (
 
 def replayed(image: MetadataImage, records: tuple[MetadataRecord, ...]) -> MetadataImage:
     """The image after these records."""
-    delta, at = MetadataDelta(image), image.provenance.offset
+    delta = MetadataDelta(image)
+    at = image.provenance.offset
     for record in records:
         delta.replay(record, at)
         at = Offset(at + 1)
@@ -264,7 +265,8 @@ def test_this_version_writes_the_same_format(name: str) -> None:
 
 async def test_the_directory_can_be_read(tmp_path: Path) -> None:
     """The vote, bounds and voters, and the log from its beginning and from the snapshot on."""
-    disk, written = tmp_path / "disk", history()
+    disk = tmp_path / "disk"
+    written = history()
     shutil.copytree(GOLDEN, disk)
     owner = DataDirectory.open(disk, CLUSTER, NODE)
     assert owner.directory_id == DISK

@@ -100,7 +100,8 @@ async def download(store: LogStore, snapshot_id: OffsetAndEpoch, chunk: int = 10
 
 # ── installing ───────────────────────────────────────────────────────────────────────────────
 
-NEWER, WITHIN = at(25, 8), at(6, 8)
+NEWER = at(25, 8)
+WITHIN = at(6, 8)
 """Beyond the log; and below the end of a log of other records than the leader's."""
 
 
@@ -470,7 +471,8 @@ def test_reading_a_missing_snapshot_does_not_create_it() -> None:
     files = disk(0)
     put(files, at(9))
     snapshots = SnapshotFiles(files, DIRECTORY)
-    data, read = data_of(at(9)), b""
+    data = data_of(at(9))
+    read = b""
     while chunk := snapshots.read(at(9), len(read), 33):
         read += chunk
     assert read == data

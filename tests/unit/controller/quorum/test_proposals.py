@@ -122,7 +122,8 @@ async def test_a_proposal_after_a_refused_one_is_refused_too() -> None:
 
 async def test_a_cancelled_proposal_does_not_affect_the_others() -> None:
     inbox = Inbox()
-    first, second = inbox.add(10, b"a"), inbox.add(11, b"b")
+    first = inbox.add(10, b"a")
+    second = inbox.add(11, b"b")
     first.cancel()
     inbox.proposals.accept(inbox.proposals.take(inbox.groups[0]).call)
     assert await second == 12

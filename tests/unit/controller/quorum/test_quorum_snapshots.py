@@ -135,7 +135,8 @@ async def test_all_voters_restart_from_their_snapshots(tmp_path: Path) -> None:
         await everywhere(group, active.machine.end)
         for member in group.all:
             await member.trim(await member.snapshot())
-        expected, start = list(active.machine.values), active.node.log_start_offset
+        expected = list(active.machine.values)
+        start = active.node.log_start_offset
         voters = active.node.snapshots
         active = await restart_all(group)
         assert active.machine.values == expected
@@ -308,7 +309,8 @@ async def test_a_download_that_was_damaged_on_its_way_is_repeated(
         await laggard.kill()
         await filled(group, active)
         await active.snapshot()
-        honest, flips = LogStore.read_chunk, [True]
+        honest = LogStore.read_chunk
+        flips = [True]
 
         def read_chunk(self: LogStore, *args: Any) -> bytes:
             data = bytearray(honest(self, *args))

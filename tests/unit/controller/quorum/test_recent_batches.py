@@ -17,7 +17,9 @@ def batch(base: int, count: int = 1, size_bytes: int = 1) -> bytes:
     )
 
 
-FIRST, SECOND, THIRD = batch(5, 2), batch(7), batch(8, 3)
+FIRST = batch(5, 2)
+SECOND = batch(7)
+THIRD = batch(8, 3)
 
 
 @pytest.fixture

@@ -27,7 +27,8 @@ def disk(capacity: int) -> tuple[SimFiles, SnapshotFiles]:
 
 def spare(room: ReservedSpace, batch_bytes: int, files: SimFiles) -> int:
     """Fill the disk. Returns how many bytes it took before it counted as full."""
-    file, taken = files.open(DIRECTORY / "log"), 0
+    file = files.open(DIRECTORY / "log")
+    taken = 0
     while True:
         try:
             room.take(batch_bytes)

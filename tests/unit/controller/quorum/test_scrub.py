@@ -41,9 +41,11 @@ LARGE = at(400)
 async def test_damage_is_found_and_reported_once(
     flip: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rests, files = Scrub(monkeypatch), disk(0)
+    rests = Scrub(monkeypatch)
+    files = disk(0)
     put(files, at(3), LARGE)
-    snapshots, told = SnapshotFiles(files, DIRECTORY), list[str]()
+    snapshots = SnapshotFiles(files, DIRECTORY)
+    told = list[str]()
     it = SnapshotScrub(snapshots)
     task = asyncio.create_task(it.run(lambda error: told.append(str(error))))
     await rests.give(2 * len(data_of(LARGE)) // 1_000)
@@ -62,9 +64,11 @@ async def test_damage_is_found_and_reported_once(
 async def test_a_snapshot_that_is_deleted_meanwhile_does_not_count_as_damaged(
     pieces: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rests, files = Scrub(monkeypatch), disk(0)
+    rests = Scrub(monkeypatch)
+    files = disk(0)
     put(files, LARGE)
-    snapshots, told = SnapshotFiles(files, DIRECTORY), list[object]()
+    snapshots = SnapshotFiles(files, DIRECTORY)
+    told = list[object]()
     it = SnapshotScrub(snapshots)
     task = asyncio.create_task(it.run(told.append))
     await rests.give(pieces)
@@ -76,7 +80,8 @@ async def test_a_snapshot_that_is_deleted_meanwhile_does_not_count_as_damaged(
 
 async def test_a_read_error_ends_the_scrub(monkeypatch: pytest.MonkeyPatch) -> None:
     """EIO."""
-    rests, files = Scrub(monkeypatch), disk(0)
+    rests = Scrub(monkeypatch)
+    files = disk(0)
     put(files, LARGE)
     it = SnapshotScrub(SnapshotFiles(files, DIRECTORY))
 

@@ -142,9 +142,11 @@ async def test_an_observer_gets_several_commits_in_one_response(
     monkeypatch.setattr(service, "OBSERVER_PAUSE_MS", 60_000)
     async with members(tmp_path) as group:
         active = await group.active()
-        end, epoch = await group.write(active, b"a"), active.node.epoch
+        end = await group.write(active, b"a")
+        epoch = active.node.epoch
         async with calling(active) as stub:
-            close, behind = stub.Fetch(), stub.Fetch()
+            close = stub.Fetch()
+            behind = stub.Fetch()
             assert (await fetch(close, observing(end - 1, epoch))).high_watermark == end
             assert (await fetch(behind, observing())).high_watermark == end
             await close.write(observing(end, epoch, wait_ms=1))
@@ -181,7 +183,8 @@ async def test_the_pause_between_responses_is_limited(
 ) -> None:
     async with members(tmp_path) as group:
         active = await group.active()
-        end, epoch = await group.write(active, b"a"), active.node.epoch
+        end = await group.write(active, b"a")
+        epoch = active.node.epoch
         async with calling(active) as stub, asyncio.timeout(DEADLINE_S):
             close = stub.Fetch()
             for _ in range(20):

@@ -40,7 +40,8 @@ class SingleVoter:
         self.member = Member(1, directory)
         self.member.segment_bytes = 4 * 1024
         self.node = self.member.open({self.member.node_id: self.member.port})
-        config, clock = ControllerConfig.for_tests(**keys), SystemClock()
+        config = ControllerConfig.for_tests(**keys)
+        clock = SystemClock()
         self.active = ActiveController(self.node, config, clock, random.Random(1))
         self.snapshots = Snapshots(self.node, self.active.log, config, clock, random.Random(1))
         self.rng = random.Random(5)
@@ -119,7 +120,8 @@ class Part(PartFile):
     """A file that records its length at each sync."""
 
     def __init__(self) -> None:
-        files, directory = SimFiles(), Path("/metadata")
+        files = SimFiles()
+        directory = Path("/metadata")
         files.make_directory(directory)
         super().__init__(files, directory / "part")
         self.synced: list[int] = []
@@ -134,9 +136,12 @@ async def test_writing_a_snapshot_pauses_often_and_keeps_its_share_of_a_busy_loo
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pause_ms: int, pieces_a_slice: int
 ) -> None:
     """It also syncs the file often."""
-    it, part, sleep = SingleVoter(tmp_path), Part(), asyncio.sleep
+    it = SingleVoter(tmp_path)
+    part = Part()
+    sleep = asyncio.sleep
     pieces = [(b"x" * (snapshots.SYNC_BYTES // 128), Offset(1))] * 300
-    left, rests = iter(pieces), list[int]()
+    left = iter(pieces)
+    rests = list[int]()
     time_ns = count(step=snapshots.ENCODE_US_MAX * 1_000 // 2)
     clock = SimpleNamespace(monotonic_ms=lambda: pause_ms * len(rests))
     monkeypatch.setattr(it.snapshots, "_now_ns", lambda: next(time_ns))

@@ -62,7 +62,8 @@ def append(log: Log, count: int = 1) -> None:
 
 
 def records(log: Log) -> bytes:
-    data, at = b"", log.log_start_offset
+    data = b""
+    at = log.log_start_offset
     while at < log.end_offset:
         data += log.read(at, 1)
         at = Offset(at + 1)

@@ -58,7 +58,8 @@ async def work(store: LogStore, said: Confirmed) -> None:
 async def test_a_power_cut_at_any_operation_loses_nothing_that_was_confirmed(seed: int) -> None:
     operation = 0
     while True:
-        files, said = SimFiles(), Confirmed()
+        files = SimFiles()
+        said = Confirmed()
         store = LogStore.open(files, ROOT, SystemClock(), CONFIG, has_peers=OTHERS)
         files.crash_at_operation = files.operations + operation
         try:

@@ -140,7 +140,9 @@ async def test_a_wrong_or_missing_cluster_id_and_a_wrong_receiver_are_refused(
     before = quorum.standing
     for member in (quorum.leader, quorum.follower):
         peer = quorum.follower if member is quorum.leader else quorum.leader
-        stub, me, you = quorum.stub(member), peer.node_id, member.node_id
+        stub = quorum.stub(member)
+        me = peer.node_id
+        you = member.node_id
         for name, ask in CALLS.items():
             for who, expected in (
                 (caller(me, you, cluster="other"), "INCONSISTENT_CLUSTER_ID"),

@@ -26,7 +26,8 @@ from tests.unit.controller.quorum.nodes import Member, place
 from tests.unit.controller.quorum.nodes import VoterChanges as Group
 from tests.unit.controller.quorum.test_voters_shell import changes
 
-ONE, TWO = NodeId(1), NodeId(2)
+ONE = NodeId(1)
+TWO = NodeId(2)
 
 
 def key(node_id: NodeId, disk: int = 0) -> ReplicaKey:
@@ -49,7 +50,8 @@ class UpdatingLeader:
             voters=self._set(1, 2),
         )
         clock = SimpleNamespace(monotonic_ms=lambda: self.now_ms)
-        quorum, members = cast("Quorum", self.quorum), cast("VoterChanges", self)
+        quorum = cast("Quorum", self.quorum)
+        members = cast("VoterChanges", self)
         self.voter_updater = VoterUpdater(quorum, members, clock)
 
     def _set(self, *ports: int) -> VoterSet:
@@ -141,7 +143,9 @@ def test_a_disk_that_was_replaced_is_not_found_as_its_own_replacement() -> None:
     """A node's disk was lost twice in two seconds, and `replace` was called twice. The second disk
     replaced the third, which was removed (simulator, seed 536 of profile `wiped`)."""
     heard = EndpointDirectory()
-    old, between, last = key(ONE), key(ONE, disk=1), key(ONE, disk=2)
+    old = key(ONE)
+    between = key(ONE, disk=1)
+    last = key(ONE, disk=2)
     for replica in (old, between, old, last, last):
         heard.add(replica, place(7))
     assert [found_key for found_key, _ in heard.find(ONE)] == [last, between, old]

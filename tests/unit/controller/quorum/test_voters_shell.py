@@ -110,7 +110,8 @@ async def test_a_change_takes_effect_at_once_and_returns_after_its_commit(
     async with members(tmp_path) as group:
         active = await group.active()
         await wait_all_healthy(active)
-        committed, really = asyncio.Event(), active.node.wait_committed
+        committed = asyncio.Event()
+        really = active.node.wait_committed
 
         async def held(epoch: Epoch, end: Offset, timeout_ms: int) -> None:
             await committed.wait()
@@ -134,7 +135,8 @@ async def test_a_new_leader_waits_for_fetches_before_it_refuses_a_change(
     async with members(tmp_path) as group:
         active = await group.active()
         await wait_all_healthy(active)
-        really, asked = active.node.change_voters, list[VoterChange]()
+        really = active.node.change_voters
+        asked = list[VoterChange]()
 
         async def later(change: VoterChange) -> Offset:
             asked.append(change)

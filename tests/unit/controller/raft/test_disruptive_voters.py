@@ -115,7 +115,8 @@ def test_a_voter_with_a_later_epoch_causes_one_short_election() -> None:
         world.run(world.now_ms + 50)
         before = len(world.committed)
         world.disks[follower].saved = SavedState(epoch=Epoch(epoch + 7))
-        began_ms, claims = world.now_ms, len(world.claims)
+        began_ms = world.now_ms
+        claims = len(world.claims)
         world.start(follower)
         last_led_ms = began_ms
         while len(world.claims) == claims:

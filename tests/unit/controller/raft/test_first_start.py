@@ -19,7 +19,9 @@ from klamm.common.log.epochs import EpochChain
 from tests.unit.controller.raft.voter import answer_of, key
 from tests.unit.controller.raft.world import Disk, RaftWorld, config, heal, shake
 
-ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
+ONE = NodeId(1)
+TWO = NodeId(2)
+THREE = NodeId(3)
 EMPTY = EpochChain().end
 
 

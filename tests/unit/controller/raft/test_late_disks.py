@@ -39,7 +39,9 @@ from tests.unit.controller.raft.voter import (
 )
 from tests.unit.controller.raft.world import heal, voter_set
 
-ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
+ONE = NodeId(1)
+TWO = NodeId(2)
+THREE = NodeId(3)
 
 
 def voters_naming(*nodes: int) -> VoterSet:

@@ -176,7 +176,9 @@ def test_slow_chunks_are_followed_by_smaller_ones() -> None:
 def test_a_snapshot_can_be_downloaded_over_a_link_of_any_speed(bytes_per_ms: int) -> None:
     """A chunk that takes longer than the timeout is requested again with a smaller size
     (KAFKA-19541)."""
-    state, now_ms, failed = told(), NOW.now_ms, 0
+    state = told()
+    now_ms = NOW.now_ms
+    failed = 0
     while state.download is not None and not state.download.complete:
         assert now_ms < NOW.now_ms + 200_000
         request = out(state)
@@ -187,7 +189,8 @@ def test_a_snapshot_can_be_downloaded_over_a_link_of_any_speed(bytes_per_ms: int
             now_ms += state.config.fetch_timeout_ms - 1
             state, _ = step(state, RequestFailed(TWO, request), Moment(now_ms=now_ms, draw=0.0))
             assert isinstance(state.role, Follower)
-            now_ms, later_ms = state.role.retry_ms, now_ms + 600
+            later_ms = now_ms + 600
+            now_ms = state.role.retry_ms
             state = replace(state, role=replace(state.role, deadline_ms=later_ms))
             state, _ = step(state, TimePassed(), Moment(now_ms=now_ms, draw=0.5))
         else:

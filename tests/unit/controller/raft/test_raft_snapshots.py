@@ -53,7 +53,8 @@ from tests.unit.controller.raft.voter import (
 )
 from tests.unit.controller.raft.world import voter_set
 
-THREE_ONE, FIVE_THREE = at(3, 1), at(5, 3)
+THREE_ONE = at(3, 1)
+FIVE_THREE = at(5, 3)
 
 
 def holding(state: RaftState, *ids: OffsetAndEpoch, size_bytes: int = 1_000) -> RaftState:

@@ -53,7 +53,8 @@ def test_end_quorum_epoch_is_repeated_until_each_voter_responds() -> None:
     state, effects = resigned()
     response = EndQuorumEpochResponse(epoch=EPOCH, leader=NO_NODE)
     state, _ = step(state, ResponseReceived(THREE, ENDING, response), NOW)
-    now_ms, again = NOW.now_ms, []
+    now_ms = NOW.now_ms
+    again = []
     for _ in range(2):
         now_ms = state.next_deadline_ms
         state, effects = step(state, TimePassed(), Moment(now_ms, 0.5))

@@ -48,7 +48,9 @@ from tests.unit.controller.raft.world import config
 
 LOG = EpochChain().append(Epoch(1), 3).append(Epoch(3), 2)
 EPOCH = Epoch(5)
-ME, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
+ME = NodeId(1)
+TWO = NodeId(2)
+THREE = NodeId(3)
 NOW = Moment(now_ms=10_000, draw=0.5)
 
 UNATTACHED = Unattached(deadline_ms=10_100)

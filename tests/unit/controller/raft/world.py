@@ -223,7 +223,8 @@ class RaftWorld:
         self._arm(node)
 
     def _carry_out(self, node: NodeId, effect: fx.Effect) -> None:
-        disk, state = self.disks[node], self.states[node]
+        disk = self.disks[node]
+        state = self.states[node]
         match effect:
             case fx.SaveQuorumState():
                 disk.saved = SavedState(

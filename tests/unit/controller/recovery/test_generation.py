@@ -249,7 +249,9 @@ async def test_an_undamaged_log_is_chosen_before_a_longer_damaged_one() -> None:
 
 
 async def test_a_crash_leaves_the_old_or_the_new_generation() -> None:
-    operation, olds, news = 0, 0, 0
+    operation = 0
+    olds = 0
+    news = 0
     while True:
         files = SimFiles()
         compared = compare((await node(files, 3, ((1, 4), (2, 2))),), None)

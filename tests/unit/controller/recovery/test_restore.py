@@ -57,12 +57,11 @@ def prepare() -> tuple[SimFiles, bytes]:
         delta.replay(record, Offset(at))
     image = delta.apply(ID)
     voters = VoterSet((Voter(node_id=NodeId(1)), Voter(node_id=NodeId(2))))
-    data, end = (
-        build_snapshot_header(voters, epoch=ID.epoch, last_timestamp_ms=5, timestamp_ms=6),
-        2,
-    )
+    data = build_snapshot_header(voters, epoch=ID.epoch, last_timestamp_ms=5, timestamp_ms=6)
+    end = 2
     for piece, behind in image_batches(image, base_offset=Offset(2), timestamp_ms=6):
-        data, end = data + piece, behind
+        data = data + piece
+        end = behind
     data += build_snapshot_footer(Offset(end), epoch=ID.epoch, timestamp_ms=6)
     files.make_directory(SOURCE.parent)
     write_atomically(files, SOURCE, data)

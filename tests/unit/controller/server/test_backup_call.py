@@ -39,7 +39,8 @@ LOCAL = pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL)
 
 class BackupSource:
     def __init__(self) -> None:
-        self.quorum, self.data = FakeQuorum(), FakeMetadata()
+        self.quorum = FakeQuorum()
+        self.data = FakeMetadata()
         self.service = MetadataService(self.quorum, self.data, SystemClock())
 
     def commit(self, image: MetadataImage) -> None:

@@ -126,7 +126,8 @@ def test_all_methods_have_required_rights() -> None:
 async def test_a_broker_of_another_cluster_has_to_look_elsewhere(
     cluster_id: str, service: str, is_refused: bool
 ) -> None:
-    service, errors = f"klamm.v1.{service}", []
+    service = f"klamm.v1.{service}"
+    errors = []
     async with (
         serving(Echo(), service, check=authorizer(authorizes=False).check) as port,
         Transport(None, cluster_id).open_channel(f"127.0.0.1:{port}") as channel,
@@ -218,7 +219,8 @@ async def test_only_nodes_can_name_another_user(
 
 async def test_without_an_authorizer_brokers_can_name_another_user() -> None:
     """But only on the connection over which they have registered."""
-    open_to_all, broker = authorizer(authorizes=False), cast("Any", Context(None))
+    open_to_all = authorizer(authorizes=False)
+    broker = cast("Any", Context(None))
     await open_to_all.check("/klamm.v1.ControllerService/RegisterBroker", broker, BROKER)
     request = topics("orders")
     request.principal = "User:bob"

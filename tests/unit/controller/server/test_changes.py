@@ -78,9 +78,11 @@ class ServedController:
 
 @pytest.fixture
 async def world() -> AsyncIterator[ServedController]:
-    active, quorum = FakeActive(), FakeQuorum()
+    active = FakeActive()
+    quorum = FakeQuorum()
     refusals = ErrorResponder(quorum)
-    controller, unused = cast("ActiveController", active), cast("Any", None)
+    controller = cast("ActiveController", active)
+    unused = cast("Any", None)
     admin = AdminService(controller, quorum, unused, unused, refusals)
     control = ControllerService(controller, quorum, unused, refusals)
 

@@ -62,7 +62,8 @@ def features() -> FakeFeatures:
 
 @pytest.fixture
 async def stub(features: FakeFeatures) -> AsyncIterator["AdminServiceAsyncStub"]:
-    quorum, unused = FakeQuorum(), cast("Any", None)
+    quorum = FakeQuorum()
+    unused = cast("Any", None)
     service = AdminService(
         unused, quorum, unused, cast("FeatureUpdates", features), ErrorResponder(quorum)
     )
@@ -84,7 +85,8 @@ async def test_update_features(stub: "AdminServiceAsyncStub", features: FakeFeat
         ONE,
         admin.FeatureUpdate(feature="b", upgrade_type=admin.FEATURE_UPGRADE_TYPE_UNSAFE_DOWNGRADE),
     )
-    request.principal, request.validate_only = "User:eve", True
+    request.principal = "User:eve"
+    request.validate_only = True
     answer = await stub.UpdateFeatures(request)
     assert answer.committed_offset == 9
     (row,) = answer.features

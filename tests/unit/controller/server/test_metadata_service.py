@@ -42,7 +42,8 @@ class ServedMetadata:
 
 @pytest.fixture
 async def world() -> AsyncIterator[ServedMetadata]:
-    quorum, data = FakeQuorum(), FakeMetadata()
+    quorum = FakeQuorum()
+    data = FakeMetadata()
     defaults = TopicConfig.effective({"segment.bytes": "2000000"})
     service = MetadataService(quorum, data, SystemClock(), defaults)
     async with serving(
@@ -202,14 +203,17 @@ async def test_responses_are_smaller_than_the_limit_of_clients(world: ServedMeta
     configs = Map({"follower.replication.throttled.replicas": "x" * 100_000})
     by_topic = {(ResourceType.TOPIC, name): configs for name in names}
     world.data.set_image(replace(image, configs=image.configs.update(by_topic)))
-    found, token, pages = list[str](), "", 0
+    found = list[str]()
+    token = ""
+    pages = 0
     while token or not pages:
         answer = await world.stub.DescribeTopics(
             pb.DescribeTopicsRequest(consistency=LOCAL, page_token=token)
         )
         assert answer.ByteSize() < 4 * 1024 * 1024
         found += [topic.name for topic in answer.topics]
-        token, pages = answer.next_page_token, pages + 1
+        token = answer.next_page_token
+        pages = pages + 1
     assert (tuple(found), pages) == (names, 4)
 
 
@@ -445,7 +449,8 @@ async def test_a_watch_before_the_log_start_is_refused_with_the_first_offset(
 
 
 async def test_effective_configs_have_the_source_of_each_value(world: ServedMetadata) -> None:
-    image, own = an_image(17, topics=("a",)), Map({"retention.ms": "60000"})
+    image = an_image(17, topics=("a",))
+    own = Map({"retention.ms": "60000"})
     world.data.set_image(replace(image, configs=Map({(ResourceType.TOPIC, "a"): own})))
     plain = pb.DescribeTopicsRequest(consistency=LOCAL)
     assert not (await world.stub.DescribeTopics(plain)).topics[0].effective_configs

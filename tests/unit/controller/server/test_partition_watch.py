@@ -33,7 +33,9 @@ class Controller:
     """A controller whose log is a random history."""
 
     def __init__(self, seed: int) -> None:
-        self.quorum, self.data, self._rng = FakeQuorum(), FakeMetadata(), random.Random(seed)
+        self.quorum = FakeQuorum()
+        self.data = FakeMetadata()
+        self._rng = random.Random(seed)
         self.images = [EMPTY]
         """The image after each record."""
         self.batch_ends: list[Offset] = []

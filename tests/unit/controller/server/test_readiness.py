@@ -17,7 +17,9 @@ class Health:
 
 
 async def test_each_service_is_healthy_when_it_can_be_used() -> None:
-    quorum, data, health = FakeQuorum(), FakeMetadata(), Health()
+    quorum = FakeQuorum()
+    data = FakeMetadata()
+    health = Health()
     serving = Readiness(quorum, data, health)
 
     await serving._update()
@@ -91,7 +93,9 @@ async def test_a_removed_voter_in_a_later_epoch_says_why_it_is_not_ready() -> No
 
 
 async def test_unchanged_health_is_not_reported_again() -> None:
-    quorum, data, health = FakeQuorum(), FakeMetadata(), Health()
+    quorum = FakeQuorum()
+    data = FakeMetadata()
+    health = Health()
     serving = Readiness(quorum, data, health)
     await serving._update()
     said = health.times

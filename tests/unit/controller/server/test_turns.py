@@ -33,12 +33,15 @@ DESCRIBE = pb.DescribeTopicsRequest(consistency=LOCAL)
 async def test_an_iteration_of_the_event_loop_has_one_piece_of_work(
     monkeypatch: pytest.MonkeyPatch, call: Callable[[Any], Any], module: Any, work: str, count: int
 ) -> None:
-    quorum, data = FakeQuorum(), FakeMetadata()
+    quorum = FakeQuorum()
+    data = FakeMetadata()
     quorum.commit(a_batch(0, "a"))
     quorum.index = Offset(0)
     data.set_image(an_image(1, topics=("a", "b")))
     service = MetadataService(quorum, data, SystemClock())
-    honest, iteration, pieces = getattr(module, work), 0, Counter[int]()
+    honest = getattr(module, work)
+    iteration = 0
+    pieces = Counter[int]()
     all_arrived = asyncio.Barrier(CALLS)
 
     def counted(*arguments: Any) -> Any:

@@ -200,7 +200,9 @@ def test_the_invalid_fields_are_named(found: Mapping[str, str], fields: list[str
 
 def many_rows(kind: str) -> tuple[validation.Violations, str]:
     """The violations of a request whose rows have too much only together, and the field."""
-    topics, pairs, ids = range(1_000), range(100), [1] * 100
+    topics = range(1_000)
+    pairs = range(100)
+    ids = [1] * 100
     rows = [admin.ReplicaAssignment()] * 11
     match kind:
         case "created assignments":

@@ -68,7 +68,8 @@ def log(
             offset = next(offsets)
             event = pb.WatchEvent(offset=offset, timestamp_ms=1_000 * offset, record=record)
             if number == 0:
-                event.principal, event.request = principal, request
+                event.principal = principal
+                event.request = request
             yield event
 
 

@@ -190,7 +190,8 @@ class Link:
     """A connection to a broker that needs `delay_s` for ApiVersions, and then gives `response`."""
 
     def __init__(self, response: object, delay_s: float = 0) -> None:
-        self._response, self._delay_s = response, delay_s
+        self._response = response
+        self._delay_s = delay_s
 
     async def connect(self, *_: object) -> "Link":
         return self

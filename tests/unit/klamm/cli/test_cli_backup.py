@@ -134,7 +134,8 @@ def test_a_full_disk_leaves_the_old_file(
 
 
 def test_a_power_cut_leaves_the_old_or_the_new_file() -> None:
-    path, part = Path("/backups/monday.klamm"), Path("/backups/.monday.klamm.7.part")
+    path = Path("/backups/monday.klamm")
+    part = Path("/backups/.monday.klamm.7.part")
     olds = news = 0
     for operation in range(100):
         files = SimFiles()
@@ -152,7 +153,8 @@ def test_a_power_cut_leaves_the_old_or_the_new_file() -> None:
         there = files.open(path)
         data = there.read_at(0, there.size)
         assert data in (b"precious", DATA)
-        olds, news = olds + (data != DATA), news + (data == DATA)
+        olds = olds + (data != DATA)
+        news = news + (data == DATA)
         if ended:
             assert data == DATA, "the command succeeded, but the file is incomplete"
             break

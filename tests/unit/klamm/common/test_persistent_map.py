@@ -14,7 +14,8 @@ CHANGES = st.tuples(st.dictionaries(KEYS, st.integers()), st.sets(KEYS))
 def test_each_state_equals_a_dict(
     start: dict[int | str, int], changes: list[tuple[dict[int | str, int], set[int | str]]]
 ) -> None:
-    expected, present = start, Map(start)
+    expected = start
+    present = Map(start)
     states = [(expected, present)]
     for added, deleted in changes:
         gone = deleted & expected.keys()

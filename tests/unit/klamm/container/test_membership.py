@@ -74,7 +74,8 @@ class Servers:
     async def running(
         self, index: int = 0, size: int = 1, volume: str = "first"
     ) -> AsyncIterator[None]:
-        member, stop = self.member(index, size, volume), asyncio.Event()
+        member = self.member(index, size, volume)
+        stop = asyncio.Event()
         async with member.listening():
             task = asyncio.create_task(member.run(stop, {}))
             try:

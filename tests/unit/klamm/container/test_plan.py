@@ -23,7 +23,8 @@ from klamm.container.plan import (
     plan_zookeeper,
 )
 
-MOUNTED, READ_ONLY = "a volume", "a volume of root"
+MOUNTED = "a volume"
+READ_ONLY = "a volume of root"
 
 
 @dataclass
@@ -261,10 +262,8 @@ def test_bitnamis_users_exist_for_plain_and_scram() -> None:
 
 def test_only_an_empty_directory_is_formatted() -> None:
     variables = f"{KRAFT} STORAGE_FORMAT_ARGS=--standalone~-S~'a~b'"
-    new, used = (
-        planned(variables),
-        planned(variables, {"/var/lib/klamm/broker/meta.properties": META}),
-    )
+    new = planned(variables)
+    used = planned(variables, {"/var/lib/klamm/broker/meta.properties": META})
     assert isinstance(new, Node)
     assert isinstance(used, Node)
     assert (new.format_arguments, used.format_arguments) == (("--standalone", "-S", "a b"), ())

@@ -44,7 +44,8 @@ def test_info_shows_how_a_node_is_formatted(
 ) -> None:
     config = configured(tmp_path, BOTH)
     assert run("info", "-c", config) == 1
-    broker, controller = f"{tmp_path}/data/broker", f"{tmp_path}/data/controller"
+    broker = f"{tmp_path}/data/broker"
+    controller = f"{tmp_path}/data/controller"
     problems = f"Found problems:\n  {broker} does not exist\n  {controller} does not exist\n\n"
     assert capsys.readouterr().out == problems
     run("format", "-t", "orders", "-c", config)
@@ -134,7 +135,8 @@ def test_what_has_no_effect_is_named(
 
 
 def test_the_controller_gets_users_without_their_passwords(tmp_path: Path) -> None:
-    mechanism, salt = ScramMechanism.SCRAM_SHA_512, b"salt"
+    mechanism = ScramMechanism.SCRAM_SHA_512
+    salt = b"salt"
     salted = scram.salted_password(mechanism, "se=cret", salt, 8_192)
     common = 'iterations=8192,salt="c2FsdA=="'
     users = (

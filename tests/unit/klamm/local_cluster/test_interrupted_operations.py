@@ -15,14 +15,16 @@ from tests.deadline import DEADLINE_S
 
 def is_interrupted(loop: asyncio.AbstractEventLoop, at_step: int) -> bool:
     """Run an operation, and interrupt it at this step of the caller, if it has that many."""
-    steps, before = count(), sys.gettrace()
+    steps = count()
+    before = sys.gettrace()
 
     def trace(_frame: FrameType, _event: str, _argument: object) -> Any:
         if next(steps) == at_step:
             raise KeyboardInterrupt
         return trace
 
-    harness, work = cast("Harness", SimpleNamespace(loop=loop)), asyncio.sleep(0)
+    harness = cast("Harness", SimpleNamespace(loop=loop))
+    work = asyncio.sleep(0)
     sys.settrace(trace)
     try:
         Harness.run(harness, work)

@@ -26,7 +26,9 @@ Pytest = Callable[..., str]
 
 class FakeCluster:
     def __init__(self, asked: dict[str, Any]) -> None:
-        self.asked, self.is_running, self.has_fault = asked, True, False
+        self.asked = asked
+        self.is_running = True
+        self.has_fault = False
         self.topics: set[str] = set()
         self.harness = SimpleNamespace(faults=[], applications=[])
 

@@ -58,10 +58,14 @@ def trial(then: str, api: str | None = "Produce") -> Trial:
     return Trial(Fault(api=api, then=then, times=1 if api else None), "it fails", None)
 
 
-DENIED, KILLED = trial("TOPIC_AUTHORIZATION_FAILED"), trial("application killed")
-TOMBSTONE, LOG = trial("tombstone"), trial("production log", None)
-UNDECODABLE, COMMIT = trial("undecodable value"), trial("REBALANCE_IN_PROGRESS", "OffsetCommit")
-CHECK, OTHER = Error("AssertionError"), Error("AttributeError", "AttributeError: no decode")
+DENIED = trial("TOPIC_AUTHORIZATION_FAILED")
+KILLED = trial("application killed")
+TOMBSTONE = trial("tombstone")
+LOG = trial("production log", None)
+UNDECODABLE = trial("undecodable value")
+COMMIT = trial("REBALANCE_IN_PROGRESS", "OffsetCommit")
+CHECK = Error("AssertionError")
+OTHER = Error("AttributeError", "AttributeError: no decode")
 INJECTED = Error("RuntimeError: not sent", "TopicAuthorizationFailedError: out")
 MISSING = [Fact(FactKind.MISSING, 'out does not have "a"')]
 RESENT = [Fact(FactKind.RESENT, 'out has "a" twice')]
@@ -158,7 +162,8 @@ def test_the_harm(usual: Run, tried: Trial, run: Run, expected: Harm | None) -> 
 
 
 def test_duplicates_count_in_transactions_and_on_request() -> None:
-    usual, doubled = copier(None), copier(None, "aab")
+    usual = copier(None)
+    doubled = copier(None, "aab")
     assert not outcome_of(KILLED, doubled, usual).is_finding
     assert outcome_of(KILLED, doubled, usual, exactly_once=True).is_finding
     assert outcome_of(KILLED, copier(None, topics=IN_TRANSACTIONS), usual).is_finding

@@ -18,7 +18,8 @@ from klamm.sweep.search import RUN_S, Attempt, Settings, search
 ORDERS = 2 * [RecordedRequest("Produce", "shop", ({"topic": "orders"},), is_done=True)]
 LOST = "response lost"
 WHAT = "the response to the 1st Produce for orders is lost"
-CHECK, BOOM = Error("test_shop.py:7: assert 2 == 1"), Error("boom")
+CHECK = Error("test_shop.py:7: assert 2 == 1")
+BOOM = Error("boom")
 PASSED = Run(hits=1)
 CRASHED = Run(
     CHECK,
@@ -139,7 +140,8 @@ def test_a_test_must_pass_without_faults(runs: list[Run], result: str) -> None:
 @pytest.mark.parametrize(("runs", "heading"), [(3, "Not confirmed: "), (5, "FINDING: ")])
 def test_what_was_seen_before_an_interruption_is_told(runs: int, heading: str) -> None:
     usual = Run(requests=ORDERS)
-    left, report = [usual, usual, CRASHED, CRASHED, usual][:runs], Report("test_shop")
+    left = [usual, usual, CRASHED, CRASHED, usual][:runs]
+    report = Report("test_shop")
 
     def interrupted(_: Attempt) -> Run:
         if not left:
@@ -177,7 +179,8 @@ def test_the_line_to_paste_does_not_count_what_was_sent_before_it(
 
 def test_a_command_is_repeated_with_its_options_and_ends_with_its_result() -> None:
     report = swept(if_lost(CRASHED))
-    report.command, report.options = ["npm", "test"], ["--topics", "orders:6:3"]
+    report.command = ["npm", "test"]
+    report.options = ["--topics", "orders:6:3"]
     assert "klamm sweep --topics orders:6:3 --fault '{" in report.text()
     assert report.text().endswith("\ntest_shop: 1 finding in 2 faults")
 

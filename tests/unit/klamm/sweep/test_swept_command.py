@@ -14,7 +14,8 @@ from klamm.sweep.command import ended
 def interrupted(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[BaseException]]:
     """SIGHUP arrives during each wait for a process. Returns what it has raised in there."""
     raised: list[BaseException] = []
-    wait, before = subprocess.Popen.wait, signal.getsignal(signal.SIGHUP)
+    wait = subprocess.Popen.wait
+    before = signal.getsignal(signal.SIGHUP)
 
     def wait_with_a_signal(process: Any, timeout: float | None = None) -> Any:
         try:

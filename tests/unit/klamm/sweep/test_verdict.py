@@ -11,7 +11,8 @@ from klamm.common.log.records import ControlType, NewRecord, control_key
 from klamm.sweep.verdict import LINES_MAX, Batch, Evidence, FactKind, facts
 
 ORDERS = TopicPartition("orders", 0)
-OFFSETS, STATE = TopicPartition("__consumer_offsets", 0), TopicPartition("__transaction_state", 0)
+OFFSETS = TopicPartition("__consumer_offsets", 0)
+STATE = TopicPartition("__transaction_state", 0)
 
 
 def verdict(evidence: Evidence) -> list[str]:
@@ -185,7 +186,8 @@ def refused_commit(then: str) -> AffectedPartition:
 
 
 def test_a_group_reads_again_what_it_could_not_commit() -> None:
-    again, other = ReadStart("shop", "orders", 0, 0), ReadStart("audit", "orders", 0, 0)
+    again = ReadStart("shop", "orders", 0, 0)
+    other = ReadStart("audit", "orders", 0, 0)
     refused = refused_commit("REBALANCE_IN_PROGRESS")
     logs = {ORDERS: [stored(0, "a", "b")]}
     assert verdict(Evidence(logs=logs, noticed=[again, refused, other])) == []

@@ -43,7 +43,8 @@ def test_each_listener_has_its_own_settings(tmp_path: Path) -> None:
     config = load_broker(Arguments(file), {})
     assert config.security["PLAINTEXT"].tls is None
     assert config.security["PLAINTEXT"].sasl is None
-    outside, inside = config.security["OUT.SIDE"], config.security["INSIDE"]
+    outside = config.security["OUT.SIDE"]
+    inside = config.security["INSIDE"]
     assert outside.tls is not None
     assert (outside.tls.keystore_location, outside.tls.keystore_password) == (
         "/outside.p12",

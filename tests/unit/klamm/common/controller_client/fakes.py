@@ -39,7 +39,8 @@ class Leadership:
         self._changed = asyncio.Event()
 
     def elect(self, leader: int) -> None:
-        self.leader, self.epoch = NodeId(leader), Epoch(self.epoch + 1)
+        self.leader = NodeId(leader)
+        self.epoch = Epoch(self.epoch + 1)
         self._changed.set()
         self._changed = asyncio.Event()
 

@@ -10,7 +10,8 @@ from klamm.common.protocol.results import results_of
 from tests.unit.broker.api.asking import message
 
 PAIR = [{"index": 0}, {"index": 1}]
-ORDERS, PAYS = "orders", "pays"
+ORDERS = "orders"
+PAYS = "pays"
 
 CASES: list[tuple[ApiKey, int, dict[str, Any], Place, dict[str, Any] | None, dict[str, Any] | None]]
 CASES = [

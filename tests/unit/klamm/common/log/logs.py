@@ -62,7 +62,8 @@ def everything(log: Log, max_bytes: int = 300) -> list[bytes]:
 
 def offset_for_timestamp(log: Log, timestamp_ms: int) -> FoundRecord | None:
     """Search the log as ListOffsets does for a timestamp."""
-    at, record = log.log_start_offset, None
+    at = log.log_start_offset
+    record = None
     while record is None and at < log.end_offset:
         at, batch = next_batch(log, timestamp_ms, at)
         record = last(first_not_older(batch, timestamp_ms)) if batch else None

@@ -18,7 +18,8 @@ PATH = log_path(DIRECTORY, LOG_START)
 
 def around_damage(log: Log) -> list[bytes]:
     """Everything that can be read."""
-    at, batches = log.log_start_offset, list[bytes]()
+    at = log.log_start_offset
+    batches = list[bytes]()
     while at < log.end_offset:
         after = log.skip_damage(at)
         if after == at:

@@ -75,7 +75,8 @@ def test_a_new_epoch_needs_no_fsync() -> None:
 @pytest.mark.parametrize("seed", range(40))
 def test_a_power_failure_costs_no_flushed_batch_and_changes_no_epoch(seed: int) -> None:
     """Also if the recovery point is from before a truncation."""
-    rng, files = Random(seed), SimFiles()
+    rng = Random(seed)
+    files = SimFiles()
     log = Log.open(files, DIRECTORY)
     append(log, 0, 0, 1, 1)
     recovery_point = log.checkpoint()

@@ -106,7 +106,8 @@ def test_a_chain_gives_the_same_results_as_a_list_of_epochs(epochs: list[int], c
     chain = EpochChain()
     for epoch in epochs:
         chain = chain.append(Epoch(epoch), 1)
-    chain, epochs = chain.truncate(Offset(cut)), epochs[:cut]
+    chain = chain.truncate(Offset(cut))
+    epochs = epochs[:cut]
     assert [chain.epoch_at(Offset(i)) for i in range(len(epochs))] == epochs
     assert chain.end == at(len(epochs), epochs[-1] if epochs else NO_EPOCH)
     for epoch in range(11):
@@ -125,7 +126,8 @@ def test_repeated_truncation_ends_at_the_common_prefix(data: st.DataObject) -> N
     ends = st.lists(st.integers(5, 9), max_size=6, unique=True)
     odd = sorted(number * 2 + 1 for number in data.draw(ends))
     even = sorted(number * 2 for number in data.draw(ends))
-    leader, follower = EpochChain(), EpochChain()
+    leader = EpochChain()
+    follower = EpochChain()
     for epoch in shared + odd:
         leader = leader.append(Epoch(epoch), 1)
     for epoch in shared[: data.draw(st.integers(0, 6))] if not even else shared + even:

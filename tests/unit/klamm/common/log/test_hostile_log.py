@@ -137,7 +137,8 @@ def test_after_any_changed_bit_reads_return_the_right_data_or_an_error(warm: boo
     batches = fill(log, (1, 2, 1, 1, 2))
     log.close()
     bounds = [0, 1, 3, 4, 5, 7]
-    size, content = len(batches[0]), clean.content(FIRST)
+    size = len(batches[0])
+    content = clean.content(FIRST)
     for at in range(len(batches[0]) + len(batches[1])):
         if at % size in {*range(8), *range(12, 16)}:
             continue  # The checksum does not cover base offsets and leader epochs.

@@ -108,7 +108,8 @@ def test_an_offset_outside_of_the_log_is_refused_with_kafkas_error(log: Log) -> 
 
 
 def test_many_batches_in_one_append_are_split_over_segments(log: Log) -> None:
-    batches, base = [], 0
+    batches = []
+    base = 0
     for _ in range(30):
         batches.append(batch(base, 2))
         base += 2
@@ -167,7 +168,8 @@ def test_epochs_are_known_after_reopening(log: Log) -> None:
     assert log.epochs.end == OffsetAndEpoch(epoch=Epoch(4), offset=Offset(18))
     assert log.epochs.start_of(Epoch(4)) == 3
     for clean in (False, True):
-        log, before = reopen(log, clean_shutdown=clean), log.epochs
+        before = log.epochs
+        log = reopen(log, clean_shutdown=clean)
         assert log.epochs == before
 
 
@@ -247,7 +249,8 @@ def test_reads_return_complete_consecutive_batches(
         bases.append(log.end_offset)
         log.append(batch(log.end_offset, count))
         for start, max_bytes, up_to in reads[: len(bases)]:
-            start, up_to = start % log.end_offset, up_to % (log.end_offset + 2)
+            start = start % log.end_offset
+            up_to = up_to % (log.end_offset + 2)
             data = log.read(Offset(start), max_bytes, up_to=Offset(up_to))
             headers = [header for header, _ in iter_batches(data)]
             if not headers:

@@ -46,7 +46,8 @@ def with_lost_sectors(
     before = b"".join(batches[:durable])
     data = bytearray(b"".join(batches) + bytes(behind))
     for sector in sectors:
-        start, end = sector * SECTOR_BYTES, min((sector + 1) * SECTOR_BYTES, len(data))
+        start = sector * SECTOR_BYTES
+        end = min((sector + 1) * SECTOR_BYTES, len(data))
         data[start:end] = before[start:end].ljust(end - start, b"\0")
     return bytes(data)
 
@@ -213,12 +214,14 @@ def test_after_a_power_cut_with_lost_sectors_all_durable_records_are_left(seed: 
         try:
             for _ in range(6):
                 append(log, 4)
-                known, durable = durable, log.flush()
+                known = durable
+                durable = log.flush()
             log.truncate_to(durable := Offset(durable - 3))
             known = min(known, durable)
             append(log, 9)
             log.close()
-            ended, durable = True, log.end_offset
+            ended = True
+            durable = log.end_offset
         except PowerCutError:
             ended = False
         files.crash(Random(100 * operation + seed))

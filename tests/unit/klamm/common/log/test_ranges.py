@@ -11,7 +11,8 @@ places = st.integers(0, 30)
 @given(st.lists(st.tuples(st.sampled_from(["add", "cut"]), places, places), max_size=30))
 @example([("add", 2, 3), ("add", 0, 1), ("add", 1, 2)])  # The last range fills a gap.
 def test_ranges_cover_exactly_what_was_added(steps: list[tuple[str, int, int]]) -> None:
-    ranges, expected = Ranges(), set[int]()
+    ranges = Ranges()
+    expected = set[int]()
     for verb, one, other in steps:
         start, end = sorted((one, other))
         if verb == "add" and start < end:

@@ -29,7 +29,8 @@ CONFIG = LogConfig(on_corruption=OnCorruption.REFUSE)
 @pytest.fixture
 def power_cut(tmp_path: Path) -> Iterator[tuple[Path, Callable[[], None]]]:
     """A directory on a file system of its own, whose disk can be removed and restored."""
-    image, place = tmp_path / "image", tmp_path / "mounted"
+    image = tmp_path / "image"
+    place = tmp_path / "mounted"
     place.mkdir()
     with image.open("wb") as file:
         file.truncate(64 * 1024 * 1024)
@@ -61,7 +62,8 @@ def power_cut(tmp_path: Path) -> Iterator[tuple[Path, Callable[[], None]]]:
 def write_back(file: SystemFile, start: int, size: int) -> None:
     """Write some pages, as the kernel does from time to time."""
     libc = ctypes.CDLL(None, use_errno=True)
-    offset, count = ctypes.c_int64(start), ctypes.c_int64(size)
+    offset = ctypes.c_int64(start)
+    count = ctypes.c_int64(size)
     assert libc.sync_file_range(file.fileno(), offset, count, WRITE_AND_WAIT) == 0
 
 

@@ -19,9 +19,11 @@ TIME_MS = 1_700_000_000_000
 
 def varint(value: int) -> bytes:
     """Encode according to the specification."""
-    zigzag, out = (value << 1) ^ (value >> 63), b""
+    zigzag = (value << 1) ^ (value >> 63)
+    out = b""
     while zigzag > 127:
-        out, zigzag = out + bytes([zigzag & 127 | 128]), zigzag >> 7
+        out = out + bytes([zigzag & 127 | 128])
+        zigzag = zigzag >> 7
     return out + bytes([zigzag])
 
 

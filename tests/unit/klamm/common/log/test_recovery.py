@@ -201,7 +201,8 @@ def test_a_damaged_last_batch_of_an_older_segment_stays() -> None:
 
 def test_damage_on_both_sides_of_a_segments_end_stays() -> None:
     files, batches = closed_log([1] * 20)
-    size, count = len(files.content(FIRST)), len(files.content(FIRST)) // len(batches[0])
+    size = len(files.content(FIRST))
+    count = len(files.content(FIRST)) // len(batches[0])
     files.damage(FIRST, size - 1, 1)
     files.damage(log_path(DIRECTORY, Offset(count)), len(batches[0]) - 1, 1)
     log = open_log(files, known_durable=ALL)
@@ -268,7 +269,8 @@ def test_segments_behind_a_truncated_one_stay(clean: bool, number: int, left: in
     ones were once lost, too."""
     files, batches = closed_log([1] * 30)
     paths = [DIRECTORY / name for name in files.list(DIRECTORY) if name.endswith(".log")]
-    start, end = int(paths[number].stem), int(paths[number + 1].stem)
+    start = int(paths[number].stem)
+    end = int(paths[number + 1].stem)
     if left is not None:
         files.replace_content(paths[number], files.content(paths[number])[:left])
     elif number:

@@ -47,7 +47,8 @@ def test_missing_data_at_the_end_of_a_closed_segment_counts_as_damage(
     """Whatever the next segment has: its existence shows that the first one was durable."""
     files = SimFiles()
     first, second = rolled(files)
-    whole, last = b"".join(first[:-1]), first[-1]
+    whole = b"".join(first[:-1])
+    last = first[-1]
     ends = {"zeros": bytes(len(last)), "cut": b"", "half": last[:30] + bytes(len(last) - 30)}
     files.replace_content(FIRST, whole + ends[lost])
     follows = {"empty": b"", "zeros": bytes(300), "a batch": second, "half a batch": second[:40]}

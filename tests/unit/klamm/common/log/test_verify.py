@@ -24,7 +24,8 @@ def filled() -> tuple[SimFiles, Log, bytes]:
 
 
 def read_all(log: Log, max_bytes: int) -> bytes:
-    data, at = b"", Offset(0)
+    data = b""
+    at = Offset(0)
     while at < log.end_offset:
         found = log.read_verified(at, max_bytes)
         assert found
@@ -54,7 +55,8 @@ def test_a_valid_batch_at_the_wrong_offset_is_found() -> None:
     """As after a misdirected write."""
     files, log, _ = filled()
     path = log_path(DIRECTORY, Offset(0))
-    content, size = files.content(path), len(sealed(0))
+    content = files.content(path)
+    size = len(sealed(0))
     files.replace_content(path, content[size : 2 * size] + content[size:])
     with pytest.raises(CorruptLogError, match=r"offset 2, expected 0|no batch contains"):
         log.read_verified(Offset(0), 10_000)

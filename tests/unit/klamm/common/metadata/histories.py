@@ -120,7 +120,8 @@ def _acl(rng: random.Random) -> AccessControlEntry:
 
 def _register(rng: random.Random) -> RegisterBrokerRecord:
     at = Endpoint(name="PLAINTEXT", host=f"host-{rng.randrange(9)}", port=rng.randrange(65_536))
-    broker_id, incarnation = NodeId(rng.randrange(4)), rng.getrandbits(128)
+    broker_id = NodeId(rng.randrange(4))
+    incarnation = rng.getrandbits(128)
     return RegisterBrokerRecord(
         broker_id=broker_id,
         incarnation_id=UUID(int=incarnation),

@@ -20,7 +20,8 @@ from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 from klamm.common.rpc.transport import Transport
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 
-OLD, NEW = "127.0.0.1", "192.0.2.1"
+OLD = "127.0.0.1"
+NEW = "192.0.2.1"
 
 
 class NameServer:
@@ -32,14 +33,16 @@ class NameServer:
         self.lookups = 0
 
     def getaddrinfo(self, host: str, port: int | None, *_: Any, **__: Any) -> list[Any]:
-        ip, self.lookups = self.ip, self.lookups + 1
+        ip = self.ip
+        self.lookups = self.lookups + 1
         if host != self.host or ip is None:
             raise socket.gaierror(socket.EAI_NONAME, "unknown")
         return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (ip, port))]
 
     async def respond(self, ip: str | None) -> None:
         """Change the address, and wait until it was looked up."""
-        self.ip, before = ip, self.lookups
+        self.ip = ip
+        before = self.lookups
         await wait_until(lambda: self.lookups > before + 2)
 
 

@@ -75,11 +75,9 @@ def in_all_versions(messages: Iterable[tuple[ApiKey, int, str]]) -> Callable[[Ch
                     error.add_note(f"in version {version}")
                     raise
 
-        test.__name__, test.__doc__, test.__module__ = (
-            check.__name__,
-            check.__doc__,
-            check.__module__,
-        )
+        test.__name__ = check.__name__
+        test.__doc__ = check.__doc__
+        test.__module__ = check.__module__
         return pytest.mark.parametrize(("api_key", "direction"), list(versions))(test)
 
     return decorate

@@ -112,7 +112,8 @@ async def test_renewed_certificates_of_servers_and_clients(
     after = Authority.new("the next")
     server_config = config(tmp_path / "server", authority, authority.issue("CN=one", HERE))
     client_config = config(tmp_path / "client", authority, authority.issue("CN=alice"))
-    server, client = Transport(server_config), Transport(client_config)
+    server = Transport(server_config)
+    client = Transport(client_config)
     async with serving(Echo(), credentials=server.server_credentials()) as port:
         address = f"127.0.0.1:{port}"
         async with client.open_channel(address) as early:

@@ -17,7 +17,9 @@ from klamm.common.persistent_map import Map
 from klamm.common.security.acls import Authorizer, Requester
 
 TOPIC = AclResourceType.TOPIC
-READ, WRITE, DESCRIBE = AclOperation.READ, AclOperation.WRITE, AclOperation.DESCRIBE
+READ = AclOperation.READ
+WRITE = AclOperation.WRITE
+DESCRIBE = AclOperation.DESCRIBE
 ALICE = Requester("User:alice", "10.0.0.1")
 
 

@@ -56,7 +56,8 @@ def test_invalid_proofs_are_refused() -> None:
     known = kept("secret")
 
     def proof(password: str = "secret") -> tuple[ServerSession, bytes]:
-        server, client = ServerSession(SHA_256, "new"), ClientSession(SHA_256, "a", password, "c")
+        server = ServerSession(SHA_256, "new")
+        client = ClientSession(SHA_256, "a", password, "c")
         server.user(client.first())
         return server, client.prove(server.challenge(client.first(), known))
 

@@ -101,7 +101,8 @@ async def test_keystores_in_each_format(authority: Authority, tmp_path: Path, fo
                 truststore_certificates=authority.pem.certificate.decode(),
             )
     material = tls.load(made)
-    server, client = tls.server_context(made, material), tls.client_context(made, material)
+    server = tls.server_context(made, material)
+    client = tls.client_context(made, material)
     assert await greeted(server, client) == ""
     server.verify_mode = ssl.CERT_REQUIRED
     assert await greeted(server, client) == "CN=broker,O=Klamm\\, Inc"
@@ -221,7 +222,8 @@ async def test_certificates_of_a_removed_authority_are_refused(
     """Without a restart."""
     monkeypatch.setattr(certificates, "CHECK_INTERVAL_S", 0.001)
     stolen = Authority.new("stolen")
-    store, trusted = tmp_path / "store", tmp_path / "trusted"
+    store = tmp_path / "store"
+    trusted = tmp_path / "trusted"
     issued = authority.issue("CN=broker", ["localhost"])
     written(store, issued.key + issued.certificate)
     written(trusted, authority.pem.certificate + stolen.pem.certificate)
@@ -241,7 +243,8 @@ async def test_certificates_of_a_removed_authority_are_refused(
         context.load_verify_locations(cadata=authority.pem.certificate.decode())
         return context
 
-    thief, friend = client(stolen), client(authority)
+    thief = client(stolen)
+    friend = client(authority)
     assert await greeted(server, thief) == "CN=client"
     written(tmp_path / "new", authority.pem.certificate).rename(trusted)
     with pytest.raises((ssl.SSLError, ConnectionError)):  # noqa: PT012

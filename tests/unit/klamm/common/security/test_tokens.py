@@ -131,7 +131,8 @@ async def test_an_unknown_key_does_not_delay_other_tokens(
     """While the issuer does not respond."""
     await verifier.verify(signed())
     clock.now_ms += tokens.FETCH_AGAIN_MS
-    asked, silent = threading.Event(), threading.Event()
+    asked = threading.Event()
+    silent = threading.Event()
 
     def fetch(_: str) -> Any:
         asked.set()

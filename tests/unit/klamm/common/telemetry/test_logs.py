@@ -19,7 +19,8 @@ def root_logger() -> Iterator[None]:
     root = logging.getLogger()
     before = (list(root.handlers), root.level, logging.raiseExceptions)
     yield
-    root.handlers[:], logging.raiseExceptions = before[0], before[2]
+    root.handlers[:] = before[0]
+    logging.raiseExceptions = before[2]
     root.setLevel(before[1])
 
 
@@ -104,7 +105,8 @@ def test_a_failure_is_logged_once_until_the_work_succeeds() -> None:
 
 
 def test_repeated_events_are_counted_instead_of_logged() -> None:
-    stream, now_s = io.StringIO(), 0.0
+    stream = io.StringIO()
+    now_s = 0.0
     logs.configure(log_format="text", level="INFO", node="broker-1", stream=stream)
     log = logs.RateLimitedLogger(logs.logger("broker.test"), lambda: now_s)
     for _ in range(1_000):

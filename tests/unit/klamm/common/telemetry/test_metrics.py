@@ -24,7 +24,8 @@ def test_names_are_unique() -> None:
 
 
 def test_each_kind_of_node_exports_its_own_metrics() -> None:
-    controller, broker = exposition(CONTROLLER).decode(), exposition(BROKER).decode()
+    controller = exposition(CONTROLLER).decode()
+    broker = exposition(BROKER).decode()
     assert "raft_current_epoch" in controller
     assert "raft_current_epoch" not in broker
     assert "broker_leaders" in broker
@@ -51,7 +52,8 @@ def test_dashboards_for_kafka_find_their_metrics() -> None:
     """Those in Strimzi's two dashboards, except for the metrics of the JVM and of Kubernetes."""
     metrics.set_raft_state("leader")
     metrics.BROKER_LEADERS.set(3)
-    controller, broker = exposition(CONTROLLER).decode(), exposition(BROKER).decode()
+    controller = exposition(CONTROLLER).decode()
+    broker = exposition(BROKER).decode()
     assert "kafka_server_replicamanager_leadercount 3.0" in broker
     assert 'kafka_server_raftmetrics_current_state{current_state="leader"} 1.0' in controller
     for shown, names in (
@@ -74,7 +76,8 @@ def test_alerts_for_kafka_find_their_metrics(partitions: int, directories: int) 
 
 
 def test_rates_are_calculated_over_a_window(monkeypatch: pytest.MonkeyPatch) -> None:
-    now_s, names = 100.0, KafkaNames()
+    now_s = 100.0
+    names = KafkaNames()
     monkeypatch.setattr("time.monotonic", lambda: now_s)
 
     def rate(total: float) -> float:

@@ -30,7 +30,8 @@ def test_the_files_are_readable_only_by_their_owner(tmp_path: Path) -> None:
 def test_the_authority_is_kept_over_restarts(tmp_path: Path) -> None:
     """So clients that trust it need no change."""
     credentials.write(tmp_path, ("broker-1",), SERVERS)
-    node, authority = tmp_path / "security/broker-1.pem", credentials.authority_file(tmp_path)
+    node = tmp_path / "security/broker-1.pem"
+    authority = credentials.authority_file(tmp_path)
     before = node.read_bytes(), authority.read_bytes()
     credentials.write(tmp_path, ("broker-1",), SERVERS)
     assert node.read_bytes() != before[0]

@@ -22,7 +22,8 @@ LOST = Fault(api="Produce", then="request lost")
 
 class FakeBroker:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader, self._writer = reader, writer
+        self._reader = reader
+        self._writer = writer
 
     @classmethod
     async def connect(cls, service: FaultService, name: str) -> "FakeBroker":

@@ -64,7 +64,8 @@ def test_an_interrupted_start_ends_the_process_before_its_loop_is_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise asyncio complains about the closed loop when the process ends, as after Ctrl-C."""
-    create, started = asyncio.create_subprocess_exec, Future[asyncio.subprocess.Process]()
+    create = asyncio.create_subprocess_exec
+    started = Future[asyncio.subprocess.Process]()
 
     async def create_silent(*_: str, **options: Any) -> asyncio.subprocess.Process:
         started.set_result(await create("cat", **options))
