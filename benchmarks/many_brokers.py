@@ -126,7 +126,11 @@ class GrowingRun(Run):
                 return
 
     async def _add_brokers(self, count: int) -> None:
-        """Add brokers until there are `count`. Raises: TimeoutError: Some cannot join."""
+        """Add brokers until there are `count`.
+
+        Raises:
+            TimeoutError: Some cannot join.
+        """
         while len(self.brokers) < count:
             first_id = FIRST_BROKER_ID + len(self.brokers)
             joining = min(JOINING_AT_ONCE, count - len(self.brokers))

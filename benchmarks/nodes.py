@@ -201,7 +201,11 @@ class Nodes:
         return Counter(int(broker) for line in lines for broker in line.split(","))
 
     async def watch(self) -> None:
-        """Run until a node exits by itself. Raises: NodeFailedError: With the end of its log."""
+        """Run until a node exits by itself.
+
+        Raises:
+            NodeFailedError: With the end of its log.
+        """
         while True:
             await asyncio.sleep(WATCH_S)
             for node, process in self._processes.items():

@@ -136,7 +136,11 @@ def commands(given: Sequence[Given], argv: Sequence[str] = ()) -> dict[str, Sequ
 
 
 def _overrides(config: BrokerConfig) -> dict[str, list[str]]:
-    """The additional configuration of each role. Raises: StartError: It had one role before."""
+    """The additional configuration of each role.
+
+    Raises:
+        StartError: It had one role before.
+    """
     directories = data_directories(config.settings)
     base = log_dirs(config.settings)[0]
     has_one_role = Path(base, META_PROPERTIES).exists() and not both_roles.is_marked(Path(base))

@@ -193,7 +193,11 @@ def _filter(asked: DeleteAclsFilter) -> pb.AclFilter:
 
 
 def _number(kind: type[Number], number: int) -> Number:
-    """Raises: ApiError: INVALID_REQUEST: Kafka has no such number."""
+    """The member of the enum `kind` that has this number.
+
+    Raises:
+        ApiError: INVALID_REQUEST: Kafka has no such number.
+    """
     try:
         return kind(number)
     except ValueError:

@@ -87,7 +87,11 @@ def check_count(
 def check_assignments(
     topics: Sequence[CreatableTopic] | Sequence[CreatePartitionsTopic],
 ) -> None:
-    """Raises: ApiError: POLICY_VIOLATION: Replicas are assigned to too many partitions."""
+    """Check how many partitions a request assigns replicas to.
+
+    Raises:
+        ApiError: POLICY_VIOLATION: Replicas are assigned to too many partitions.
+    """
     count = sum(len(topic.assignments or ()) for topic in topics)
     check_count(count, PARTITIONS_MAX, "assigned partitions", ErrorCode.POLICY_VIOLATION)
 

@@ -70,7 +70,11 @@ def describe(
 
 
 def _components(components: list[ComponentData]) -> dict[str, Matches]:
-    """Returns a predicate for each entity type. Raises: ApiError: The filter is invalid."""
+    """Returns a predicate for each entity type.
+
+    Raises:
+        ApiError: The filter is invalid.
+    """
     wanted: dict[str, Matches] = {}
     for component in components:
         kind = component.entity_type

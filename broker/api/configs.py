@@ -250,7 +250,11 @@ def _decide(
 
 
 def _check_change(services: BrokerServices, resource: AlterConfigsResource) -> None:
-    """Raises: ApiError: This broker refuses the change."""
+    """Check a config change before it is sent to the controller.
+
+    Raises:
+        ApiError: This broker refuses the change.
+    """
     kind = resource.resource_type
     name = resource.resource_name
     if kind not in set(ResourceType):

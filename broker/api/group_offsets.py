@@ -136,7 +136,11 @@ def check_commit(
     is_old: bool = False,
 ) -> GroupPartition:
     """Returns the partition to commit to. `epoch` and the last arguments are as in
-    `Group.check_commit`. Raises: ApiError: The member may not commit."""
+    `Group.check_commit`.
+
+    Raises:
+        ApiError: The member may not commit.
+    """
     partition = services.groups.partitions.of(request.group_id)
     entry = partition.groups.get(request.group_id)
     if entry is None:
@@ -198,7 +202,11 @@ def committed(
 def fetch_offsets(
     services: BrokerServices, context: RequestContext, request: OffsetFetchRequest
 ) -> OffsetFetchResponse:
-    """Return committed offsets. Raises: ApiError: Before version 8, for the request's one group."""
+    """Return committed offsets.
+
+    Raises:
+        ApiError: Before version 8, for the request's one group.
+    """
     if context.api_version >= BATCHED_GROUPS_VERSION:
         by_id = context.api_version >= TOPIC_IDS_VERSION
         return OffsetFetchResponse(
@@ -300,8 +308,11 @@ def _unknown_topic(topic_id: UUID, partitions: Iterable[int]) -> OffsetFetchResp
 
 
 def _check_member(services: BrokerServices, request: OffsetFetchRequestGroup) -> None:
-    """If a request of the consumer protocol names a member, it must belong to the group. Raises:
-    ApiError."""
+    """If a request of the consumer protocol names a member, it must belong to the group.
+
+    Raises:
+        ApiError.
+    """
     if request.member_id is None and request.member_epoch < 0:
         return
     partition = services.groups.partitions.of(request.group_id)

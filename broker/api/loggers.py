@@ -31,8 +31,11 @@ def described(keys: Iterable[str] | None) -> Entries:
 
 
 def alter(configs: list[AlterableConfig], *, validate_only: bool) -> None:
-    """Set levels, or remove them, so that a logger has that of its parent. Raises: ApiError: A
-    change is refused, and none was made."""
+    """Set levels, or remove them, so that a logger has that of its parent.
+
+    Raises:
+        ApiError: A change is refused, and none was made.
+    """
     known = levels()
     for config in configs:
         _check(config, known)

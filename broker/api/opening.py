@@ -29,7 +29,7 @@ class Work(NamedTuple):
     cost: int
     """See `admission.opening_cost`."""
     open: Callable[[], memoryview]
-    """Raises: ApiError."""
+    """Opens the batch. It may raise `ApiError`."""
 
 
 def to_open(

@@ -83,8 +83,11 @@ async def decide(
     decision: Callable[..., Decision[Any]],
     *arguments: object,
 ) -> Any:
-    """Carry out a decision of a share group. Returns its response when it is committed. Raises:
-    ApiError."""
+    """Carry out a decision of a share group. Returns its response when it is committed.
+
+    Raises:
+        ApiError.
+    """
     coordinated = services.groups.partitions.of(group_id)
     group = coordinated.find(group_id, ShareGroup)
     now = coordinated.now(group_id)

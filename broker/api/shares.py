@@ -90,8 +90,11 @@ async def _session(
     member: Member,
     given: Mapping[Partition, Sequence[Acknowledgement]],
 ) -> ShareSession:
-    """The share session of a fetch, with the partitions that it adds or removes. Raises:
-    ApiError."""
+    """The share session of a fetch, with the partitions that it adds or removes.
+
+    Raises:
+        ApiError.
+    """
     shares = services.shares
     epoch = request.share_session_epoch
     if epoch == INITIAL_EPOCH:
@@ -167,7 +170,11 @@ Request = fetching.ShareFetchRequest | acknowledging.ShareAcknowledgeRequest
 
 
 def _member(request: Request) -> Member:
-    """Raises: ApiError: INVALID_REQUEST."""
+    """The member that has sent the request.
+
+    Raises:
+        ApiError: INVALID_REQUEST.
+    """
     if request.group_id is None:
         raise ApiError(ErrorCode.INVALID_REQUEST, "Invalid group id in the request.")
     if not request.member_id or len(request.member_id) > MEMBER_ID_CHARACTERS_MAX:
@@ -176,7 +183,11 @@ def _member(request: Request) -> Member:
 
 
 def _check_renewal(context: RequestContext, request: fetching.ShareFetchRequest) -> None:
-    """A request that renews locks must not fetch. Raises: ApiError: INVALID_REQUEST."""
+    """A request that renews locks must not fetch.
+
+    Raises:
+        ApiError: INVALID_REQUEST.
+    """
     if context.api_version >= RENEW_VERSION and request.is_renew_ack:
         limits = {
             "maxBytes": request.max_bytes,
@@ -238,7 +249,11 @@ async def _with_outcomes(errors: Errors, waiting: Mapping[Partition, Awaitable[N
 
 
 def _check_order(given: Iterable[Acknowledgement], highest: int, *, renews: bool) -> None:
-    """Raises: ApiError: INVALID_REQUEST."""
+    """Check that acknowledgements are in order, do not overlap, and have valid types.
+
+    Raises:
+        ApiError: INVALID_REQUEST.
+    """
     end = -1
     for first, last, answers in given:
         is_valid = (
@@ -254,7 +269,11 @@ def _check_order(given: Iterable[Acknowledgement], highest: int, *, renews: bool
 
 
 def _check_readable(services: BrokerServices, context: RequestContext, place: Partition) -> None:
-    """Raises: ApiError: The topic does not exist, or the client may not read it."""
+    """Check that the client may read the partition's topic.
+
+    Raises:
+        ApiError: The topic does not exist, or the client may not read it.
+    """
     topic = services.image.topics.by_id.get(TopicId(place[0]))
     if topic is None:
         raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "unknown topic id")

@@ -143,7 +143,11 @@ class MetadataFollower:
                 await asyncio.sleep(factor * random.uniform(*PAUSE_MS) / 1_000)
 
     async def _find_leader(self) -> Leader:
-        """Wait until an active controller is known. Raises: StartError, HandshakeError."""
+        """Wait until an active controller is known.
+
+        Raises:
+            StartError, HandshakeError.
+        """
         while True:
             try:
                 return await self._controllers.find(PROBE_INTERVAL_MS)
@@ -171,7 +175,11 @@ class MetadataFollower:
             stream.close()
 
     async def _follow(self, leader: Leader) -> None:
-        """Fetch from `leader` until another one is known. Raises: KlammError: The stream failed."""
+        """Fetch from `leader` until another one is known.
+
+        Raises:
+            KlammError: The stream failed.
+        """
         replaced = self._controllers.wait_other_leader(leader.address)
         await node.while_running((), self._fetch(leader), replaced)
 

@@ -224,8 +224,11 @@ class CoordinatedPartition(ABC, Generic[Change]):
     @staticmethod
     @abstractmethod
     def read(key: bytes | None, value: bytes | None) -> Change | None:
-        """Decode a record. None: it has a version that is not known here. Raises: ValueError: No
-        coordinator could have written it."""
+        """Decode a record. None: it has a version that is not known here.
+
+        Raises:
+            ValueError: No coordinator could have written it.
+        """
 
     @classmethod
     def read_transaction(cls, header: BatchHeader, batch: memoryview) -> Iterable[Change]:

@@ -82,8 +82,11 @@ class LedPartitions(Generic[Led]):
         return made
 
     def of(self, key: str) -> Led:
-        """The partition that coordinates `key`. Raises: ApiError: NOT_COORDINATOR,
-        COORDINATOR_LOAD_IN_PROGRESS."""
+        """The partition that coordinates `key`.
+
+        Raises:
+            ApiError: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS.
+        """
         topic = self._replicas.image.topics.named(self._topic)
         if topic is None:
             raise ApiError(ErrorCode.NOT_COORDINATOR, f"{self._topic} does not exist yet")

@@ -52,7 +52,11 @@ class CoordinatorMemory:
         self._refusals = RateLimitedLogger(logger(__name__))
 
     def take(self, size_bytes: int) -> None:
-        """Add state of this size. Raises: ApiError: COORDINATOR_NOT_AVAILABLE: There is no room."""
+        """Add state of this size.
+
+        Raises:
+            ApiError: COORDINATOR_NOT_AVAILABLE: There is no room.
+        """
         if not size_bytes:
             return
         limit_bytes = self._bytes_max // (2 if size_bytes > LARGE_BYTES else 1)

@@ -143,12 +143,15 @@ class RecordWriter:
         producer: ProducerEpoch | None = None,
         verified_at: Offset | None = None,
     ) -> Offset:
-        """Append records. Returns the end offset. Raises: ApiError: They were not written.
+        """Append records. Returns the end offset.
 
         Args:
             records: They are written in one batch.
             producer: For records that belong to this producer's transaction.
             verified_at: See `Partition.append_as_leader`.
+
+        Raises:
+            ApiError: They were not written.
         """
         self.flush()  # These records were submitted before.
         producer_id, epoch = producer or (NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
@@ -170,8 +173,11 @@ class RecordWriter:
             raise ApiError(_as_coordinator(error.code), error.message) from error
 
     async def wait_until_committed(self, end_offset: Offset) -> None:
-        """Wait until everything before this offset is committed. Raises: ApiError: That is
-        unknown."""
+        """Wait until everything before this offset is committed.
+
+        Raises:
+            ApiError: That is unknown.
+        """
         known: asyncio.Future[ErrorCode] = self._loop.create_future()
         self.on_committed(end_offset, partial(resolve, known))
         if (code := await known) is not ErrorCode.NONE:

@@ -121,7 +121,11 @@ async def _begin_at_large_offset(partition: Partition) -> None:
 
 
 def _check(services: BrokerServices, partition: Partition, batch: memoryview) -> None:
-    """Raises: ApiError: The broker will refuse the batch, so no part of it may be appended."""
+    """Check the batch as a normal append would.
+
+    Raises:
+        ApiError: The broker will refuse the batch, so no part of it may be appended.
+    """
     config = partition.config
     wall_ms = services.clock.wall_ms()
     admission.admit(admission.prepare(batch, config, wall_ms, is_exact=False), config, wall_ms)

@@ -132,7 +132,11 @@ class Sessions:
                 self._expel(session.group, session.member_id)
 
     def _expel(self, group_id: str, member_id: str) -> None:
-        """Remove a member from its group. Raises: ApiError: It is not a member at this broker."""
+        """Remove a member from its group.
+
+        Raises:
+            ApiError: It is not a member at this broker.
+        """
         partition = self._services.groups.partitions.of(group_id)
         entry = partition.groups.get(group_id)
         now = partition.now(group_id)
@@ -154,7 +158,11 @@ def _is_meant(entry: GroupEntry, command: Rebalance, topics: Iterable[str]) -> b
 
 
 def _take_partitions(partition: GroupPartition, entry: GroupEntry, *, expels: bool) -> None:
-    """Raises: ApiError: The change cannot be written."""
+    """Take all partitions from the group's members. With `expels`, remove the members.
+
+    Raises:
+        ApiError: The change cannot be written.
+    """
     now = partition.now(entry.group.group_id)
     for member_id in list(entry.group.members) if expels else ():
         if member_id in entry.group.members:  # The rebalance may have removed it already.

@@ -298,7 +298,11 @@ class ClassicGroup(Group[Member]):
         self._extend_session(member, now)
 
     def leave(self, member_id: str, instance_id: str | None, now: Now) -> Decision[None]:
-        """LeaveGroup. Raises: ApiError: There is no such member."""
+        """LeaveGroup.
+
+        Raises:
+            ApiError: There is no such member.
+        """
         if member_id in self._pending:
             del self._pending[member_id]
             self._complete_if_all_joined(now)

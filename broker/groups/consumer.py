@@ -454,7 +454,11 @@ class ConsumerGroup(Group[MemberValue]):
         return GROUP, "", GroupValue(epoch=self.epoch + 1, metadata_hash=self.topics_hash)
 
     def _check_pattern(self, pattern: str | None) -> None:
-        """Raises: ApiError: INVALID_REGULAR_EXPRESSION: The group has too many others."""
+        """Check that a member may subscribe to this regular expression.
+
+        Raises:
+            ApiError: INVALID_REGULAR_EXPRESSION: The group has too many others.
+        """
         if pattern:
             others = {member.subscribed_topic_regex for member in self.members.values()}
             others -= {pattern, None}
@@ -475,11 +479,14 @@ class ConsumerGroup(Group[MemberValue]):
         is_back: bool = False,
     ) -> tuple[str, MemberValue]:
         """A new member, or a known one that begins again. Returns it with its present id, which is
-        another one if it is static and has restarted. Raises: ApiError: It may not join.
+        another one if it is static and has restarted.
 
         Args:
             is_back: A static member may take its place although the former process has not left:
                 the classic protocol does not announce that.
+
+        Raises:
+            ApiError: It may not join.
         """
         known_id = member_id
         if instance_id is not None:

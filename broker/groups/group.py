@@ -190,10 +190,18 @@ class Group(ABC, Generic[Member]):
     """Checks a member with an id; see `check_commit`."""
 
     def check_fetch(self, member_id: str, epoch: int) -> None:
-        """Check whether a member may fetch offsets. Raises: ApiError: It may not."""
+        """Check whether a member may fetch offsets.
+
+        Raises:
+            ApiError: It may not.
+        """
 
     def member(self, member_id: str, instance_id: str | None) -> Member:
-        """Raises: ApiError: UNKNOWN_MEMBER_ID, or FENCED_INSTANCE_ID: another took its place."""
+        """The member with this member id and instance id.
+
+        Raises:
+            ApiError: UNKNOWN_MEMBER_ID, or FENCED_INSTANCE_ID: another took its place.
+        """
         if instance_id is not None:
             current = self.static.get(instance_id)
             if current is None:

@@ -136,8 +136,11 @@ class GroupPartition(CoordinatedPartition[Change]):
         return entry
 
     def find(self, group_id: str, kind: type[Kind]) -> Kind:
-        """Raises: ApiError: GROUP_ID_NOT_FOUND: There is no such group, or it is of another
-        kind."""
+        """The group with this id, which must be of the given kind.
+
+        Raises:
+            ApiError: GROUP_ID_NOT_FOUND: There is no such group, or it is of another kind.
+        """
         entry = self.groups.get(group_id)
         if entry is not None and isinstance(entry.group, kind):
             return entry.group
@@ -186,8 +189,11 @@ class GroupPartition(CoordinatedPartition[Change]):
         return ticket
 
     def carry_out(self, entry: GroupEntry, decision: Decision[Any], now: Now) -> None:
-        """Write the records of a group's decision, and replay them. Raises: ApiError: See
-        `write`."""
+        """Write the records of a group's decision, and replay them.
+
+        Raises:
+            ApiError: See `write`.
+        """
         if decision.records or decision.response is None:  # Otherwise, it is a mere heartbeat.
             _answer(decision.answers)
             try:
@@ -234,8 +240,11 @@ class GroupPartition(CoordinatedPartition[Change]):
             self._wake_at(entry, now.ms + WRITE_AGAIN_MS)
 
     async def on_advanced(self) -> None:
-        """The clock was advanced: do what is due now. Returns when it is committed. Raises:
-        ApiError: As `wait_until_committed`."""
+        """The clock was advanced: do what is due now. Returns when it is committed.
+
+        Raises:
+            ApiError: As `wait_until_committed`.
+        """
         turns = Turns()
         for entry in list(self.groups.values()):
             await turns.wait()

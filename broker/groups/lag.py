@@ -140,7 +140,11 @@ async def _ask(
 
 
 async def _offsets(link: Link, timestamp: int, places: Iterable[Place]) -> dict[Place, int]:
-    """Raises: OSError: The leader does not answer."""
+    """Ask the leader of these partitions for their offsets at `timestamp`.
+
+    Raises:
+        OSError: The leader does not answer.
+    """
     topics: dict[str, list[ListOffsetsPartition]] = {}
     for topic, index in places:
         row = ListOffsetsPartition(partition_index=index, timestamp=timestamp)

@@ -227,15 +227,22 @@ class ShareGroup(Group[ShareMemberValue]):
 
     def read_deliveries(self, partition: Partition, leader_epoch: int) -> Decision[DeliveriesValue]:
         """A leader of the partition begins to serve the group, or does not know whether its last
-        write was carried out. Begins a new state epoch, so that no earlier write can be. Raises:
-        ApiError: UNKNOWN_TOPIC_OR_PARTITION, FENCED_LEADER_EPOCH."""
+        write was carried out. Begins a new state epoch, so that no earlier write can be.
+
+        Raises:
+            ApiError: UNKNOWN_TOPIC_OR_PARTITION, FENCED_LEADER_EPOCH.
+        """
         value = self._deliveries(partition, leader_epoch)
         value = replace(value, leader_epoch=leader_epoch, state_epoch=value.state_epoch + 1)
         return Decision([self._record(DELIVERIES, key_of(partition), value)], value)
 
     def write_deliveries(self, partition: Partition, value: DeliveriesValue) -> Decision[bool]:
-        """A leader stores what the group has done. Raises: ApiError: As `read_deliveries`, and
-        FENCED_STATE_EPOCH: they were altered, or read again."""
+        """A leader stores what the group has done.
+
+        Raises:
+            ApiError: As `read_deliveries`, and FENCED_STATE_EPOCH: they were altered, or read
+                again.
+        """
         known = self._deliveries(partition, value.leader_epoch)
         if value.state_epoch != known.state_epoch:
             why = f"the state epoch is {known.state_epoch}, not {value.state_epoch}"
@@ -253,7 +260,11 @@ class ShareGroup(Group[ShareMemberValue]):
         return value
 
     def alter_offsets(self, offsets: Mapping[Partition, int]) -> Decision[bool]:
-        """Continue at these offsets. Raises: ApiError: NON_EMPTY_GROUP."""
+        """Continue at these offsets.
+
+        Raises:
+            ApiError: NON_EMPTY_GROUP.
+        """
         self.check_empty()
         records = []
         for partition, offset in offsets.items():
@@ -274,7 +285,11 @@ class ShareGroup(Group[ShareMemberValue]):
         return Decision(records, response=True)
 
     def check_empty(self) -> None:
-        """Raises: ApiError: NON_EMPTY_GROUP."""
+        """Check that the group has no members.
+
+        Raises:
+            ApiError: NON_EMPTY_GROUP.
+        """
         if self.members:
             raise ApiError(ErrorCode.NON_EMPTY_GROUP, "The group is not empty.")
 
@@ -311,7 +326,11 @@ class ShareGroup(Group[ShareMemberValue]):
 
 
 def validate(request: ShareGroupHeartbeatRequest) -> None:
-    """Check a heartbeat's fields. Raises: ApiError: INVALID_REQUEST."""
+    """Check a heartbeat's fields.
+
+    Raises:
+        ApiError: INVALID_REQUEST.
+    """
     wrong = None
     if not request.member_id.strip():
         wrong = "MemberId can't be empty."

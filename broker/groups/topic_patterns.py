@@ -50,7 +50,11 @@ class TopicPatterns:
     def matches(
         self, pattern: str, topics: Collection[str], visible: VisibleTopics
     ) -> frozenset[str]:
-        """Topics whose whole names match. Raises: ApiError: INVALID_REGULAR_EXPRESSION."""
+        """Topics whose whole names match.
+
+        Raises:
+            ApiError: INVALID_REGULAR_EXPRESSION.
+        """
         if topics is not self._topics:
             self._follow(topics)
         if visible.acls is not self._acls:
@@ -86,7 +90,11 @@ def _matching(pattern: str, names: Iterable[str]) -> frozenset[str]:
 
 
 def compiled(pattern: str) -> "re2._Regexp":
-    """The compiled expression. Raises: ApiError: INVALID_REGULAR_EXPRESSION."""
+    """The compiled expression.
+
+    Raises:
+        ApiError: INVALID_REGULAR_EXPRESSION.
+    """
     if len(pattern) > PATTERN_CHARACTERS_MAX:
         raise ApiError(
             ErrorCode.INVALID_REGULAR_EXPRESSION,

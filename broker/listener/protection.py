@@ -39,7 +39,11 @@ class Protection:
         users: Callable[[], Mapping[ScramUser, ScramCredential]],
         cluster_id: str,
     ) -> "Protection":
-        """The settings of a listener. Raises: StartError: Certificates cannot be used."""
+        """The settings of a listener.
+
+        Raises:
+            StartError: Certificates cannot be used.
+        """
         context = None
         identify = None
         renewal = None

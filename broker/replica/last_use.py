@@ -136,26 +136,42 @@ class LastUse:
             return tuple(other for other in self._incarnation_ids if other != incarnation_id)
 
     def write_broker_epoch(self, epoch: int) -> None:
-        """Raises: OSError."""
+        """Record the epoch of the broker's registration.
+
+        Raises:
+            OSError.
+        """
         with self._writing:
             self._write(BROKER_EPOCH, _epoch_file(epoch))
             self._forget_incarnations(self._incarnation_ids.copy())
 
     def write_boot_id(self) -> None:
-        """Write the present boot id, unless the file has it. Raises: OSError."""
+        """Write the present boot id, unless the file has it.
+
+        Raises:
+            OSError.
+        """
         with self._writing:
             if self._written_boot_id != self._boot_id:
                 self._write(BOOT_ID, f"{self._boot_id}\n".encode())
                 self._written_boot_id = self._boot_id
 
     def write_active_brokers(self, broker_ids: Iterable[NodeId]) -> None:
-        """Raises: OSError."""
+        """Record which brokers are active.
+
+        Raises:
+            OSError.
+        """
         line = " ".join(map(str, broker_ids))
         with self._writing:
             self._write(ACTIVE_BROKERS, encode_lines(f"{line}\n".encode()))
 
     def write_clean_shutdown(self, epoch: int) -> None:
-        """Raises: OSError."""
+        """Record a clean shutdown in this broker epoch.
+
+        Raises:
+            OSError.
+        """
         self._write(CLEAN_SHUTDOWN, _epoch_file(epoch))
 
     def _read_epoch(self, name: str, *, if_damaged: int) -> int:

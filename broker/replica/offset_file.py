@@ -23,12 +23,20 @@ class OffsetFile:
         self._writing = threading.Lock()
 
     def read(self) -> None:
-        """Take `offsets` from the file. Raises: CorruptCheckpointError, OSError."""
+        """Take `offsets` from the file.
+
+        Raises:
+            CorruptCheckpointError, OSError.
+        """
         self.offsets = checkpoint.read_offsets(self._files, self._path)
         self._written = self.offsets.copy()
 
     def write(self) -> None:
-        """Write `offsets` durably, unless the file has them. Raises: OSError."""
+        """Write `offsets` durably, unless the file has them.
+
+        Raises:
+            OSError.
+        """
         with self._writing:
             self._write()
 

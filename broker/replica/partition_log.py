@@ -141,7 +141,10 @@ class PartitionLog:
 
     def roll_if_open_for(self, open_ms: int) -> None:
         """Begin a new segment if the active one got its first batch more than `open_ms` ago.
-        Raises: As `Log.append`, and OSError."""
+
+        Raises:
+            As `Log.append`, and OSError.
+        """
         active = self.log.active_segment
         if not active.size_bytes:
             active.opened_ms = None
@@ -170,7 +173,11 @@ class PartitionLog:
         return min(high_watermark, max(first, self.retention.start))
 
     def read(self, row: FetchRow, up_to: Offset, at_least_one_batch: bool) -> Filtered:
-        """The batches for a fetch. Only followers get fillers. Raises: As `Log.read`."""
+        """The batches for a fetch. Only followers get fillers.
+
+        Raises:
+            As `Log.read`.
+        """
         limits = row.max_bytes, up_to, at_least_one_batch, row.slice_bytes_min
         if row.replica_id >= 0:
             return Filtered(self.log.slice(row.fetch_offset, *limits), None)
@@ -178,7 +185,11 @@ class PartitionLog:
 
     def aborted_among(self, start: Offset, batches: Filtered) -> list[Aborted]:
         """The aborted transactions with records among these batches, which `read` returned for
-        `start`. Raises: StorageError."""
+        `start`.
+
+        Raises:
+            StorageError.
+        """
         end = batches.end_offset
         if end is None:
             end = self.log.end_of_slice(start, len(batches.records))
@@ -225,7 +236,11 @@ class PartitionLog:
 
     def make_older(self, added_since: Callable[[int], int]) -> None:
         """Make everything older that is stored now. `added_since` returns by how much, for what was
-        stored at a time. Raises: StorageError."""
+        stored at a time.
+
+        Raises:
+            StorageError.
+        """
         with suppress(NoSpaceError):  # Otherwise the active segment keeps its age.
             self.log.roll()
         for segment in self.log.closed_segments(self.log.end_offset):
@@ -234,7 +249,10 @@ class PartitionLog:
 
     def expire(self, high_watermark: Offset, *, by_time: bool) -> tuple[Segment, ...]:
         """Remove expired segments from the log; returns their files, to be deleted in a thread.
-        Raises: StorageError."""
+
+        Raises:
+            StorageError.
+        """
         now_ms = self._clock.wall_ms()
         return self.retention.expire(self.config, high_watermark, now_ms, by_time=by_time)
 
@@ -269,7 +287,11 @@ class PartitionLog:
         self._prepared = made
 
     def truncate_to(self, offset: Offset) -> None:
-        """Raises: StorageError."""
+        """Truncate the log, and the state that is derived from it.
+
+        Raises:
+            StorageError.
+        """
         _log.info("log truncated", partition=self._name, end_offset=self.log.end_offset, to=offset)
         self.log.truncate_to(offset)
         self.retention.on_truncated()
@@ -280,7 +302,11 @@ class PartitionLog:
         self._preparing = self._prepared = None
 
     def start_at(self, offset: Offset) -> None:
-        """Delete everything, and begin at `offset`. Raises: StorageError."""
+        """Delete everything, and begin at `offset`.
+
+        Raises:
+            StorageError.
+        """
         _log.info("log reset to a new start offset", partition=self._name, at=offset)
         self._preparing = self._prepared = None
         self.log.truncate_fully_and_start_at(offset)
@@ -288,8 +314,11 @@ class PartitionLog:
         self.producers = ProducerStateManager()
 
     def drop_from(self, offset: Offset) -> None:
-        """Delete everything from the start of a damaged or missing segment on. Raises:
-        StorageError."""
+        """Delete everything from the start of a damaged or missing segment on.
+
+        Raises:
+            StorageError.
+        """
         if offset < self.log.log_start_offset:
             self.start_at(offset)
             return

@@ -406,7 +406,11 @@ def incoming(header: BatchHeader) -> Incoming:
 def _batches(
     log: Log, at: Offset, end: Offset, max_bytes: int
 ) -> list[tuple[BatchHeader, memoryview]]:
-    """The next batches from `at` on. Raises: CorruptLogError, StorageError."""
+    """The next batches from `at` on.
+
+    Raises:
+        CorruptLogError, StorageError.
+    """
     data = log.read_verified(at, max_bytes, end)
     batches: list[tuple[BatchHeader, memoryview]] = []
     try:

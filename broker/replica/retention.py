@@ -33,8 +33,11 @@ class SegmentSummary(NamedTuple):
 
 
 def summaries(log: Log, now_ms: int) -> Iterator[SegmentSummary]:
-    """Those of all segments, the oldest first. `now_ms` is the present time since 1970. Raises:
-    StorageError."""
+    """Those of all segments, the oldest first. `now_ms` is the present time since 1970.
+
+    Raises:
+        StorageError.
+    """
     for reader in log.readers():
         segment = reader.segment
         with reading(segment):

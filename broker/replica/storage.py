@@ -201,7 +201,11 @@ class PartitionStorage:
         self.strays = Strays(files, directory)
 
     def room(self) -> tuple[int, int]:
-        """Free bytes and total bytes of the disk. Raises: OSError."""
+        """Free bytes and total bytes of the disk.
+
+        Raises:
+            OSError.
+        """
         return self._files.room(self._directory)
 
     def load(
@@ -318,7 +322,11 @@ class PartitionStorage:
 
     def _restore_topic_id(self, name: TopicPartition) -> TopicId | None:
         """Write `partition.metadata` again if a power failure has lost it before it was synced.
-        Returns the topic id; None if that is not what has happened. Raises: OSError."""
+        Returns the topic id; None if that is not what has happened.
+
+        Raises:
+            OSError.
+        """
         if self.last_use.is_all_durable:
             return None
         path = self._path(name)
@@ -353,7 +361,11 @@ class PartitionStorage:
 
     def _accept_end(self, name: TopicPartition, stored: Stored) -> None:
         """Lower the offsets on the disk that are beyond the end of a log that was just opened: they
-        must not apply to the records that will take these offsets. Raises: OSError."""
+        must not apply to the records that will take these offsets.
+
+        Raises:
+            OSError.
+        """
         end_offset = stored.log.end_offset
         if end_offset < self.recovery_point(name):  # No crash explains that.
             self._mark(name, stored.topic_id, Mark.LOST)
@@ -387,7 +399,11 @@ class PartitionStorage:
             self._mark(name, topic_id, Mark.PERHAPS_LOST if cut.unfinished else Mark.LOST)
 
     def _mark(self, name: TopicPartition, topic_id: TopicId, mark: Mark) -> None:
-        """Raises: OSError."""
+        """Create the file that marks a partition.
+
+        Raises:
+            OSError.
+        """
         path = self._mark_path(name, topic_id, mark)
         self._files.open(path).close()
         if mark is Mark.LOST:  # After a power failure, each log is perhaps lost in any case.
@@ -488,8 +504,11 @@ class PartitionStorage:
             return False
 
     def sync_new(self) -> None:
-        """Flush the directories and topic ids of new partitions. Raises: OSError: The next call
-        tries it again."""
+        """Flush the directories and topic ids of new partitions.
+
+        Raises:
+            OSError: The next call tries it again.
+        """
         with self._writing:
             new = self._unsynced
             self._unsynced = []
@@ -528,7 +547,10 @@ class PartitionStorage:
     def keep_as_stray(self, name: TopicPartition, reason: str, log_start_offset: Offset) -> None:
         """Rename a partition's directory so that it no longer counts, and is never removed. Its log
         must not be open. `log_start_offset` is LOG_START unless its segments have deleted records.
-        Raises: OSError."""
+
+        Raises:
+            OSError.
+        """
         self._revoke(name)
         if self._files.exists(self._path(name)):
             label = self.strays.keep_start(self._path(name), name, log_start_offset)
@@ -559,7 +581,11 @@ class PartitionStorage:
                 self._revoked.append((name, files))
 
     def remove(self, path: Path) -> None:
-        """Remove a directory that was set aside. Raises: OSError."""
+        """Remove a directory that was set aside.
+
+        Raises:
+            OSError.
+        """
         with unless_disk_is_full():
             # A recovery point without any directory would show that a later topic's log is lost.
             self._recovery_points.write()
@@ -593,7 +619,11 @@ class PartitionStorage:
         return Checkpoint(self._next_checkpoint - 1, high_watermarks, marks)
 
     def write_checkpoint(self, begun: Checkpoint) -> None:
-        """Write all offsets that have changed, and then remove the marks. Raises: OSError."""
+        """Write all offsets that have changed, and then remove the marks.
+
+        Raises:
+            OSError.
+        """
         self.sync_new()
         with self._writing:
             if begun.number < self._written_checkpoint:
@@ -619,7 +649,11 @@ class PartitionStorage:
         self._recovery_points.offsets[name] = offset
 
     def write_recovery_points(self) -> None:
-        """Raises: OSError."""
+        """Write the checkpoint of the recovery points.
+
+        Raises:
+            OSError.
+        """
         self._recovery_points.write()
 
     def is_noted(self, name: TopicPartition, data: Log) -> bool:
@@ -628,7 +662,11 @@ class PartitionStorage:
 
     def note_flushed(self, name: TopicPartition, stored: Stored) -> None:
         """Note that everything about a partition is on the disk, for `write_flushed_logs`. Not to
-        be called while another thread uses its log. Raises: OSError."""
+        be called while another thread uses its log.
+
+        Raises:
+            OSError.
+        """
         stored.log.saved_version = stored.log.version
         self._flushed.pop(str(name), None)
         state = stored.log.flushed()
@@ -798,7 +836,11 @@ def write_producers(log: Log, snapshot: bytes, *, durably: bool = True) -> None:
 
 def read_cleaned(log: Log) -> OffsetAndEpoch | None:
     """The offset up to which a log was compacted, and the epoch of the record before it; None if it
-    never was. Raises: OSError."""
+    never was.
+
+    Raises:
+        OSError.
+    """
     try:
         return checkpoint.read_cleaned(log.files, log.directory)
     except checkpoint.CorruptCheckpointError as error:
@@ -808,7 +850,10 @@ def read_cleaned(log: Log) -> OffsetAndEpoch | None:
 
 def read_expiry(log: Log) -> Expiry | None:
     """When the next tombstone or marker of the compacted part expires; None if there is none.
-    Raises: OSError."""
+
+    Raises:
+        OSError.
+    """
     with suppress(checkpoint.CorruptCheckpointError):  # `read_cleaned` reports it.
         return checkpoint.read_expiry(log.files, log.directory)
     return None
@@ -827,7 +872,11 @@ def _loss_of(log: Log) -> Mark | None:
 
 
 def _read_offsets(file: OffsetFile) -> None:
-    """Read a checkpoint file; a damaged one counts as empty. Raises: OSError."""
+    """Read a checkpoint file; a damaged one counts as empty.
+
+    Raises:
+        OSError.
+    """
     try:
         file.read()
     except checkpoint.CorruptCheckpointError as error:

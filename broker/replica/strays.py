@@ -51,7 +51,11 @@ class FollowedHistory:
         return self._id is not None
 
     def load(self) -> None:
-        """Read the file. If it is missing or damaged, no deletion is proven. Raises: OSError."""
+        """Read the file. If it is missing or damaged, no deletion is proven.
+
+        Raises:
+            OSError.
+        """
         try:
             data = checkpoint.read_whole(self._files, self._path)
             if data is not None:
@@ -78,7 +82,11 @@ class FollowedHistory:
             _log.warning("failed to delete", path=self._path, error=error)
 
     def forget(self) -> None:
-        """Stop following the history, durably. Raises: OSError: The file may still be there."""
+        """Stop following the history, durably.
+
+        Raises:
+            OSError: The file may still be there.
+        """
         self._id = None
         if self._files.exists(self._path):
             self._files.remove(self._path)

@@ -152,8 +152,11 @@ class DeadLetters:
         return first + len(letters)
 
     async def _topic(self, name: str) -> str:
-        """The topic's name, after creating it if it does not exist. Raises: _ImpossibleError,
-        ApiError, OSError."""
+        """The topic's name, after creating it if it does not exist.
+
+        Raises:
+            _ImpossibleError, ApiError, OSError.
+        """
         config = self._config
         image = self._replicas.image
         prefix = config.dynamic.errors_deadletterqueue_topic_name_prefix

@@ -85,7 +85,11 @@ class SharePartitions:
         return self.configs(group_id).limits
 
     def of(self, group_id: str, place: Place) -> SharePartition:
-        """Raises: ApiError: This broker does not lead the partition, or it does not exist."""
+        """The group's share partition, which is loaded if necessary.
+
+        Raises:
+            ApiError: This broker does not lead the partition, or it does not exist.
+        """
         known = self._of.get((group_id, place))
         if known is not None:
             known.check_leader()

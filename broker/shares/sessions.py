@@ -47,7 +47,11 @@ class ShareSessions:
     def begin(
         self, member: Member, client_id: str, partitions: Iterable[Partition], sessions_max: int
     ) -> ShareSession:
-        """Begin a session. Raises: ApiError: SHARE_SESSION_LIMIT_REACHED."""
+        """Begin a session.
+
+        Raises:
+            ApiError: SHARE_SESSION_LIMIT_REACHED.
+        """
         if len(self._of) >= sessions_max:
             why = f"too many share sessions: group.share.max.share.sessions is {sessions_max}"
             raise ApiError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, why)
@@ -57,7 +61,11 @@ class ShareSessions:
         return session
 
     def add(self, session: ShareSession, partitions: Iterable[Partition]) -> None:
-        """Add partitions to a session. Raises: ApiError: INVALID_REQUEST: There are too many."""
+        """Add partitions to a session.
+
+        Raises:
+            ApiError: INVALID_REQUEST: There are too many.
+        """
         added = session.partitions | dict.fromkeys(partitions)
         if len(added) > PARTITIONS_MAX:
             why = (

@@ -69,12 +69,19 @@ class Storage(Protocol):
     """The group's coordinator; see `stored_state`."""
 
     async def read(self, group_id: str, partition: Partition) -> Stored:
-        """Begins a new state epoch: no earlier write can be carried out any more. Raises:
-        ApiError."""
+        """Begins a new state epoch: no earlier write can be carried out any more.
+
+        Raises:
+            ApiError.
+        """
         ...
 
     async def write(self, group_id: str, partition: Partition, stored: Stored) -> None:
-        """Raises: ApiError: It may be written all the same."""
+        """Store the state of a share partition.
+
+        Raises:
+            ApiError: It may be written all the same.
+        """
         ...
 
 
@@ -87,7 +94,7 @@ class Services:
     limits: Callable[[str], Limits]
     """The configs of a group."""
     first_offset: Callable[[str, Partition], Awaitable[Offset]]
-    """Where a group begins to read. Raises: ApiError."""
+    """Where a group begins to read. It may raise `ApiError`."""
     write_dead_letters: Callable[[str, Partition, Run], Awaitable[None]]
     """Returns when they are written, or cannot be."""
     is_read: Callable[[str, Partition], bool]

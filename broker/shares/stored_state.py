@@ -54,8 +54,11 @@ class StoredState:
         await self._ask(ApiKey.WRITE_SHARE_GROUP_STATE, request)
 
     async def _ask(self, key: ApiKey, request: Any) -> Any:
-        """The result for the only partition of a request. Raises: ApiError: It may have been
-        written."""
+        """The result for the only partition of a request.
+
+        Raises:
+            ApiError: It may have been written.
+        """
         coordinator = coordinator_of(request.group_id, OFFSETS_TOPIC, self._replicas.image)
         try:
             # Both brokers run the same release.

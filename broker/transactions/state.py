@@ -291,7 +291,11 @@ def is_unused(known: Transaction, now_ms: int, expiration_ms: int) -> bool:
 
 
 def _checked(known: Transaction | None, producer: ProducerEpoch) -> Transaction:
-    """`known`, after checking that it belongs to this producer id and epoch. Raises: ApiError."""
+    """`known`, after checking that it belongs to this producer id and epoch.
+
+    Raises:
+        ApiError.
+    """
     if known is None or known.producer_id != producer.producer_id:
         raise _unknown(producer)
     if known.epoch != producer.epoch:

@@ -81,7 +81,11 @@ class PortProbes:
 
 
 async def _connect(host: str, port: int) -> str:
-    """Open a connection and close it. Returns the port's IP address. Raises: OSError."""
+    """Open a connection and close it. Returns the port's IP address.
+
+    Raises:
+        OSError.
+    """
     async with asyncio.timeout(PROBE_TIMEOUT_MS / 1_000):
         made, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
     made.close()

@@ -11,8 +11,8 @@ Draw = Callable[[int], int]
 """A source of random numbers: `draw(n)` is uniform in [0, n)."""
 
 Charge = Callable[[int], None]
-"""A function that charges n created or deleted partitions to the client's quota. Raises: ApiError:
-The client has exceeded it."""
+"""A function that charges n created or deleted partitions to the client's quota. It raises
+`ApiError` if the client has exceeded it."""
 
 
 def no_quota(_partitions: int) -> None:

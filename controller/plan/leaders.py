@@ -132,8 +132,11 @@ def _all_in_need(view: View, kind: ElectionType) -> list[tuple[str, int]]:
 
 
 def _preferred_leader(partition: PartitionImage, active: frozenset[NodeId]) -> frozenset[NodeId]:
-    """The broker to elect. Raises: ApiError: The preferred replica leads already, or is not in the
-    ISR."""
+    """The broker to elect.
+
+    Raises:
+        ApiError: The preferred replica leads already, or is not in the ISR.
+    """
     preferred = partition.replicas[0]
     if partition.leader == preferred:
         raise ApiError(ErrorCode.ELECTION_NOT_NEEDED, f"broker {preferred} is already the leader")
@@ -144,8 +147,11 @@ def _preferred_leader(partition: PartitionImage, active: frozenset[NodeId]) -> f
 
 
 def _any(partition: PartitionImage, active: frozenset[NodeId]) -> frozenset[NodeId]:
-    """The brokers that may be elected. Raises: ApiError: The partition has a leader, or no replica
-    is on an active broker."""
+    """The brokers that may be elected.
+
+    Raises:
+        ApiError: The partition has a leader, or no replica is on an active broker.
+    """
     if partition.leader != NO_NODE:
         raise ApiError(ErrorCode.ELECTION_NOT_NEEDED, f"broker {partition.leader} is the leader")
     if not active & set(partition.replicas):

@@ -99,7 +99,11 @@ def _alter(view: View, asked: AlterQuotas) -> list[ClientQuotaRecord]:
 
 
 def _entity(parts: QuotaEntity) -> QuotaEntity:
-    """The entity, validated and sorted. Raises: ApiError: It is not valid."""
+    """The entity, validated and sorted.
+
+    Raises:
+        ApiError: It is not valid.
+    """
     kinds = [kind for kind, _ in parts]
     if not parts:
         raise _invalid("Invalid empty client quota entity")

@@ -76,7 +76,11 @@ class RequestSize:
     replicas: int = 0
 
     def check(self, partitions: int, replication_factor: int) -> None:
-        """Raises: ApiError: POLICY_VIOLATION: so many more would exceed a limit."""
+        """Check that the cluster has room for this many more partitions.
+
+        Raises:
+            ApiError: POLICY_VIOLATION: so many more would exceed a limit.
+        """
         for what, before, more, limit in (
             ("partitions", self.partitions, partitions, PARTITIONS_MAX),
             ("replicas", self.replicas, partitions * replication_factor, TOTAL_REPLICAS_MAX),
@@ -276,8 +280,11 @@ def _assigned(view: View, topic: NewTopic) -> list[tuple[NodeId, ...]]:
 def check_assigned(
     view: View, number: int, brokers: tuple[NodeId, ...], replication_factor: int
 ) -> None:
-    """Check the replicas that a client has chosen for a new partition. Raises: ApiError:
-    INVALID_REPLICA_ASSIGNMENT."""
+    """Check the replicas that a client has chosen for a new partition.
+
+    Raises:
+        ApiError: INVALID_REPLICA_ASSIGNMENT.
+    """
     check_replicas(view, number, brokers)
     problem = None
     if len(brokers) != replication_factor:
@@ -289,8 +296,11 @@ def check_assigned(
 
 
 def check_replicas(view: View, number: int, brokers: tuple[NodeId, ...]) -> None:
-    """Check that these brokers exist and can be a partition's replicas. Raises: ApiError:
-    INVALID_REPLICA_ASSIGNMENT."""
+    """Check that these brokers exist and can be a partition's replicas.
+
+    Raises:
+        ApiError: INVALID_REPLICA_ASSIGNMENT.
+    """
     problem = None
     unknown = next((broker for broker in brokers if broker not in view.image.brokers), None)
     if not brokers:

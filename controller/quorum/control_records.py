@@ -182,7 +182,11 @@ def _key_from_wire(wire: pb.RemovedVoter) -> ReplicaKey:
 
 
 def endpoint_from_wire(at: pb.Endpoint) -> Endpoint:
-    """Convert an endpoint from a peer. Raises: ValueError: Its host, name or port is invalid."""
+    """Convert an endpoint from a peer.
+
+    Raises:
+        ValueError: Its host, name or port is invalid.
+    """
     if max(len(at.name), len(at.host)) > ENDPOINT_CHARACTERS_MAX or at.port > PORT_MAX:
         raise ValueError(
             f"invalid endpoint: host {at.host[:ENDPOINT_CHARACTERS_MAX]!r}, port {at.port}"
@@ -193,7 +197,11 @@ def endpoint_from_wire(at: pb.Endpoint) -> Endpoint:
 
 
 def voter_from_wire(wire: pb.Voter) -> Voter:
-    """Convert a voter from a peer. Raises: ValueError: Its directory id or endpoint is invalid."""
+    """Convert a voter from a peer.
+
+    Raises:
+        ValueError: Its directory id or endpoint is invalid.
+    """
     endpoint = None
     if wire.HasField("endpoint"):
         endpoint = endpoint_from_wire(wire.endpoint)

@@ -220,7 +220,11 @@ class Quorum:
         return self._store.size_bytes
 
     def is_full(self) -> bool:
-        """Whether the disk has no space for the log to grow. Raises: StorageError."""
+        """Whether the disk has no space for the log to grow.
+
+        Raises:
+            StorageError.
+        """
         return self._store.is_full()
 
     @property

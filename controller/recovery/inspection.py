@@ -90,7 +90,11 @@ def locate(path: Path) -> Path:
 
 
 def read_meta(files: Files, path: Path) -> MetaProperties:
-    """Read meta.properties. Raises: StartError: It is missing, damaged, or has another version."""
+    """Read meta.properties.
+
+    Raises:
+        StartError: It is missing, damaged, or has another version.
+    """
     try:
         data = read_whole(files, path / META_PROPERTIES)
     except (OSError, CorruptCheckpointError) as error:

@@ -89,7 +89,11 @@ class Pages:
 
 
 def _parse(token: str, query: str) -> tuple[Offset, str]:
-    """The offset and the key in a token. Raises: BadRequestError: It is not one of this query."""
+    """The offset and the key in a token.
+
+    Raises:
+        BadRequestError: It is not one of this query.
+    """
     body, _, checksum = token.rpartition(":")
     parts = _TOKEN_BODY.fullmatch(body)
     if parts is None or checksum != _checksum(body):

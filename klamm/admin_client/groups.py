@@ -240,7 +240,8 @@ async def progress(
     """A group, and a position for each committed or assigned partition. `waits`: while partitions
     have no leader. Otherwise, these have neither start nor end.
 
-    Raises: ApiError: GROUP_ID_NOT_FOUND, or an error in one of the partitions.
+    Raises:
+        ApiError: GROUP_ID_NOT_FOUND, or an error in one of the partitions.
     """
     group = await describe(client, name)
     offset_of = await fetch_offsets(client, name)

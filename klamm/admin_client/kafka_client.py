@@ -539,8 +539,12 @@ def by_place(topics: Iterable[Any]) -> dict[Place, Any]:
 
 
 def check(row: Any) -> None:
-    """Raises: ApiError: The response, or this part of it, has an error code. Its message is the
-    broker's, or else Kafka's description of the code."""
+    """Check the error code of a response, or of a part of it.
+
+    Raises:
+        ApiError: The response, or this part of it, has an error code. Its message is the broker's,
+            or else Kafka's description of the code.
+    """
     if row.error_code:
         raise error_of(row.error_code, getattr(row, "error_message", None))
 

@@ -128,7 +128,11 @@ def producer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
 
 
 def producer_settings_of(properties: Mapping[str, str], warn: Warn | None = None) -> dict[str, Any]:
-    """The same for properties that are not about the connection. Raises: StartError."""
+    """The same for properties that are not about the connection.
+
+    Raises:
+        StartError.
+    """
     every = {**_PRODUCER_DEFAULTS, **properties}
     is_idempotent = every.get("acks", "all") in ("all", "-1") and every.get("retries") != "0"
     every.setdefault("enable.idempotence", str(is_idempotent).lower())
@@ -254,7 +258,11 @@ def _number(properties: Mapping[str, str], key: str) -> int:
 
 
 def security_settings(security: LinkSecurity) -> dict[str, str]:
-    """How to connect, in librdkafka's names. Raises: StartError: A certificate cannot be read."""
+    """How to connect, in librdkafka's names.
+
+    Raises:
+        StartError: A certificate cannot be read.
+    """
     tls = security.tls
     login = security.login
     settings = {"security.protocol": security.protocol}

@@ -80,7 +80,11 @@ async def find_with_errors(
 async def find(
     client: KafkaClient, partitions: Iterable[Place], timestamp: int, *, waits: bool = True
 ) -> dict[Place, int]:
-    """As `find_with_errors`. Raises: ApiError: There is an error in one of the partitions."""
+    """As `find_with_errors`.
+
+    Raises:
+        ApiError: There is an error in one of the partitions.
+    """
     found = await find_with_errors(client, partitions, timestamp, waits=waits)
     for offset in found.values():
         if isinstance(offset, ApiError):

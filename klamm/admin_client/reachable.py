@@ -180,7 +180,11 @@ async def check_access(security: LinkSecurity, addresses: Sequence[str]) -> None
 
 
 async def _ask(security: LinkSecurity, address: str) -> None:
-    """Send a request that requires authentication. Raises: OSError, TimeoutError."""
+    """Send a request that requires authentication.
+
+    Raises:
+        OSError, TimeoutError.
+    """
     async with asyncio.timeout(TIMEOUT_S):
         link = await KafkaLink.connect(
             "klamm-cli", *parse_address(address), _REQUEST_TIMEOUT_MS, security

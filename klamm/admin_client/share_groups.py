@@ -106,7 +106,10 @@ async def offsets(client: KafkaClient, name: str) -> dict[Place, Start | None]:
 
 async def reset(client: KafkaClient, name: str, to: Mapping[Place, int]) -> None:
     """Let the group start at these offsets. It must have no members; if there is none, it is made.
-    Raises: ApiError: Also if one of the partitions has an error."""
+
+    Raises:
+        ApiError: Also if one of the partitions has an error.
+    """
     topics = [
         AlterShareGroupOffsetsRequestTopic(
             topic_name=topic,

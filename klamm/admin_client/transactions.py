@@ -92,7 +92,11 @@ async def list_transactions(
 
 
 async def describe(client: KafkaClient, transactional_id: str) -> TransactionState:
-    """The current or last transaction. Raises: ApiError: TRANSACTIONAL_ID_NOT_FOUND."""
+    """The current or last transaction.
+
+    Raises:
+        ApiError: TRANSACTIONAL_ID_NOT_FOUND.
+    """
     try:
         state: TransactionState = await client.coordinate(
             CoordinatorType.TRANSACTION,
@@ -152,7 +156,11 @@ async def producers(
 
 
 async def producer_at(client: KafkaClient, place: Place, start_offset: int) -> ProducerState:
-    """The producer whose transaction begins at this offset. Raises: ApiError: There is none."""
+    """The producer whose transaction begins at this offset.
+
+    Raises:
+        ApiError: There is none.
+    """
     for producer in (await producers(client, [place]))[place]:
         if producer.current_txn_start_offset == start_offset >= 0:
             return producer

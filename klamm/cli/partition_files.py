@@ -162,7 +162,11 @@ class _SegmentFile:
             self.size_bytes = path.stat().st_size
 
     def read_some(self, start: int, size: int) -> bytes:
-        """Up to `size` bytes from `start`; fewer only at the end. Raises: CommandError."""
+        """Up to `size` bytes from `start`; fewer only at the end.
+
+        Raises:
+            CommandError.
+        """
         size = min(size, self.size_bytes - start)
         with self._reading():
             if self._descriptor is None:
@@ -229,7 +233,11 @@ def _is_commit(control_batch: bytes) -> bool:
 
 
 def _find_segments(directory: Path) -> list[_SegmentFile]:
-    """The segments in the order of their offsets. Raises: CommandError: There are none."""
+    """The segments in the order of their offsets.
+
+    Raises:
+        CommandError: There are none.
+    """
     bases = {name: base_offset_of(name) for name in _list(directory)}
     segments = [
         _SegmentFile(directory / name, base) for name, base in bases.items() if base is not None

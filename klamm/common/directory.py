@@ -175,7 +175,11 @@ def is_formatted(path: Path) -> bool:
 
 
 def is_new(files: Files, path: Path) -> bool:
-    """Whether the directory is missing, or has no files of a node. Raises: OSError."""
+    """Whether the directory is missing, or has no files of a node.
+
+    Raises:
+        OSError.
+    """
     return not files.exists(path) or not {*files.list(path)} - _IGNORED
 
 

@@ -59,12 +59,19 @@ class Map(Mapping[K, V]):
         return self.update({key: value})
 
     def delete(self, key: K) -> "Map[K, V]":
-        """Raises: KeyError: It is missing."""
+        """A map without this key.
+
+        Raises:
+            KeyError: It is missing.
+        """
         return self.update({}, (key,))
 
     def update(self, changes: Mapping[K, V], deleted: Collection[K] = ()) -> "Map[K, V]":
-        """Delete entries, then add or replace others. Raises: KeyError: An entry to delete is
-        missing."""
+        """Delete entries, then add or replace others.
+
+        Raises:
+            KeyError: An entry to delete is missing.
+        """
         before = self._buckets
         count = len(self._buckets)
         buckets = before.copy()

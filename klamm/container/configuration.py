@@ -21,7 +21,11 @@ class Machine(Protocol):
     def hostname(self) -> str: ...
 
     def read(self, path: str) -> str | None:
-        """The text of a file; None if there is none. Raises: StartError: It cannot be read."""
+        """The text of a file; None if there is none.
+
+        Raises:
+            StartError: It cannot be read.
+        """
 
     def exists(self, path: str) -> bool: ...
 
@@ -102,7 +106,11 @@ def with_parents(directory: str, count: int) -> tuple[str, ...]:
 
 
 def check_writable(directory: str, machine: Machine) -> None:
-    """Raises: StartError: The container's user cannot write to the data directory."""
+    """Check the permissions of the data directory.
+
+    Raises:
+        StartError: The container's user cannot write to the data directory.
+    """
     if not machine.can_write(directory):
         raise StartError(
             f"The data directory {directory} cannot be written by this container's user: add "

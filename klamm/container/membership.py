@@ -64,7 +64,11 @@ def encode(message: Request | Response) -> bytes:
 
 
 def decode(kind: type[Message], data: bytes) -> Message:
-    """Parse the result of `encode`, and ignore unknown fields. Raises: ValueError."""
+    """Parse the result of `encode`, and ignore unknown fields.
+
+    Raises:
+        ValueError.
+    """
     try:
         values = json.loads(data)
         defaults = kind()

@@ -40,7 +40,11 @@ _FORMAT_KEYS = re.compile(
 
 
 async def run(plan: Node | ZooKeeper | Undecided, environment: Mapping[str, str]) -> int:
-    """Returns the exit code. Raises: StartError: The message says what to change."""
+    """Returns the exit code.
+
+    Raises:
+        StartError: The message says what to change.
+    """
     stop = server.stop_on_signals()
     if isinstance(plan, Node):
         if plan.connect is not None:
@@ -128,7 +132,11 @@ def _announced(controllers: Sequence[str]) -> Iterator[None]:
 
 
 def _format(node: Node) -> None:
-    """Run `kafka-storage format` with STORAGE_FORMAT_ARGS. Raises: StartError."""
+    """Run `kafka-storage format` with STORAGE_FORMAT_ARGS.
+
+    Raises:
+        StartError.
+    """
     keys = {given.key: given.text for given in node.settings}
     lines = (f"{key}={text}\n" for key, text in keys.items() if _FORMAT_KEYS.fullmatch(key))
     tool = (
@@ -158,7 +166,11 @@ def _format(node: Node) -> None:
 
 
 async def _add_users(users: Sequence[ScramUser], settings: tuple[Given, ...]) -> None:
-    """Give the controllers the users' credentials. Raises: StartError."""
+    """Give the controllers the users' credentials.
+
+    Raises:
+        StartError.
+    """
     # Imported here, since few containers have such users, and gRPC takes 20 MB.
     from tenacity import AsyncRetrying, retry_if_exception_type, stop_after_delay
 

@@ -380,7 +380,11 @@ def _request(config: Configuration, connect: Given, stored: Configuration | None
 
 
 def zookeeper_addresses(connect: Given) -> tuple[tuple[str, int], ...]:
-    """The servers of zookeeper.connect, HOST[:PORT],…[/CHROOT]. Raises: StartError."""
+    """The servers of zookeeper.connect, HOST[:PORT],…[/CHROOT].
+
+    Raises:
+        StartError.
+    """
     servers = [server.strip() for server in connect.text.partition("/")[0].split(",")]
     try:
         return tuple(

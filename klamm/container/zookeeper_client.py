@@ -96,7 +96,11 @@ def _warn_of_settings(request: Request, response: Response) -> None:
 
 
 async def _refuse_zookeeper(host: str, port: int, connect: Connect) -> None:
-    """Raises: StartError: A real ZooKeeper listens there."""
+    """Check that the server at this address is not a real ZooKeeper.
+
+    Raises:
+        StartError: A real ZooKeeper listens there.
+    """
     # Each version answers `srvr`: with its state, or by saying that the command is not allowed.
     answer = (await send(host, port, b"srvr")).lower()
     if (b"zookeeper" in answer or answer.startswith(b"srvr ")) and b"klamm" not in answer:

@@ -120,7 +120,11 @@ class ZooKeeperServer:
 
     @asynccontextmanager
     async def listening(self) -> AsyncIterator[None]:
-        """Answer requests during the block. Raises: StartError: The port cannot be used."""
+        """Answer requests during the block.
+
+        Raises:
+            StartError: The port cannot be used.
+        """
         port = self._ensemble.client_port
         try:
             opened = await asyncio.start_server(self._serve, None, port, limit=MESSAGE_BYTES_MAX)

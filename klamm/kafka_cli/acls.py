@@ -173,7 +173,11 @@ def _check(parser: ToolParser, options: Namespace) -> None:
 
 
 def _patterns(parser: ToolParser, options: Namespace) -> list[AclFilter]:
-    """The resources that the options name. Raises: ToolError: There is no such pattern type."""
+    """The resources that the options name.
+
+    Raises:
+        ToolError: There is no such pattern type.
+    """
     text = options.resource_pattern_type
     kind = PatternType.__members__.get(text.upper())
     if kind is None:
@@ -335,7 +339,11 @@ def _remove(options: Namespace, rules: Rules) -> None:
 
 
 def _confirm(pattern: AclFilter, entries: Sequence[AccessControlEntry]) -> bool:
-    """Ask whether to remove the ACLs. Raises: ToolError: There is no terminal."""
+    """Ask whether to remove the ACLs.
+
+    Raises:
+        ToolError: There is no terminal.
+    """
     if entries:
         print("Are you sure you want to remove ACLs:")
         _print_rules(entries)

@@ -42,7 +42,11 @@ def use_new_names(
 
 
 def client_properties(options: Namespace) -> list[Given]:
-    """--command-config, then --command-property. Raises: ToolError: A file cannot be read."""
+    """--command-config, then --command-property.
+
+    Raises:
+        ToolError: A file cannot be read.
+    """
     path = options.command_config
     of_file = () if path is None else from_file(path, command.read_text(path))
     single = _pairs(options.command_property)

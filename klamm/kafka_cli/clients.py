@@ -31,7 +31,11 @@ class Errors:
         self._refusal: str | None = None
 
     def check(self) -> None:
-        """Raises: ToolError: The brokers refuse this client: its password, or certificate."""
+        """End the tool if the client was refused.
+
+        Raises:
+            ToolError: The brokers refuse this client: its password, or certificate.
+        """
         if self._refusal is not None:
             raise ToolError(self._refusal)
 

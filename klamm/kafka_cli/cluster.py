@@ -70,7 +70,11 @@ def _parser() -> SubcommandParser:
 
 
 def _check(options: Namespace) -> None:
-    """Raises: ToolError: The options cannot be combined, or are not supported."""
+    """Check the options of the command.
+
+    Raises:
+        ToolError: The options cannot be combined, or are not supported.
+    """
     if options.config is not None:
         if options.command_config is not None:
             raise ToolError("--config and --command-config cannot be specified together.")

@@ -146,7 +146,11 @@ def client_config(path: str | None) -> "tuple[float, LinkSecurity]":
 
 
 def read_text(path: str) -> str:
-    """The text of a file. Raises: ToolError: It cannot be read."""
+    """The text of a file.
+
+    Raises:
+        ToolError: It cannot be read.
+    """
     try:
         with open(path, encoding="utf-8") as file:
             return file.read()

@@ -111,7 +111,11 @@ def _parser() -> ToolParser:
 
 
 def parse(arguments: Sequence[str]) -> tuple[Namespace, Entities]:
-    """Raises: ToolError: The options cannot be combined, or a name is invalid."""
+    """Parse the command line. Returns the options, and the entities that they select.
+
+    Raises:
+        ToolError: The options cannot be combined, or a name is invalid.
+    """
     parser = _parser()
     options = parser.parse(arguments)
     if options.alter == options.describe:
@@ -126,7 +130,11 @@ def parse(arguments: Sequence[str]) -> tuple[Namespace, Entities]:
 
 
 def _entities(options: Namespace) -> Entities:
-    """Raises: ToolError: They cannot be combined."""
+    """The entities that the options select.
+
+    Raises:
+        ToolError: They cannot be combined.
+    """
     single = [option for option in OF_ONE if is_set(options, option)]
     whole = [option for option in OF_ALL if is_set(options, option)]
     types = [
@@ -163,7 +171,11 @@ def _entities(options: Namespace) -> Entities:
 
 
 def _check(options: Namespace, entities: Entities) -> None:
-    """Raises: ToolError: A name or an option is missing, or wrong."""
+    """Check that the options fit the entities.
+
+    Raises:
+        ToolError: A name or an option is missing, or wrong.
+    """
     first = entities.types[0]
     listed = ",".join(entities.types)
     named = [name for name in entities.names if name != DEFAULT]

@@ -72,7 +72,11 @@ def _cause(error: KlammError) -> str:
 
 
 def _added(options: Namespace) -> dict[str, str]:
-    """The configs of --add-config and --add-config-file. Raises: ToolError: They are invalid."""
+    """The configs of --add-config and --add-config-file.
+
+    Raises:
+        ToolError: They are invalid.
+    """
     configs = {}
     if options.add_config_file is not None:
         from klamm.common.config.properties import read_properties
@@ -212,7 +216,11 @@ def _mechanisms() -> "dict[str, ScramMechanism]":
 
 
 def _password(mechanism: "ScramMechanism", text: str) -> "NewPassword":
-    """Parse the value of a SCRAM mechanism. Raises: ToolError: It is invalid."""
+    """Parse the value of a SCRAM mechanism.
+
+    Raises:
+        ToolError: It is invalid.
+    """
     from klamm.admin_client.users import NewPassword
 
     match = _PASSWORD.fullmatch(text)

@@ -238,7 +238,11 @@ class _Test:
         )
 
     def run(self, signals: command.Signals, errors: clients.Errors) -> None:
-        """Raises: ToolError, KafkaException: The brokers refuse the consumer."""
+        """Consume until enough records have arrived, or none arrives in time.
+
+        Raises:
+            ToolError, KafkaException: The brokers refuse the consumer.
+        """
         options = self._options
         interval_s = (options.reporting_interval or 5_000) / 1_000
         now = reported = self._began

@@ -117,7 +117,11 @@ class Consuming(ABC, Generic[Client]):
         text_of: Callable[[Message], bytes],
         signals: command.Signals,
     ) -> None:
-        """Raises: ToolError: librdkafka refuses a setting."""
+        """Create the client.
+
+        Raises:
+            ToolError: librdkafka refuses a setting.
+        """
         self._errors = clients.Errors()
         self.client: Client = clients.create(kind, settings, options.bootstrap_server, self._errors)
         self.options = options
@@ -136,10 +140,18 @@ class Consuming(ABC, Generic[Client]):
 
     @abstractmethod
     def show(self, messages: Iterable[Message]) -> None:
-        """Print records, and let the brokers know. Raises: ToolError: One cannot be read."""
+        """Print records, and let the brokers know.
+
+        Raises:
+            ToolError: One cannot be read.
+        """
 
     def run(self) -> None:
-        """Raises: ToolError: A record cannot be read."""
+        """Print records until there are enough, or no more arrive.
+
+        Raises:
+            ToolError: A record cannot be read.
+        """
         limit = self.options.max_messages
         try:
             self.start()
@@ -178,7 +190,11 @@ class Consuming(ABC, Generic[Client]):
 
 
 def records_of(messages: Iterable[Message]) -> list[Message]:
-    """The messages that are records. Raises: ToolError: Another one ends the consumer."""
+    """The messages that are records.
+
+    Raises:
+        ToolError: Another one ends the consumer.
+    """
     records = []
     for message in messages:
         failure = message.error()

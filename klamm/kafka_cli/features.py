@@ -78,7 +78,11 @@ def _parser() -> SubcommandParser:
 
 
 def _levels(options: Namespace) -> dict[str, int]:
-    """The levels that the options ask for. Raises: ToolError: The options are invalid."""
+    """The levels that the options ask for.
+
+    Raises:
+        ToolError: The options are invalid.
+    """
     levels: dict[str, int] = {}
     if options.release_version is not None:
         if options.feature or options.metadata is not None:
@@ -139,7 +143,11 @@ async def _describe(client: "Client") -> None:
 
 
 async def _update(client: "Client", levels: dict[str, int], options: Namespace) -> None:
-    """Change all levels or none. Raises: ToolError: The cluster refuses."""
+    """Change all levels or none.
+
+    Raises:
+        ToolError: The cluster refuses.
+    """
     from klamm.admin_client import cluster
 
     verb = options.command

@@ -94,7 +94,11 @@ def _type(text: str) -> str:
 
 
 def _partitions(options: Namespace) -> list[TopicPartition]:
-    """The partitions that the options name. Raises: ToolError: The file is invalid."""
+    """The partitions that the options name.
+
+    Raises:
+        ToolError: The file is invalid.
+    """
     if options.topic is not None:
         return [TopicPartition(options.topic, options.partition)]
     try:

@@ -68,7 +68,11 @@ class LineReader:
             raise ToolError(f"headers.separator is an invalid regex: {error}") from None
 
     def records(self, lines: Iterable[bytes]) -> Iterator[Record]:
-        """The record of each line. Raises: ToolError: A line lacks a separator."""
+        """The record of each line.
+
+        Raises:
+            ToolError: A line lacks a separator.
+        """
         is_plain = not self._parses_key and not self._parses_headers
         for number, line in enumerate(lines, start=1):
             if is_plain:

@@ -170,7 +170,11 @@ def _properties(options: Namespace) -> list[Given]:
 
 
 def _records(options: Namespace, random: Random) -> Iterator[Record]:
-    """The records to send. Raises: ToolError: The file of payloads cannot be used."""
+    """The records to send.
+
+    Raises:
+        ToolError: The file of payloads cannot be used.
+    """
     values: Iterator[bytes]
     if options.payload_file is not None:
         payloads = _read_payloads(options.payload_file, options.payload_delimiter or "\n")
@@ -263,7 +267,11 @@ class _Test:
         self._steady: Stats | None = None
 
     def run(self, records: Iterator[Record]) -> None:
-        """Raises: KafkaException: A transaction has failed. And the errors of `Sending.send`."""
+        """Send the records, and print the statistics.
+
+        Raises:
+            KafkaException: A transaction has failed. And the errors of `Sending.send`.
+        """
         options = self._options
         sending = self._sending
         if self._is_transactional:

@@ -175,7 +175,11 @@ async def _generate(client: "KafkaClient", options: Namespace) -> None:
 async def _assignment(
     client: "KafkaClient", topics: Iterable[str]
 ) -> dict[TopicPartition, list[int]]:
-    """The brokers of all partitions of these topics. Raises: ApiError: There is none such."""
+    """The brokers of all partitions of these topics.
+
+    Raises:
+        ApiError: There is none such.
+    """
     wanted = sorted(set(topics))
     if not wanted:
         return {}

@@ -47,7 +47,11 @@ def read_topics(text: str, broker_list: str) -> tuple[list[int], list[str]]:
 
 
 def read_plan(text: str) -> Plan:
-    """Raises: ToolError: It is no such plan."""
+    """Parse the JSON of a reassignment plan.
+
+    Raises:
+        ToolError: It is no such plan.
+    """
     plan = Plan([], {})
     for row in _rows(text, "partitions"):
         partition = TopicPartition(_field(row, "topic", str), _field(row, "partition", int))
@@ -66,7 +70,11 @@ def read_plan(text: str) -> Plan:
 
 
 def check(plan: Plan) -> None:
-    """Raises: ToolError: The plan cannot be executed."""
+    """Check a plan before it is executed.
+
+    Raises:
+        ToolError: The plan cannot be executed.
+    """
     if not plan.partitions:
         raise ToolError("Partition reassignment list cannot be empty")
     if any(not replicas for _, replicas in plan.partitions):

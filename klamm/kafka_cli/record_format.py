@@ -113,7 +113,11 @@ def _timestamp(message: Message) -> bytes:
 
 
 def _deserializer(class_name: str | None) -> Deserializer:
-    """Raises: ToolError: It is none of Kafka's for simple types."""
+    """The equivalent of a deserializer class of Kafka.
+
+    Raises:
+        ToolError: It is none of Kafka's for simple types.
+    """
     if class_name is None:
         return bytes
     found = _OF_CLASSES.get(class_name.removeprefix(_DESERIALIZERS))

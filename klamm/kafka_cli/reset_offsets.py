@@ -85,7 +85,8 @@ async def new_offsets(
         name: The group's id.
         before: Its present offsets; None in partitions that it has, but without an offset.
 
-    Raises: ToolError: An option is wrong.
+    Raises:
+        ToolError: An option is wrong.
     """
     from klamm.admin_client import offsets
     from klamm.admin_client.offsets import Timestamp
@@ -147,7 +148,9 @@ async def _clamp(client: "KafkaClient", wanted: "dict[Place, int]") -> "dict[Pla
 async def places_of(client: "KafkaClient", text: str) -> "list[Place]":
     """The partitions for a value of --topic, such as `orders` or `orders:0,1`.
 
-    Raises: ApiError: UNKNOWN_TOPIC_OR_PARTITION. UsageError: The text is invalid.
+    Raises:
+        ApiError: UNKNOWN_TOPIC_OR_PARTITION.
+        UsageError: The text is invalid.
     """
     topic, *rest = text.split(":")
     if not rest:

@@ -157,7 +157,11 @@ class Sending:
 
     def wait_for(self, call: Callable[[float], object]) -> None:
         """Wait `max.block.ms` for a method of `producer` about transactions, which takes a timeout
-        and continues when it is called again. Raises: ToolError: It fails."""
+        and continues when it is called again.
+
+        Raises:
+            ToolError: It fails.
+        """
         end_s = time.monotonic() + self._block_ms / 1_000
         while True:
             try:

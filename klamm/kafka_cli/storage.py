@@ -139,7 +139,11 @@ def _add_format_options(format_: argparse.ArgumentParser) -> None:
 
 
 def _settings(options: argparse.Namespace) -> Settings:
-    """The node's configuration. Raises: StartError: It cannot be read, or is invalid."""
+    """The node's configuration.
+
+    Raises:
+        StartError: It cannot be read, or is invalid.
+    """
     problems = Problems()
     settings = resolve(with_former_directory(read_file(Path(options.config))), problems)
     if not settings.members("process.roles"):
@@ -174,7 +178,11 @@ def _format(options: argparse.Namespace) -> int:
 
 
 def _check_features(options: argparse.Namespace) -> None:
-    """Warn of what has no effect. Raises: ToolError: A release or a feature is unknown."""
+    """Warn of what has no effect.
+
+    Raises:
+        ToolError: A release or a feature is unknown.
+    """
     release = options.release_version
     has_always = f"a new cluster has {METADATA_VERSION} {RELEASE}"
     if release is not None and release != RELEASE and _KAFKAS_RELEASE.fullmatch(release):
@@ -233,7 +241,11 @@ def _initial_controllers(
 
 
 def _parse_controllers(text: str) -> tuple[QuorumVoter, ...]:
-    """Parse `ID@HOST:PORT:DIRECTORY_ID,…`. Raises: ToolError: It is invalid."""
+    """Parse `ID@HOST:PORT:DIRECTORY_ID,…`.
+
+    Raises:
+        ToolError: It is invalid.
+    """
     parts = [part.strip().rpartition(":") for part in text.split(",")]
     try:
         for _, _, directory_id in parts:
@@ -333,7 +345,11 @@ def _check_release(name: str | None) -> None:
 
 
 def _feature(text: str) -> tuple[str, int]:
-    """Parse NAME=LEVEL. Raises: ToolError: There is no such feature or level."""
+    """Parse NAME=LEVEL.
+
+    Raises:
+        ToolError: There is no such feature or level.
+    """
     name, _, level = text.partition("=")
     if name not in _LEVELS:
         names = ", ".join(_LEVELS)

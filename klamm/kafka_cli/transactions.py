@@ -132,7 +132,11 @@ def _parser() -> SubcommandParser:
 
 
 def _check(options: Namespace) -> None:
-    """Raises: ToolError: Options are missing."""
+    """Check the options of the command.
+
+    Raises:
+        ToolError: Options are missing.
+    """
     if options.command == "find-hanging":
         if options.topic is None and options.broker_id is None:
             raise ToolError(

@@ -74,7 +74,11 @@ class _Work(greenlet):
             self.parent.switch()
 
     def resume(self) -> None:
-        """Run until the next pause, or the end. Raises: Killed."""
+        """Run until the next pause, or the end.
+
+        Raises:
+            Killed.
+        """
         self.parent = getcurrent()
         self.switch()
 

@@ -52,7 +52,11 @@ class ReservedSpace:
 
     def is_full(self) -> bool:
         """Whether the disk still has no room for the last refused append, or for any if none was
-        refused. Raises: OSError."""
+        refused.
+
+        Raises:
+            OSError.
+        """
         return self._free_bytes() < max(self._refused_bytes, 1)
 
     def _free_bytes(self) -> int:

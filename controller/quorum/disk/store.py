@@ -195,7 +195,11 @@ class LogStore:
         return self._log.size_bytes
 
     def is_full(self) -> bool:
-        """Whether the disk has no space for the log to grow. Raises: StorageError."""
+        """Whether the disk has no space for the log to grow.
+
+        Raises:
+            StorageError.
+        """
         with _disk("check", "the free space"):
             return self._reserved_space.is_full()
 

@@ -308,7 +308,11 @@ class GrpcPeers:
 
 
 def _count_and_decode(answer: WireResponse) -> Response:
-    """Decode a response, and count it in the metrics. Raises: ValueError: It is invalid."""
+    """Decode a response, and count it in the metrics.
+
+    Raises:
+        ValueError: It is invalid.
+    """
     metrics.RAFT_RESPONSES.inc()
     metrics.RAFT_RECEIVED_BYTES.inc(answer.ByteSize())
     return response_from_wire(answer)

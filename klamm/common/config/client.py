@@ -27,7 +27,11 @@ _OF_LIBRDKAFKA = {
 
 
 def bootstrap_addresses(text: str) -> list[tuple[str, int]]:
-    """The hosts and ports in `bootstrap.servers`. Raises: StartError: It is invalid."""
+    """The hosts and ports in `bootstrap.servers`.
+
+    Raises:
+        StartError: It is invalid.
+    """
     try:
         return parse_bootstrap_servers(text)
     except ValueError as error:

@@ -12,7 +12,11 @@ _DURATION = re.compile(
 
 
 def duration_ms(text: str) -> int:
-    """Raises: ValueError: The text is no duration, or too long."""
+    """Parse an ISO 8601 duration, and return it in milliseconds.
+
+    Raises:
+        ValueError: The text is no duration, or too long.
+    """
     parts = _DURATION.fullmatch(text)
     if parts is None:
         raise ValueError("Text cannot be parsed to a Duration")

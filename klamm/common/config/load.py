@@ -69,12 +69,20 @@ def parse_arguments(argv: Sequence[str]) -> Arguments:
 
 
 def load_broker(arguments: Arguments, environment: Mapping[str, str]) -> BrokerConfig:
-    """A broker's configuration. Raises: StartError: The message has all problems."""
+    """A broker's configuration.
+
+    Raises:
+        StartError: The message has all problems.
+    """
     return BrokerConfig.from_sources(gather(arguments, environment))
 
 
 def load_controller(arguments: Arguments, environment: Mapping[str, str]) -> ControllerConfig:
-    """A controller's configuration. Raises: StartError: The message has all problems."""
+    """A controller's configuration.
+
+    Raises:
+        StartError: The message has all problems.
+    """
     return ControllerConfig.from_sources(gather(arguments, environment))
 
 
@@ -121,12 +129,20 @@ def _formatted_cluster_id(settings: Settings) -> Iterator[Given]:
 
 
 def read_file(path: Path) -> tuple[Given, ...]:
-    """The settings of a `.properties` file. Raises: StartError: It cannot be read."""
+    """The settings of a `.properties` file.
+
+    Raises:
+        StartError: It cannot be read.
+    """
     return from_file(path.name, read_text(path))
 
 
 def read_text(path: Path) -> str:
-    """The text of a configuration file. Raises: StartError: It cannot be read, or is too long."""
+    """The text of a configuration file.
+
+    Raises:
+        StartError: It cannot be read, or is too long.
+    """
     try:
         data = path.read_bytes()
     except OSError as error:

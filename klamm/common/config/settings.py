@@ -77,7 +77,11 @@ class Problems:
             self.sentences.append(sentence)
 
     def raise_if_any(self, node: str) -> None:
-        """Raises: StartError: There are problems. The message has all of them."""
+        """Refuse to start `node` if its configuration has problems.
+
+        Raises:
+            StartError: There are problems. The message has all of them.
+        """
         if not self.sentences:
             return
         count = len(self.sentences)

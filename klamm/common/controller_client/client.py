@@ -779,7 +779,11 @@ class ControllerClient:
 
 
 def _check_type(request: object, expected: type[Message]) -> None:
-    """Raises: TypeError: The request has another type. gRPC would send an empty message instead."""
+    """Check that the request is the message that the call takes.
+
+    Raises:
+        TypeError: The request has another type. gRPC would send an empty message instead.
+    """
     if not isinstance(request, expected):
         hint = f"; use {expected.__name__}(**request)" if isinstance(request, dict) else ""
         raise TypeError(
@@ -802,7 +806,11 @@ _usual_pause_s = wait_random(*(ms / 1_000 for ms in RETRY_PAUSE_MS))
 
 
 async def _next(call: "Stream[Response]", silence_ms_max: int) -> Response:
-    """The next response. Raises: KlammError: The stream ended, failed, or was silent too long."""
+    """The next response.
+
+    Raises:
+        KlammError: The stream ended, failed, or was silent too long.
+    """
     try:
         async with asyncio.timeout(silence_ms_max / 1_000):
             response = await call.read()

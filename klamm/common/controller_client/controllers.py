@@ -215,7 +215,11 @@ class Controllers:
             self._tls_errors.pop(address, None)
 
     def check_tls_errors(self) -> None:
-        """Raises: HandshakeError: TLS fails with every controller."""
+        """Give up if no TLS handshake can succeed.
+
+        Raises:
+            HandshakeError: TLS fails with every controller.
+        """
         if all(self._tls_errors.get(node) for node in self._nodes):
             raise HandshakeError("; ".join(self._tls_errors.values()))
 

@@ -127,7 +127,11 @@ def read_cleaned(files: Files, directory: Path) -> OffsetAndEpoch | None:
 def withdraw_cleaned(files: Files, directory: Path, end_offset: Offset) -> None:
     """Durably remove what `write_cleaned` has written, if that is beyond `end_offset`, where the
     log ends or is about to end. Records that are fetched again may not be compacted, though they
-    have the same offsets and epochs. Raises: OSError."""
+    have the same offsets and epochs.
+
+    Raises:
+        OSError.
+    """
     try:
         cleaned = read_cleaned(files, directory)
     except CorruptCheckpointError:

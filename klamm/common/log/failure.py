@@ -20,7 +20,11 @@ class Failure:
         self._where = where
 
     def check(self) -> None:
-        """Raises: StorageError: The disk has failed before."""
+        """Check that the disk can still be used.
+
+        Raises:
+            StorageError: The disk has failed before.
+        """
         if self.reason is not None:
             raise StorageError(self.reason)
 

@@ -185,18 +185,29 @@ class FileSlice:
         return self._end - self._position
 
     def __bytes__(self) -> bytes:
-        """The remaining bytes, without consuming them. Raises: OSError: They cannot be read."""
+        """The remaining bytes, without consuming them.
+
+        Raises:
+            OSError: They cannot be read.
+        """
         return self._read(len(self), len(self))
 
     def read(self, size: int) -> bytes:
-        """Consume up to `size` bytes. Raises: OSError: They cannot be read."""
+        """Consume up to `size` bytes.
+
+        Raises:
+            OSError: They cannot be read.
+        """
         data = self._read(min(size, len(self)), 1)
         self._position += len(data)
         return data
 
     def send(self, socket: int) -> int:
         """Send as much as the socket accepts, directly from the file. Returns the number of bytes.
-        Raises: OSError: The file cannot be read, or the socket is closed."""
+
+        Raises:
+            OSError: The file cannot be read, or the socket is closed.
+        """
         try:
             sent = os.sendfile(socket, self._descriptor.number, self._position, len(self))
         except BlockingIOError:

@@ -40,7 +40,11 @@ def describe(
     files: Files, directory: Path, segments: Iterable[Segment], epochs: EpochChain
 ) -> FlushedLog | None:
     """The state of a log that is flushed. None: a file is missing, or another process has changed
-    it. Raises: OSError."""
+    it.
+
+    Raises:
+        OSError.
+    """
     found = files.stat(directory)
     states = list[FlushedSegment]()
     for segment in segments:
@@ -56,8 +60,11 @@ def describe(
 def reopen(
     files: Files, directory: Path, config: LogConfig, flushed: FlushedLog
 ) -> Recovered | None:
-    """Open the segments of a log without reading them. None: its files have changed since. Raises:
-    OSError."""
+    """Open the segments of a log without reading them. None: its files have changed since.
+
+    Raises:
+        OSError.
+    """
     found = files.stat(directory)
     segments = list[Segment]()
     if found is None or found[1] != flushed.modified_ns:

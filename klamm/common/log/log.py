@@ -166,7 +166,11 @@ class Log:
 
     def flushed(self) -> FlushedLog | None:
         """The argument for `reopen`, if everything is flushed now. None: a file is missing, or
-        another process has changed it. Raises: OSError."""
+        another process has changed it.
+
+        Raises:
+            OSError.
+        """
         return describe(self.files, self.directory, self._segments, self.epochs)
 
     @property
@@ -270,7 +274,11 @@ class Log:
         active.verified.cut(active.size_bytes - len(batch))
 
     def roll(self) -> None:
-        """Begin a new segment, unless the active one is empty. Raises: As `append`."""
+        """Begin a new segment, unless the active one is empty.
+
+        Raises:
+            As `append`.
+        """
         self._check()
         if self._segments.active.size_bytes:
             with self._failure.attempting("roll", NO_ROOM):
@@ -363,7 +371,11 @@ class Log:
         return self.reader_at(start).slice(start, max_bytes, up_to, min_one_batch, bytes_min)
 
     def reader_at(self, start: Offset) -> SegmentReader:
-        """For the segment that contains `start`. Raises: As `read`."""
+        """For the segment that contains `start`.
+
+        Raises:
+            As `read`.
+        """
         self._check()
         if not self.log_start_offset <= start <= self.end_offset:
             where = f"{self.log_start_offset} to {self.end_offset}"
@@ -437,7 +449,11 @@ class Log:
     def write_indexes(self) -> None:
         """Write the new index entries of the active segment, so that recovery does not have to
         begin with its first batch, and they need no memory. To be called on the event loop, before
-        `checkpoint`. Raises: As `flush`."""
+        `checkpoint`.
+
+        Raises:
+            As `flush`.
+        """
         self._check()
         active = self._segments.active
         if active.size_bytes:
@@ -579,7 +595,11 @@ class Log:
                 write()
 
     def remove_replaced(self) -> None:
-        """Delete the files of segments that were replaced. Raises: As `flush`."""
+        """Delete the files of segments that were replaced.
+
+        Raises:
+            As `flush`.
+        """
         with self._disk, self._failure.writing("replace segments of", unless=NO_DESCRIPTOR):
             if not self._closed:  # A topic may be deleted meanwhile.
                 self._segments.remove_replaced()

@@ -516,8 +516,11 @@ def _opened(
 
 
 def decompressed(batch: memoryview, header: BatchHeader, limit: int) -> memoryview:
-    """The records of a whole batch, encoded. Raises: CorruptBatchError: They cannot be
-    decompressed, or have more than `limit` bytes then."""
+    """The records of a whole batch, encoded.
+
+    Raises:
+        CorruptBatchError: They cannot be decompressed, or have more than `limit` bytes then.
+    """
     body = batch[HEADER_BYTES:]
     codec = header.compression_bits
     if not codec:

@@ -243,8 +243,11 @@ def _keep(kept: dict[_K, _V], key: _K, value: _V, size_bytes: int) -> None:
 
 
 def read_varint(data: bytes, position: int) -> tuple[int, int]:
-    """Decode a number. Returns it, and the position after it. Raises: IndexError: `data` ends
-    before; CorruptBatchError."""
+    """Decode a number. Returns it, and the position after it.
+
+    Raises:
+        IndexError: `data` ends before; CorruptBatchError.
+    """
     byte = data[position]
     if byte < 0x80:
         return (byte >> 1) ^ -(byte & 1), position + 1

@@ -171,7 +171,11 @@ class Segment:
 
     @property
     def modified_ms(self) -> int:
-        """When the segment was written last. Raises: OSError."""
+        """When the segment was written last.
+
+        Raises:
+            OSError.
+        """
         found = self._files.stat(self.path)
         return NO_TIMESTAMP if found is None else found[1] // 1_000_000
 

@@ -59,7 +59,11 @@ def timestamps_of(batch: memoryview, limit: int) -> set[int]:
 
 
 def _after_field(data: bytes, position: int) -> int:
-    """The position after a length and that many bytes. Raises: As `read_varint`."""
+    """The position after a length and that many bytes.
+
+    Raises:
+        As `read_varint`.
+    """
     byte = data[position]
     if byte < 0x80:  # An odd one is negative, for null.
         return position + 1 if byte & 1 else position + 1 + (byte >> 1)
@@ -68,7 +72,11 @@ def _after_field(data: bytes, position: int) -> int:
 
 
 def _after_headers(data: bytes, position: int) -> int:
-    """The position after the headers of a record. Raises: As `read_varint`."""
+    """The position after the headers of a record.
+
+    Raises:
+        As `read_varint`.
+    """
     count, position = read_varint(data, position)
     if count < 0:
         raise CorruptBatchError(f"{count} headers")

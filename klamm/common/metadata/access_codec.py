@@ -22,7 +22,11 @@ def entry_to_proto(record: AccessControlEntryRecord) -> pb.MetadataRecord:
 
 
 def read_entry(message: pb.AccessControlEntryRecord) -> AccessControlEntryRecord:
-    """Raises: ValueError: This version does not know one of the numbers."""
+    """Convert the message of an ACL to its record.
+
+    Raises:
+        ValueError: This version does not know one of the numbers.
+    """
     entry = AccessControlEntry(
         resource_type=AclResourceType(message.resource_type),
         resource_name=message.resource_name,
@@ -47,7 +51,11 @@ def credential_to_proto(record: UserScramCredentialRecord) -> pb.MetadataRecord:
 
 
 def read_credential(message: pb.UserScramCredentialRecord) -> UserScramCredentialRecord:
-    """Raises: ValueError: As `read_entry`."""
+    """Convert the message of a SCRAM credential to its record.
+
+    Raises:
+        ValueError: As `read_entry`.
+    """
     credential = None
     if message.iterations:
         credential = ScramCredential(

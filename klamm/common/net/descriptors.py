@@ -84,7 +84,11 @@ def are_few() -> bool:
 
 
 def check_not_few() -> None:
-    """Raises: OSError: EMFILE, if `are_few`."""
+    """Check that the process has file descriptors to spare.
+
+    Raises:
+        OSError: EMFILE, if `are_few`.
+    """
     if are_few():
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 

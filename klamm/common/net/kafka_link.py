@@ -140,7 +140,11 @@ class KafkaLink(asyncio.BufferedProtocol):
             raise ConnectionError(str(error)) from error
 
     async def authenticate(self, login: Login, timeout_ms: int) -> None:
-        """Authenticate with SASL. Raises: OSError: The broker refused, or the connection broke."""
+        """Authenticate with SASL.
+
+        Raises:
+            OSError: The broker refused, or the connection broke.
+        """
 
         async def exchange(message: bytes) -> bytes:
             asked = SaslAuthenticateRequest(auth_bytes=message)
@@ -209,7 +213,11 @@ class KafkaLink(asyncio.BufferedProtocol):
 
 
 def _context(config: TlsConfig) -> ssl.SSLContext:
-    """Raises: OSError: The certificates cannot be used."""
+    """The TLS context for connections to brokers.
+
+    Raises:
+        OSError: The certificates cannot be used.
+    """
     try:
         return certificates.of(config).client_context()
     except StartError as error:

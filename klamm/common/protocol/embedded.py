@@ -27,7 +27,11 @@ class Embedded(Generic[Message]):
         self._writers: dict[int, Writer] = {}
 
     def read(self, data: bytes) -> Message:
-        """Raises: MalformedFrameError: The struct is invalid, or has a later version."""
+        """Decode a struct that begins with its version.
+
+        Raises:
+            MalformedFrameError: The struct is invalid, or has a later version.
+        """
         version = int.from_bytes(data[:VERSION_BYTES], signed=True)
         if len(data) < VERSION_BYTES or not 0 <= version <= self._last_version:
             raise MalformedFrameError(f"{self._cls.__name__}: unsupported version {version}")
@@ -42,7 +46,11 @@ class Embedded(Generic[Message]):
         return message
 
     def write(self, message: Message, version: int | None = None) -> bytes:
-        """Encode a struct; by default in the last version. Raises: UnwritableMessageError."""
+        """Encode a struct; by default in the last version.
+
+        Raises:
+            UnwritableMessageError.
+        """
         version = self._last_version if version is None else version
         writer = self._writers.get(version)
         if writer is None:

@@ -17,5 +17,9 @@ for _file in descriptor_pb2.FileDescriptorSet.FromString(_COMPILED).file:
 
 
 def message_class(full_name: str) -> Any:
-    """The class of a message, such as "google.rpc.Status". Raises: KeyError: There is none."""
+    """The class of a message, such as "google.rpc.Status".
+
+    Raises:
+        KeyError: There is none.
+    """
     return message_factory.GetMessageClass(POOL.FindMessageTypeByName(full_name))

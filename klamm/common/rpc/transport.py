@@ -103,7 +103,11 @@ class Transport:
     async def _connect_pings(
         self, address: str, usual: grpc.aio.Channel, stack: AsyncExitStack
     ) -> grpc.aio.Channel | None:
-        """One attempt of `pinged`; `stack` closes the channel. Raises: AioRpcError."""
+        """One attempt of `pinged`; `stack` closes the channel.
+
+        Raises:
+            AioRpcError.
+        """
         host, main_port = parse_address(address)
         expected = await _locate(usual, wait_for_ready=True)
         opened = channel.open_channel(

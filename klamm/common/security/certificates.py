@@ -41,7 +41,11 @@ class Certificates:
     """
 
     def __init__(self, config: TlsConfig) -> None:
-        """Raises: StartError: As `tls.load`."""
+        """Load the certificates.
+
+        Raises:
+            StartError: As `tls.load`.
+        """
         self.config = config
         self._stamps = _stamps(config)
         self.material = tls.load(config)
@@ -54,14 +58,22 @@ class Certificates:
     def server_context(
         self, kind: type[tls.ServerContext] = tls.ServerContext
     ) -> tls.ServerContext:
-        """Create a context for a port, which follows all renewals. Raises: StartError."""
+        """Create a context for a port, which follows all renewals.
+
+        Raises:
+            StartError.
+        """
         with self._lock:
             context = tls.server_context(self.config, self.material, kind)
             self._servers.add(context)
             return context
 
     def client_context(self) -> ssl.SSLContext:
-        """The context for the next connection to a broker. Raises: StartError."""
+        """The context for the next connection to a broker.
+
+        Raises:
+            StartError.
+        """
         with self._lock:
             if self._client is None:
                 self._client = tls.client_context(self.config, self.material)
@@ -93,7 +105,11 @@ class Certificates:
                 _log.info("certificates renewed", listener=self.config.listener)
 
     def _use(self, material: tls.Material) -> None:
-        """Replace all contexts, or none. Raises: StartError."""
+        """Replace all contexts, or none.
+
+        Raises:
+            StartError.
+        """
         config = self.config
         if material.expires_at_s <= time.time() < self.material.expires_at_s:
             raise StartError(

@@ -87,7 +87,11 @@ def _rejected(material: Material) -> str:
 
 
 async def _responds(address: str, context: ssl.SSLContext | None) -> bool:
-    """Whether an HTTP/2 server responds. Raises: OSError, and its subclass ssl.SSLError."""
+    """Whether an HTTP/2 server responds.
+
+    Raises:
+        OSError, and its subclass ssl.SSLError.
+    """
     host, port = parse_address(address)
     name = None if context is None else host
     reader, writer = await asyncio.open_connection(host, port, ssl=context, server_hostname=name)

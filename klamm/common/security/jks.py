@@ -56,7 +56,11 @@ def read(data: bytes, password: str) -> list[Entry]:
 
 
 def private_key(entry: Entry, password: str) -> bytes:
-    """The entry's key as PKCS#8 in DER. Raises: ValueError: The password is wrong."""
+    """The entry's key as PKCS#8 in DER.
+
+    Raises:
+        ValueError: The password is wrong.
+    """
     # SEQUENCE { algorithm, OCTET STRING { salt, encrypted key, checksum } }
     fields = io.BytesIO(_der_value(io.BytesIO(entry.protected_key)))
     _algorithm = _der_value(fields)

@@ -31,8 +31,11 @@ class PrincipalRules:
     subject applies."""
 
     def __init__(self, text: str) -> None:
-        """Parse the rules. Raises: ValueError: The message continues a sentence that begins with
-        the key's name."""
+        """Parse the rules.
+
+        Raises:
+            ValueError: The message continues a sentence that begins with the key's name.
+        """
         self._rules = [_rule(part.strip()) for part in _SEPARATOR.split(text.strip() or "DEFAULT")]
 
     def principal(self, subject: str) -> str:

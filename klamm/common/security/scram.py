@@ -117,8 +117,11 @@ class ClientSession:
         return f"{_GS2}{self._first}".encode()
 
     def prove(self, challenge: bytes) -> bytes:
-        """The second message, with the proof. Takes milliseconds, like `salted_password`. Raises:
-        ScramError."""
+        """The second message, with the proof. Takes milliseconds, like `salted_password`.
+
+        Raises:
+            ScramError.
+        """
         nonce, salt, iterations = _matched(_SERVER_FIRST, challenge)
         if not nonce.startswith(self._nonce) or int(iterations) > ITERATIONS_MAX:
             raise ScramError("the server's challenge is invalid")
@@ -133,7 +136,11 @@ class ClientSession:
         return f"{without_proof},p={b64encode(proof).decode()}".encode()
 
     def check(self, answer: bytes) -> None:
-        """Check that the server knows the credential, too. Raises: ScramError."""
+        """Check that the server knows the credential, too.
+
+        Raises:
+            ScramError.
+        """
         if not hmac.compare_digest(answer.split(b",")[0], self._expected):
             raise ScramError("the server does not know the user's credentials")
 

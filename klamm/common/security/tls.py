@@ -105,7 +105,11 @@ def load(config: TlsConfig) -> Material:
 def server_context(
     config: TlsConfig, material: Material, kind: type[ServerContext] = ServerContext
 ) -> ServerContext:
-    """Create the context for a listener, as an instance of `kind`. Raises: StartError."""
+    """Create the context for a listener, as an instance of `kind`.
+
+    Raises:
+        StartError.
+    """
     context = kind(ssl.PROTOCOL_TLS_SERVER)
     _set_versions(context, config)
     _use(context, config, material)
@@ -116,7 +120,11 @@ def server_context(
 
 
 def client_context(config: TlsConfig, material: Material) -> ssl.SSLContext:
-    """Create the context for connections to another node. Raises: StartError."""
+    """Create the context for connections to another node.
+
+    Raises:
+        StartError.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     _set_versions(context, config)
     context.check_hostname = config.checks_hosts
@@ -127,7 +135,11 @@ def client_context(config: TlsConfig, material: Material) -> ssl.SSLContext:
 
 
 def _use(context: ssl.SSLContext, config: TlsConfig, material: Material) -> None:
-    """Raises: StartError."""
+    """Load the key, its certificates and the authorities into the context.
+
+    Raises:
+        StartError.
+    """
     try:
         if material.key:
             # OpenSSL only loads them from a file. No other user can read this one.
@@ -149,7 +161,11 @@ def _use(context: ssl.SSLContext, config: TlsConfig, material: Material) -> None
 
 
 def _load_chain(context: ssl.SSLContext, config: TlsConfig, path: str) -> None:
-    """Raises: SSLError."""
+    """Load a file with a private key and its certificates into the context.
+
+    Raises:
+        SSLError.
+    """
     try:
         context.load_cert_chain(path)
     except ssl.SSLError as error:
@@ -168,7 +184,11 @@ def _load_chain(context: ssl.SSLContext, config: TlsConfig, path: str) -> None:
 
 
 def _check_key(config: TlsConfig, key: bytes, own: "x509.Certificate") -> None:
-    """gRPC would notice a wrong key only in each handshake. Raises: StartError."""
+    """gRPC would notice a wrong key only in each handshake.
+
+    Raises:
+        StartError.
+    """
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
     # The key was validated when its file was read, which is slow for RSA.

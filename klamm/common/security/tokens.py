@@ -46,7 +46,11 @@ class Token(NamedTuple):
 
 
 def token_of(message: bytes) -> str:
-    """The token in a client's first message (RFC 7628, section 3.1). Raises: TokenError."""
+    """The token in a client's first message (RFC 7628, section 3.1).
+
+    Raises:
+        TokenError.
+    """
     match = _MESSAGE.fullmatch(message) if len(message) <= TOKEN_BYTES_MAX else None
     if match is None:
         raise TokenError("the message is invalid")
@@ -58,7 +62,11 @@ def token_of(message: bytes) -> str:
 
 
 def bearer(value: bytes | str) -> str:
-    """The token in an HTTP header `Bearer TOKEN` (RFC 6750, section 2.1). Raises: TokenError."""
+    """The token in an HTTP header `Bearer TOKEN` (RFC 6750, section 2.1).
+
+    Raises:
+        TokenError.
+    """
     given = value.encode() if isinstance(value, str) else value
     match = _BEARER.fullmatch(given) if len(given) <= TOKEN_BYTES_MAX else None
     if match is None:
@@ -77,7 +85,11 @@ class TokenVerifier:
         self._fetching = asyncio.Lock()
 
     async def verify(self, token: str) -> Token:
-        """Verify a token. Returns whose it is. Raises: TokenError."""
+        """Verify a token. Returns whose it is.
+
+        Raises:
+            TokenError.
+        """
         import jwt
 
         config = self._config
@@ -125,7 +137,11 @@ class TokenVerifier:
 
 
 def _fetch(url: str) -> "dict[str | None, jwt.PyJWK]":
-    """Fetch the issuer's keys. Raises: OSError, ValueError."""
+    """Fetch the issuer's keys.
+
+    Raises:
+        OSError, ValueError.
+    """
     import jwt
 
     # The URL is from the broker's own configuration, which allows only http and https.

@@ -202,7 +202,11 @@ async def describe_broker(cluster: Here, broker_id: int) -> Json:
 
 
 def one_of(rows: Iterable[Json], **wanted: object) -> Json:
-    """The resource with these fields. Raises: HTTPException: There is none."""
+    """The resource with these fields.
+
+    Raises:
+        HTTPException: There is none.
+    """
     for row in rows:
         if all(row[name] == value for name, value in wanted.items()):
             return row

@@ -153,7 +153,12 @@ async def produce_records(cluster: Here, topic: str, request: Request) -> Respon
 
 
 async def read_body(request: Request) -> str:
-    """Raises: HTTPException: The body is too large. ValueError: It is not UTF-8."""
+    """The request's body, as text.
+
+    Raises:
+        HTTPException: The body is too large.
+        ValueError: It is not UTF-8.
+    """
     data = bytearray()
     async for chunk in request.stream():
         data += chunk
@@ -259,7 +264,11 @@ def _refusal(error: Exception) -> Json:
 
 
 def encode(data: Data | None) -> bytes | None:
-    """The bytes of a key or a value. Raises: ValueError: The data does not match its type."""
+    """The bytes of a key or a value.
+
+    Raises:
+        ValueError: The data does not match its type.
+    """
     if data is None or data.data is None:
         return None
     if data.type == "JSON":

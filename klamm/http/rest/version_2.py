@@ -87,7 +87,11 @@ async def _produce(
 
 
 async def _read(request: Request, partition: int | None) -> list[NewRecord]:
-    """The records in the body. Raises: HTTPException, ValueError: One of them is invalid."""
+    """The records in the body.
+
+    Raises:
+        HTTPException, ValueError: One of them is invalid.
+    """
     content_type = request.headers.get("content-type", "").partition(";")[0].strip().lower()
     kind = _FORMATS.get(content_type)
     if kind is None:

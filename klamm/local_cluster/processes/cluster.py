@@ -315,7 +315,11 @@ class LocalCluster:
         await node.kill()
 
     async def stop_node(self, name: str) -> None:
-        """Send SIGTERM, and wait until the process has ended. Raises: TimeoutError."""
+        """Send SIGTERM, and wait until the process has ended.
+
+        Raises:
+            TimeoutError.
+        """
         await self.node(name).stop()
 
     def pause(self, name: str) -> None:
@@ -404,7 +408,11 @@ def _first_start_error(errors: ExceptionGroup) -> Exception:
 
 
 def make_directory(directory: Path) -> None:
-    """Create the directory, and one for logs in it. Raises: StartError."""
+    """Create the directory, and one for logs in it.
+
+    Raises:
+        StartError.
+    """
     try:
         (directory / "logs").mkdir(parents=True, exist_ok=True)
     except OSError as error:

@@ -70,7 +70,11 @@ def client_security_in(directory: Path) -> LinkSecurity:
 
 
 def read_client_security(path: Path) -> LinkSecurity:
-    """Read a file for --command-config. Raises: StartError."""
+    """Read a file for --command-config.
+
+    Raises:
+        StartError.
+    """
     try:
         return client_security(str(path), path.read_text())
     except (OSError, ValueError) as error:
@@ -93,8 +97,11 @@ def client_settings(directory: Path, bootstrap_servers: str) -> Mapping[str, str
 
 
 def write(directory: Path, nodes: tuple[str, ...], bootstrap_servers: str) -> None:
-    """Create certificates for these nodes and for clients. Raises: StartError: A file cannot be
-    written."""
+    """Create certificates for these nodes and for clients.
+
+    Raises:
+        StartError: A file cannot be written.
+    """
     where = directory / _DIRECTORY
     try:
         where.mkdir(mode=0o700, exist_ok=True)

@@ -30,7 +30,11 @@ class ForkedProcess:
         asyncio.get_running_loop().add_reader(pidfd, self._on_end)
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Raises: ProcessLookupError: The process has ended."""
+        """Send a signal to the process.
+
+        Raises:
+            ProcessLookupError: The process has ended.
+        """
         if sys.platform == "linux" and not self._ended.is_set():
             signal.pidfd_send_signal(self._pidfd, number)
 

@@ -86,7 +86,11 @@ def choose_ports(base_port: int | None, nodes: int, locks: PortLocks) -> tuple[i
 
 
 def check_ports(ports: tuple[int, ...], locks: PortLocks) -> None:
-    """Lock the ports that the cluster used before. Raises: StartError: One is in use."""
+    """Lock the ports that the cluster used before.
+
+    Raises:
+        StartError: One is in use.
+    """
     for port in ports:
         if not locks.take(port):
             raise StartError(

@@ -110,7 +110,11 @@ class Nodes:
         self._running[server] = process
 
     def stop(self, server: Server) -> None:
-        """Shut a node down gracefully. Raises: TimeoutError: It had to be killed."""
+        """Shut a node down gracefully.
+
+        Raises:
+            TimeoutError: It had to be killed.
+        """
         process = self._running.pop(server, None)
         if process is not None:
             process.terminate()
@@ -120,7 +124,11 @@ class Nodes:
                 raise TimeoutError(f"{self._home(server).name} did not stop within {STOP_S} s")
 
     def check(self) -> None:
-        """Raises: ChildProcessError: A node has exited by itself; with its last log lines."""
+        """Check that all started nodes are still running.
+
+        Raises:
+            ChildProcessError: A node has exited by itself; with its last log lines.
+        """
         for server, process in list(self._running.items()):
             if not process.is_alive():
                 del self._running[server]
@@ -129,7 +137,11 @@ class Nodes:
                 raise ChildProcessError(f"{self._home(server).name} has exited: {errors[-400:]}")
 
     def metric(self, name: str) -> float:
-        """The sum of a metric over the running nodes. Raises: OSError."""
+        """The sum of a metric over the running nodes.
+
+        Raises:
+            OSError.
+        """
         total = 0.0
         for server in list(self._running):
             address = f"http://127.0.0.1:{self._ports.of(server, HTTP)}/metrics"

@@ -179,7 +179,11 @@ class _Worker:
         self._began_s = time.monotonic()
 
     def run(self) -> None:
-        """Raises: SystemExit: The JVM has failed."""
+        """Run the tests in a JVM, and serve its calls.
+
+        Raises:
+            SystemExit: The JVM has failed.
+        """
         shutil.rmtree(self._directory, ignore_errors=True)
         self._directory.mkdir()
         log = self._directory / "java.log"

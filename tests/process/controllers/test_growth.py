@@ -133,8 +133,11 @@ class Clients:
         return self
 
     def have_written(self, writes: int) -> bool:
-        """Whether this number of writes was acknowledged. Raises: AssertionError: A client has
-        ended."""
+        """Whether this number of writes was acknowledged.
+
+        Raises:
+            AssertionError: A client has ended.
+        """
         assert not self._errors, self._errors
         return self.acknowledged >= writes
 

@@ -62,7 +62,11 @@ class Writer:
         self._value = 1_000_000
 
     async def write(self, topics: int = 1) -> None:
-        """Raises: KlammError: For example, there was no leader."""
+        """Change a config of this many topics.
+
+        Raises:
+            KlammError: For example, there was no leader.
+        """
         self._value += 1
         request = admin.IncrementalAlterConfigsRequest()
         for topic in range(topics):

@@ -214,7 +214,11 @@ def set_config(topic: str, value: str) -> admin.IncrementalAlterConfigsRequest:
 async def describe(
     node: Node, kind: Kind, min_offset: int, topics: Sequence[str]
 ) -> metadata.DescribeTopicsResponse:
-    """Ask one controller, once. Raises: grpc.aio.AioRpcError."""
+    """Ask one controller, once.
+
+    Raises:
+        grpc.aio.AioRpcError.
+    """
     consistency = metadata.Consistency(
         level=LEVELS[kind], min_offset=min_offset, timeout_ms=int(CALL_DEADLINE_S * 1_000)
     )

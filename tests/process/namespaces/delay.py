@@ -50,7 +50,11 @@ class Queue:
     """The packets in an NFQUEUE."""
 
     def __init__(self, number: int) -> None:
-        """Raises: OSError: The process is not root, or the kernel lacks the feature."""
+        """Bind to the netfilter queue with this number.
+
+        Raises:
+            OSError: The process is not root, or the kernel lacks the feature.
+        """
         self.socket = socket.socket(_AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
         self.socket.bind((0, 0))
         self._number = number

@@ -54,7 +54,11 @@ def run_in_namespaces() -> int:
 
 
 def run_seed(seed: int, options: argparse.Namespace) -> None:
-    """Raises: AssertionError, TimeoutError: A check has failed."""
+    """Run the power cuts that this seed chooses.
+
+    Raises:
+        AssertionError, TimeoutError: A check has failed.
+    """
     rng = random.Random(seed)
     by_chance = rng.choice((1, 3, 3)), rng.choice(("default", "default", "all"))
     count = options.nodes or by_chance[0]

@@ -69,7 +69,11 @@ class Disk:
 
 @contextmanager
 def new_disk(path: Path) -> Iterator[Disk]:
-    """An empty file system at a new path. Raises: UnavailableError."""
+    """An empty file system at a new path.
+
+    Raises:
+        UnavailableError.
+    """
     image = path.with_suffix(".image")
     path.mkdir()
     image.touch()
@@ -102,7 +106,11 @@ def prove_that_cuts_lose_data(path: Path) -> None:
 
 
 def run(*command: str | Path) -> None:
-    """Raises: OSError, CalledProcessError."""
+    """Run a command, and discard its output.
+
+    Raises:
+        OSError, CalledProcessError.
+    """
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
 
 

@@ -112,7 +112,11 @@ class Nodes:
 
 @contextmanager
 def formatted_nodes(directory: Path, count: int, settings: Mapping[str, str]) -> Iterator[Nodes]:
-    """Nodes in a new directory, which are not started yet. Raises: UnavailableError."""
+    """Nodes in a new directory, which are not started yet.
+
+    Raises:
+        UnavailableError.
+    """
     directory.mkdir()
     with ExitStack() as stack:
         disks = {

@@ -211,8 +211,11 @@ class Client:
         version: int = 11,
         acks: int = -1,
     ) -> int:
-        """Produce a batch. Returns its offset; -1 if the broker no longer knows it. Raises:
-        RefusedError."""
+        """Produce a batch. Returns its offset; -1 if the broker no longer knows it.
+
+        Raises:
+            RefusedError.
+        """
         request = self.produce_request(index, topic, records, producer, sequence, transactional_id)
         request.acks = acks
         answer = await self.settle(topic, index, ApiKey.PRODUCE, version, request, _of_produce)

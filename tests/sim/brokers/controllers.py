@@ -117,7 +117,11 @@ class Controllers:
         self._write(RemoveTopicRecord(topic_id=found.topic_id))
 
     def register(self, asked: Registration, *, session_alive: bool) -> Offset:
-        """Register a broker. It is fenced at first. Raises: ApiError, LeaseHeldError."""
+        """Register a broker. It is fenced at first.
+
+        Raises:
+            ApiError, LeaseHeldError.
+        """
         decision = brokers.register(self._view, asked, self.end, session_alive=session_alive)
         self._write(*decision.records)
         if decision.results is None:
@@ -125,7 +129,11 @@ class Controllers:
         return decision.results
 
     def check_epoch(self, broker: NodeId, broker_epoch: Offset) -> BrokerImage:
-        """Raises: ApiError: That is not the broker's registration."""
+        """The broker's registration, which must have this epoch.
+
+        Raises:
+            ApiError: That is not the broker's registration.
+        """
         return brokers.check_epoch(self._view, broker, broker_epoch)
 
     def begin_shutdown(self, broker: NodeId) -> None:
@@ -158,7 +166,11 @@ class Controllers:
     def report(
         self, broker: NodeId, uptime: Offset, lost: list[LostReplica], ends: list[ReportedEnd]
     ) -> None:
-        """Raises: ApiError, LeaseHeldError."""
+        """Handle a broker's report of lost records.
+
+        Raises:
+            ApiError, LeaseHeldError.
+        """
         self._write(*losses.report(self._view, broker, uptime, tuple(lost), tuple(ends)).records)
 
     def move_leader(self, topic: str, partition: int, to: NodeId) -> None:

@@ -342,7 +342,11 @@ class Flip(Scenario):
         )
 
     async def _read(self) -> dict[int, bytes]:
-        """What a read_committed consumer gets. Raises: RefusedError."""
+        """What a read_committed consumer gets.
+
+        Raises:
+            RefusedError.
+        """
         client = Client(self.world)
         found = dict[int, bytes]()
         offset = LOG_START

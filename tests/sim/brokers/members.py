@@ -122,15 +122,27 @@ class Member(Transactional, ABC):
 
     @abstractmethod
     async def join(self) -> None:
-        """Join the group, and take over the assignment. Raises: RefusedError."""
+        """Join the group, and take over the assignment.
+
+        Raises:
+            RefusedError.
+        """
 
     @abstractmethod
     async def heartbeat(self) -> None:
-        """Tell the coordinator that the member is there, or leave. Raises: RefusedError."""
+        """Tell the coordinator that the member is there, or leave.
+
+        Raises:
+            RefusedError.
+        """
 
     @abstractmethod
     def on_refused(self, code: ErrorCode) -> None:
-        """Prepare to join again. Raises: AssertionError: No member should get this error."""
+        """Prepare to join again.
+
+        Raises:
+            AssertionError: No member should get this error.
+        """
 
     async def ask(self, key: ApiKey, version: int, request: object) -> Any:
         return await self.coordinate(OFFSETS_TOPIC, self.group, key, version, request, top_code)

@@ -74,7 +74,11 @@ class SimController:
                     controllers.continue_failover()
 
     def register(self, asked: Registration) -> Offset:
-        """As `ActiveController.register_broker`. Raises: ApiError, LeaseHeldError."""
+        """As `ActiveController.register_broker`.
+
+        Raises:
+            ApiError, LeaseHeldError.
+        """
         controllers = self._world.controllers
         before = controllers.image.brokers.get(asked.broker_id)
         now_ms = self.clock.monotonic_ms()
@@ -107,7 +111,11 @@ class SimController:
         )
 
     def _known(self, asking: BrokerImage) -> BrokerImage:
-        """A deposed leader knows of nothing that its successor has decided. Raises: ApiError."""
+        """A deposed leader knows of nothing that its successor has decided.
+
+        Raises:
+            ApiError.
+        """
         if self._world.quorum.active is not self:
             return asking
         return self._world.controllers.check_epoch(asking.broker_id, asking.broker_epoch)

@@ -376,8 +376,11 @@ Entry = tuple[int, bytes]
 
 
 def entries(partition: Partition, start: Offset, end: Offset) -> list[Entry]:
-    """Read a replica's log. Raises: ApiError, StorageError: A bit on the disk has flipped,
-    or the disk fails."""
+    """Read a replica's log.
+
+    Raises:
+        ApiError, StorageError: A bit on the disk has flipped, or the disk fails.
+    """
     found: list[Entry] = []
     while start < end:
         data = _read_verified(partition.log, start, 1 << 20, end)

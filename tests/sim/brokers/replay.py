@@ -77,7 +77,11 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
 
 
 def run_seed(seed: int, profile: str = "") -> Scenario:
-    """Run one seed. Raises: AssertionError: A check failed."""
+    """Run one seed.
+
+    Raises:
+        AssertionError: A check failed.
+    """
     loop = SimulatedLoop(random.Random(seed))
 
     async def main() -> Scenario:

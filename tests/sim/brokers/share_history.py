@@ -66,8 +66,11 @@ class History:
         self._deliveries: dict[int, list[Delivery]] = {}
 
     def delivered(self, offset: int, value: bytes | None, now: Delivery) -> None:
-        """`value`: None if it was damaged. Raises: AssertionError: It must not have been
-        delivered."""
+        """`value`: None if it was damaged.
+
+        Raises:
+            AssertionError: It must not have been delivered.
+        """
         name = f"record {offset} of partition {self._index}"
         assert value in (None, b"%d" % offset), f"{name} is {value!r}"
         assert 1 <= now.count <= DELIVERIES_MAX, f"{name} was delivered {now.count} times"
@@ -95,7 +98,11 @@ class History:
         self._accepted_s.setdefault(offset, self._world.loop.time())
 
     def check(self, stored: DeliveriesValue) -> None:
-        """Raises: AssertionError: The group's coordinator does not know of an accepted record."""
+        """Compare the stored state with the records that were accepted.
+
+        Raises:
+            AssertionError: The group's coordinator does not know of an accepted record.
+        """
         finished = {
             offset
             for batch in stored.state_batches

@@ -125,7 +125,11 @@ class ShareMember(Transactional):
             world.network.send(CLIENTS, broker_id, on_closed)
 
     async def _heartbeat(self) -> None:
-        """Join, stay or leave. Raises: RefusedError."""
+        """Join, stay or leave.
+
+        Raises:
+            RefusedError.
+        """
         is_leaving = self._epoch > 0 and self.world.rng.random() > STAYS
         if is_leaving:
             for broker, session in self._sessions.items():

@@ -182,7 +182,11 @@ class BrokersWorld:
                 broker.session.check()
 
     def check(self) -> None:
-        """Raise what was found so far. Raises: AssertionError."""
+        """Raise what was found so far.
+
+        Raises:
+            AssertionError.
+        """
         if self._errors:
             raise AssertionError(f"{self._errors[0]!r}") from self._errors[0]
 
@@ -204,11 +208,18 @@ class Scenario:
         """Start the clients."""
 
     def check(self) -> None:
-        """Checks that must hold at any time. Raises: AssertionError."""
+        """Checks that must hold at any time.
+
+        Raises:
+            AssertionError.
+        """
 
     async def judge(self) -> None:
-        """Checks that must hold after the last fault. Waits until the clients are done. Raises:
-        AssertionError."""
+        """Checks that must hold after the last fault. Waits until the clients are done.
+
+        Raises:
+            AssertionError.
+        """
 
     def describe(self) -> str:
         return ""

@@ -44,7 +44,11 @@ class Disk:
 
     def open(self) -> DirectoryId:
         """Load the data directory's id, and format the directory if it is new, as a controller does
-        before it reads its log (controller/app.py). Raises: OSError, StartError."""
+        before it reads its log (controller/app.py).
+
+        Raises:
+            OSError, StartError.
+        """
         if self.formats_itself and is_new(self.files, DIRECTORY):
             mark_new_disk(self.files, DIRECTORY)
         self.files.make_directory(DIRECTORY)

@@ -192,7 +192,11 @@ class FakeControllers:
             raise self.failure
 
     def _end(self) -> None:
-        """Raises: CommitUnknownError: The response is lost."""
+        """End a call to the controller.
+
+        Raises:
+            CommitUnknownError: The response is lost.
+        """
         if self.lost:
             self.lost -= 1
             raise CommitUnknownError("the controller was killed")
