@@ -4,7 +4,7 @@
        │
     faults/         makes client requests fail, for tests
        │
-    api/            one file for each Kafka API: request message in, response message out
+    api/            the handlers of the Kafka APIs: request message in, response message out
        │
     shares/         share groups: which records are delivered and acknowledged
     groups/         consumer groups        transactions/  transactions
