@@ -69,7 +69,7 @@ def _fields(title: str, schema: dict[str, Any], schemas: dict[str, Any]) -> list
     is_list = schema.get("type") == "array"
     name = (schema.get("items", {}) if is_list else schema).get("$ref", "").rpartition("/")[2]
     if not name:
-        return [f"{title} a list of text.\n"] if is_list else []
+        return [f"{title} a list of strings.\n"] if is_list else []
     rows = [
         f"- `{field}`: {' '.join(found.get('description', '').split())}".removesuffix(": ")
         for field, found in schemas[name]["properties"].items()

@@ -12,7 +12,7 @@ _HEAD = f"""\
 # Kafka's commands
 
 `pip install` installs these commands of Apache Kafka, rewritten in Python, so that they need no
-JVM. In the image they are `/opt/kafka/bin/kafka-topics.sh` and so on, too, as in `apache/kafka`.
+JVM. The image also has them as `/opt/kafka/bin/kafka-topics.sh` and so on, like `apache/kafka`.
 
 **They can hide Kafka's own commands.** Homebrew and Confluent Platform install commands with the
 same names, and an active virtual environment comes first on the `PATH`. `type -a kafka-topics`
@@ -26,25 +26,25 @@ of version {KAFKA_VERSION}, except that
 - after a usage error, they refer to `--help` instead of printing all options,
 - if a change was sent and its outcome is unknown, they say that it may have happened, and exit
   with 1,
-- they warn of an option or a word that has no effect, where Kafka's ignore it silently,
-- they cannot load Java classes, such as formatters and serializers of your own,
+- they warn about options and arguments that have no effect, which Kafka's ignore silently,
+- they cannot load Java classes, such as custom formatters and serializers,
 - only `kafka-metadata-quorum`, `kafka-cluster`, `kafka-features` and `kafka-configs --alter` (but
   not for quotas, passwords and loggers) support `--bootstrap-controller`, and only with
   Klamm's controllers, because they use gRPC.
 
 `--bootstrap-server HOST:PORT,…` selects the cluster; `:9092` stands for `localhost:9092`.
-`--command-config FILE` has the client configuration, for example for a
+`--command-config FILE` gives the client configuration, for example for a
 [secure](../how-to/secure-a-cluster.md) cluster.
 
 The commands that produce and consume use librdkafka. They take the properties of Kafka's Java
-clients, with the defaults of these clients, and warn of those that librdkafka lacks. What differs:
+clients, with the same defaults, and warn about those that librdkafka lacks. The differences are:
 
 - A batch that is too large for a topic is not split: keep `batch.size`, 16384 by default, below the
   topic's `max.message.bytes`.
 - A number beyond librdkafka's limits is replaced by the limit.
 - `kafka-console-producer` has the defaults of Java's producer for `retries`, `request.timeout.ms`
   and `linger.ms`. Kafka's command sets them to 3, 1500 and 1000.
-- Python limits the performance tests: compare their results only with each other.
+- The performance tests are limited by Python: compare their results only with each other.
 
 [`klamm`](command-line.md) has the commands that Kafka lacks.
 `kafka-server-start [-daemon] FILE [--override KEY=VALUE]…` [runs a node](../how-to/three-hosts.md).

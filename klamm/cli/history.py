@@ -94,7 +94,7 @@ def why(
     format_: OutputOption = Output.TABLE,
 ) -> None:
     """Show when a topic got its current leaders, replicas and configs, and who or what caused each
-    change. After a partition had no leader, it also shows where its replicas' logs ended.
+    change. If a partition has been without a leader, it also shows where its replicas' logs ended.
 
     \b
     klamm why orders

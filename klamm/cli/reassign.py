@@ -94,8 +94,8 @@ Rate = Annotated[
         "--throttle",
         metavar="RATE",
         help="Limit what each broker sends and fetches for the moves, in bytes per second, such "
-        "as 20MB. Without new moves, it changes the rate of those in progress; `off` removes all "
-        "throttles of the topics.",
+        "as 20MB. If no new move is started, it changes the rate of those in progress; `off` "
+        "removes all throttles from the topics.",
     ),
 ]
 

@@ -41,9 +41,9 @@ FromLogOption = Annotated[
         "--from-log",
         metavar="DIR",
         help=(
-            "Produce the records in this partition directory (for example, a stray partition) with "
-            "their keys, headers and timestamps, instead of reading standard input. Aborted, "
-            "undecided and deleted records are left out, and so is what is damaged."
+            "Produce the records in this partition directory (for example, a stray partition) "
+            "with their keys, headers and timestamps, instead of reading standard input. Deleted "
+            "and damaged records are skipped, as are those of aborted or open transactions."
         ),
     ),
 ]

@@ -62,7 +62,7 @@ class ClusterState(Model):
     nodes: list[Node]
     state: list[str]
     """The active controller, nodes that are down, partitions without a leader or with replicas that
-    are not in sync, and faults that have not happened."""
+    are not in sync, and faults that have not been triggered."""
 
 
 class Partition(Model):
@@ -79,8 +79,8 @@ class GroupState(Model):
     state: str
     members: int
     lag: int
-    """The number of records that the group has left to read. While it is unknown which topics a
-    group reads, as when its members are joining, all topics count."""
+    """The number of records that the group has yet to read. While the group's topics are unknown,
+    for example while its members are joining, all topics count."""
 
 
 class FaultState(Model):
@@ -108,8 +108,8 @@ class Advance(Model):
     minutes: float = 0
     seconds: float = 0
     clients: bool = False
-    """Also advance the clocks for the timeouts of clients, so that sessions of group members,
-    rebalances and transactions can time out."""
+    """Also advance the clocks for client timeouts, so that group sessions, rebalances and
+    transactions can time out."""
 
 
 NEEDS = {
@@ -138,7 +138,8 @@ class Condition(Model):
     group_state: str | None = None
     """stable, empty, preparing_rebalancing, …"""
     members: int | None = None
-    """The group has this many members. Without `group_state`, each has also got its partitions."""
+    """The group has this many members. Without `group_state`, each must also have received its
+    assignment."""
     lag_max: int | None = None
     """The group's lag is at most this. With 0, it has committed all records of its topics."""
     fault: int | None = None
@@ -172,12 +173,13 @@ def node_routes(
 
     @routes.get("")
     def list_nodes() -> list[Node]:
+        """List the nodes with their states."""
         return [Node(name=name, state=state) for name, state in states().items()]
 
     @routes.post("/{node}/{action}")
     async def change_node(node: str, action: Action) -> Node:
-        """Kill, stop, pause, resume, start or restart a node. The response comes when the process
-        has ended, or when a started node is ready."""
+        """Kill, stop, pause, resume, start or restart a node. Responds when the process has exited,
+        or when a started node is ready."""
         known = states()
         if node not in known:
             raise HTTPException(404, f"unknown node {node}; the nodes are {', '.join(known)}")
@@ -260,13 +262,14 @@ def _fault_routes(harness: Harness, injected: Numbered[AsyncRequestFault]) -> AP
 
     @routes.post("", status_code=201)
     async def create_fault(fault: Fault) -> FaultState:
-        """Inject a fault: fail the next client requests that match all of `api` (Kafka's name, as
-        "Produce"), `topic`, `partition`, `group`, `transactional_id`, `client_id` and `node`.
+        """Inject a fault: fail the next client requests that match all of `api` (its name in Kafka,
+        such as "Produce"), `topic`, `partition`, `group`, `transactional_id`, `client_id` and
+        `node`.
 
         `then` says what happens: "request lost" (the broker closes the connection without handling
         the request), "response lost" (it handles the request, then closes the connection), "request
         held" or "response held" (until the fault is released), "request late" or "response late"
-        (by `delay_ms`), "broker killed" (after it has handled the request), or Kafka's name of an
+        (by `delay_ms`), "broker killed" (after it has handled the request), or the name of a Kafka
         error. `after`: this many matching requests are handled as usual first. `times`: this many
         requests fail in the whole cluster; null means all.
 
@@ -277,22 +280,25 @@ def _fault_routes(harness: Harness, injected: Numbered[AsyncRequestFault]) -> AP
 
     @routes.get("")
     def list_faults() -> list[FaultState]:
+        """List the injected faults that have not been deleted."""
         return [_fault_state(number, fault) for number, fault in injected.all()]
 
     @routes.get("/{id}")
     def describe_fault(id_: Id) -> FaultState:
+        """Describe a fault."""
         return _fault_state(id_, injected.find(id_))
 
     @routes.post("/{id}/release")
     async def release_fault(id_: Id) -> FaultState:
-        """Release the requests and responses that the fault holds. It holds no later ones."""
+        """Release the requests and responses that the fault is holding, and stop holding new
+        ones."""
         fault = injected.find(id_)
         await fault.release()
         return _fault_state(id_, fault)
 
     @routes.delete("/{id}")
     async def end_fault(id_: Id) -> FaultState:
-        """End the fault, and release the requests that it holds. Returns its last state."""
+        """End the fault, and release the requests that it holds. Returns its final state."""
         fault = injected.remove(id_)
         await fault.end()
         return _fault_state(id_, fault)
@@ -312,10 +318,12 @@ def _cut_routes(harness: Harness, cuts: Numbered[tuple[Cut, Reconnect]]) -> APIR
 
     @routes.get("")
     def list_cuts() -> list[CutState]:
+        """List the simulated network partitions."""
         return [CutState(id=number, **cut.model_dump()) for number, (cut, _) in cuts.all()]
 
     @routes.delete("/{id}", status_code=204)
     async def end_cut(id_: Id) -> None:
+        """End a simulated network partition."""
         _, reconnect = cuts.remove(id_)
         await harness.call(reconnect())
 
@@ -327,6 +335,7 @@ def _state_routes(harness: Harness) -> APIRouter:
 
     @routes.get("/cluster")
     async def describe_cluster() -> ClusterState:
+        """Describe the cluster's addresses, nodes and state."""
         return ClusterState(
             bootstrap_servers=harness.local.bootstrap_servers,
             nodes=[Node(name=name, state=state) for name, state in harness.nodes.items()],
@@ -376,7 +385,7 @@ def _test_routes(
 
     @routes.post("/wait", status_code=204)
     async def wait(condition: Condition) -> None:
-        """Wait until a condition is true. After its timeout, the status is 504."""
+        """Wait until a condition is true. If the wait times out, the status is 504."""
         fault = None if condition.fault is None else injected.find(condition.fault)
         if condition.leader_not is not None:
             check_known("leader_not", condition.leader_not, harness.brokers)
@@ -395,17 +404,16 @@ def _test_routes(
 
     @routes.post("/advance", status_code=204)
     async def advance(time: Advance) -> None:
-        """Advance the brokers' clocks for stored data, as if this much time had passed. The
-        response comes when the brokers have applied retention and compaction, and have removed
-        expired committed offsets, producer ids and transactional ids. Data that is stored later has
-        its real age."""
+        """Advance the brokers' clocks for stored data, as if this much time had passed. Responds
+        when the brokers have applied retention and compaction, and have removed expired committed
+        offsets, producer ids and transactional ids. Data that is stored later ages normally."""
         await harness.call(faults.advance(harness, **time.model_dump()))
 
     @routes.get("/timeline", name="timeline")
     async def list_timeline(since: float = 0.0) -> list[str]:
         """What was done to the cluster, over HTTP or by commands such as `klamm kill`, and how the
         cluster reacted: one line for each event. Events before `since`, in seconds since the Unix
-        epoch, are left out."""
+        epoch, are omitted."""
         return (await harness.call(timeline(harness, since))).splitlines()
 
     @routes.post("/reset", status_code=204, name="reset")

@@ -36,9 +36,8 @@ def consumer_routes(harness: Harness) -> APIRouter:
     @routes.post("/groups/{group}/{action}", status_code=204)
     async def change_group(group: GroupId, action: Literal["rebalance", "expel"]) -> None:
         """`rebalance` takes all partitions away from the members of a consumer group, and gives
-        them back. `expel` removes the members, as after their session timeout, so that their
-        commits are refused until they have joined again. The status is 409 if the group has no
-        members."""
+        them back. `expel` removes the members, as if their sessions had timed out, so that their
+        commits are rejected until they rejoin. The status is 409 if the group has no members."""
         operation = groups.rebalance if action == "rebalance" else groups.expel
         try:
             await harness.call(operation(harness, group))
@@ -47,15 +46,14 @@ def consumer_routes(harness: Harness) -> APIRouter:
 
     @routes.get("/applications")
     def list_applications() -> list[ApplicationState]:
-        """The processes of `klamm sweep --application`."""
+        """The processes started by `klamm sweep --application`."""
         return [_state(*numbered) for numbered in enumerate(harness.applications, 1)]
 
     @routes.post("/applications/{id}/{action}")
     async def change_application(
         id_: Annotated[int, Path(alias="id")], action: Literal["kill", "stop", "start"]
     ) -> ApplicationState:
-        """Send SIGKILL or SIGTERM to an application and wait until it has ended, or start it
-        again."""
+        """Send SIGKILL or SIGTERM to an application and wait for it to exit, or start it again."""
         if not 1 <= id_ <= len(harness.applications):
             raise HTTPException(404, f"unknown application {id_}; see /api/applications")
         application = harness.applications[id_ - 1]

@@ -30,7 +30,7 @@ class Event(Model):
     """A decision of the controllers, or something that happened to a node's process."""
 
     offset: int | None
-    """The offset of the event's first record in the metadata log; null for events of processes."""
+    """The offset of the event's first record in the metadata log; null for process events."""
     at_ms: int
     """The time of the event, in milliseconds since the Unix epoch."""
     what: str
@@ -67,7 +67,7 @@ def history_routes(controllers: Controllers, directory: Path | None) -> APIRoute
     @routes.get("/events")
     async def list_events(since: float = 0.0, internal: bool = False) -> list[Event]:
         """The cluster's latest events, at most 1,000, oldest first. Events before `since`, in
-        seconds since the Unix epoch, are left out. With `internal`, events of internal topics are
+        seconds since the Unix epoch, are omitted. With `internal`, events of internal topics are
         included."""
         found = deque[Event](maxlen=EVENTS_MAX)
         past = history.History(cluster_file.controller_labels(directory))

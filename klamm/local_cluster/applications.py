@@ -72,18 +72,18 @@ async def application(
     cwd: str | Path | None = None,
 ) -> AsyncApplication:
     """Run the code under test as a process, which the test, a fault or a sweep can kill. Returns
-    the application at once; it is killed after the test, or at the end of a `with` block.
+    the application immediately; it is killed after the test, or at the end of a `with` block.
 
     The process gets a broker's address in the environment variables KAFKA_BOOTSTRAP_SERVERS,
     BOOTSTRAP_SERVERS, KAFKA_BROKERS and SPRING_KAFKA_BOOTSTRAP_SERVERS. As in production, it is
-    started again if a fault ends it, and up to three times if it fails by itself. The consumers of
-    a process that has ended leave their groups at once, and its open transactions are aborted, as
-    if their timeouts had passed.
+    restarted if a fault kills or stops it, and up to three times if it fails on its own. When the
+    process exits, its consumers leave their groups immediately and its open transactions are
+    aborted, as if they had timed out.
 
     Args:
-        command: The program and its arguments, as a list or as in a shell, without variables and
-            pipes: `"python -m bakery"`.
-        env: More environment variables.
+        command: The program and its arguments, as a list or as a shell-style string without
+            variables or pipes: `"python -m bakery"`.
+        env: Additional environment variables.
         cwd: The working directory.
 
     Raises:

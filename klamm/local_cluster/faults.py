@@ -66,25 +66,25 @@ async def fault(
     after: int = 0,
     times: int | None = 1,
 ) -> AsyncRequestFault:
-    """Make the next client requests fail that match all given arguments. Returns the fault; in a
+    """Fail the next client requests that match all of the given arguments. Returns the fault; in a
     `with` statement, the fault ends with the block.
 
-    A request only matches if a broker would handle it: the client has the necessary rights, and the
-    broker is the leader or coordinator, or for Fetch a follower. The requests of `records`, `group`
-    and `coordinator` never match.
+    A request matches only if a broker would handle it: the client is authorized, and the broker is
+    the leader or coordinator (or, for Fetch, a follower). Requests sent by `records`, `group` and
+    `coordinator` never match.
 
     Args:
-        api: Kafka's name of the API: "Produce", "Fetch", "OffsetCommit", … None matches every API.
+        api: The API's name in Kafka: "Produce", "Fetch", "OffsetCommit", … None matches every API.
         then: What happens to a request. "request lost": the broker closes the connection without
             handling the request. "response lost": the broker handles the request, then closes the
             connection. "request held", "response held": the request or response waits for
             `release`. "request late", "response late": it waits for `delay_ms`. "broker killed":
-            the broker handles the request, and is then killed. Or Kafka's name of an error, such as
-            "NOT_LEADER_OR_FOLLOWER": the matching parts of the request get this error, and the
+            the broker handles the request, and is then killed. Or the name of a Kafka error, such
+            as "NOT_LEADER_OR_FOLLOWER": the matching parts of the request get this error, and the
             other parts are handled. For consumers there are "rebalance", "member expelled",
             "application killed", "application stopped", "production log", "tombstone", "no key",
-            "null header" and "undecodable value": see
-            [Test a consumer](../how-to/test-a-consumer.md).
+            "null header" and "undecodable value": see [Test a
+            consumer](../how-to/test-a-consumer.md).
         topic: The name of a topic in the request.
         partition: The number of a partition in the request.
         group: The id of a consumer group.
@@ -92,7 +92,7 @@ async def fault(
         client_id: The client's `client.id`.
         node: The name of the broker that receives the request.
         when: For a rebalance, an expelled member, and a killed or stopped application: "before"
-            the broker handles the request, or "after" that, which is the default.
+            the broker handles the request, or "after" it (the default).
         delay_ms: The delay for "request late" and "response late", in milliseconds.
         after: This many matching requests are handled as usual before the first one fails.
         times: How many requests fail, in the whole cluster. None means all matching requests.
@@ -137,7 +137,7 @@ async def slow(harness: Harness, *brokers: str, ms: int) -> AsyncIterator[None]:
     """Delay all responses to clients during the block.
 
     Args:
-        brokers: The names of the slow brokers. Without a name, all brokers are slow.
+        brokers: The names of the slow brokers. By default, all brokers are slow.
         ms: The delay of each response, in milliseconds.
     """
     async with AsyncExitStack() as faults:
@@ -188,7 +188,7 @@ async def disconnect(harness: Harness, node: str, *others: str) -> Reconnect:
 
 
 async def heal(harness: Harness) -> None:
-    """End all faults of requests and of the network, resume paused nodes, and start the nodes that
+    """End all request faults and network faults, resume paused nodes, and start the nodes that
     are down.
 
     Raises:
@@ -214,16 +214,16 @@ async def advance(
 ) -> None:
     """Advance the brokers' clocks for stored data, as if this much time had passed. Returns when
     the brokers have applied retention and compaction, and have removed expired committed offsets,
-    producer ids and transactional ids. Data that is stored after the call has its real age. The
-    times of several calls add up.
+    producer ids and transactional ids. Data that is stored after the call ages normally. Repeated
+    calls are cumulative.
 
     Args:
         days: The time that passes is the sum of `days`, `hours`, `minutes` and `seconds`.
         hours: See `days`.
         minutes: See `days`.
         seconds: See `days`.
-        clients: Also advance the clocks for the timeouts of clients, so that sessions of group
-            members, rebalances and transactions can time out.
+        clients: Also advance the clocks for client timeouts, so that group sessions, rebalances and
+            transactions can time out.
 
     Raises:
         ValueError: The time is less than a millisecond, or more than a hundred years.

@@ -41,11 +41,11 @@ class SharedRecord:
 async def group(harness: Harness, name: str) -> Group:
     """The consumer group with this id. The result has the group's `state` ("stable", "empty",
     "preparing_rebalancing", …), its number of `members`, and its `lag`: the number of records after
-    its committed offsets, and all records of its partitions without one.
+    its committed offsets. In a partition without a committed offset, all records count.
 
     While the members of a classic group are joining, and in a group that has neither members nor
-    offsets, brokers do not say which topics the group reads. Then all topics count, so that `lag`
-    is never 0 too early.
+    offsets, brokers do not say which topics the group reads. In that case all topics count, so that
+    `lag` never reaches 0 too early.
 
     Raises:
         ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
@@ -95,8 +95,8 @@ async def rebalance(harness: Harness, group: str) -> None:
 
 
 async def expel(harness: Harness, group: str) -> None:
-    """Remove all members from a consumer group, as after their session timeout. Their commits are
-    refused until they have joined again.
+    """Remove all members from a consumer group, as if their sessions had timed out. Their commits
+    are rejected until they rejoin.
 
     Raises:
         CommandError: The group has no members.
@@ -124,7 +124,7 @@ async def configure_group(harness: Harness, /, name: str, **config: str | int) -
         config: The group's configuration keys, with `_` for `.`: `share_delivery_count_limit=2`.
 
     Raises:
-        ApiError: The brokers refuse a key or a value.
+        ApiError: The brokers reject a key or a value.
     """
     changes = [
         configs.Change(key.replace("_", "."), configs.Operation.SET, str(value))
@@ -135,8 +135,8 @@ async def configure_group(harness: Harness, /, name: str, **config: str | int) -
 
 
 async def share_group(harness: Harness, name: str) -> list[SharedRecord]:
-    """The records that were delivered to the share group with this id, and are not finished. They
-    are ordered by topic, partition and offset.
+    """The in-flight records of the share group with this id: those that have been delivered, but
+    not yet accepted or archived. They are ordered by topic, partition and offset.
 
     A `SharedRecord` has `topic`, `partition`, `offset`, `state`, the number of `deliveries`, and
     the `client_id` of the member that holds the record. The `state` is "acquired" by a member,

@@ -70,7 +70,7 @@ class Harness:
 
     @property
     def nodes(self) -> dict[str, str]:
-        """The state of each node by its name: "running", "paused" or "down"."""
+        """The state of each node, keyed by name: "running", "paused" or "down"."""
         return {name: node.state for name, node in self.local.nodes.items()}
 
     @property

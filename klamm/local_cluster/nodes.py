@@ -9,14 +9,14 @@ from klamm.local_cluster.processes.node_process import Say
 
 
 async def kill(harness: Harness, node: str) -> None:
-    """Kill a node's process, as `kill -9` does, and wait until the process has ended."""
+    """Kill a node's process, as `kill -9` does, and wait for it to exit."""
     await harness.local.kill(node)
     harness.note(f"{node} killed")
 
 
 async def stop(harness: Harness, node: str) -> None:
-    """Stop a node with SIGTERM, and wait until its process has ended. A broker first hands its
-    partitions over to other brokers: a controlled shutdown."""
+    """Stop a node with SIGTERM, and wait for its process to exit. A broker first hands its
+    partitions over to other brokers (a controlled shutdown)."""
     await harness.local.stop_node(node)
     harness.note(f"{node} stopped")
 
@@ -25,7 +25,7 @@ async def start_node(harness: Harness, node: str) -> None:
     """Start a node that is down, and wait until it is ready.
 
     Raises:
-        StartError: The node is paused, ends during its start, or is not ready in time.
+        StartError: The node is paused, exits during startup, or is not ready in time.
     """
     await start_and_report(harness, node, lambda _: None)
 
@@ -45,7 +45,7 @@ async def restart(harness: Harness, node: str) -> None:
 
 async def pause(harness: Harness, node: str) -> None:
     """Pause a node's process with SIGSTOP. Its connections stay open, but it does not respond.
-    Other nodes take over within a second; if most brokers are paused, after nine.
+    Other nodes take over within a second, or after nine seconds if most brokers are paused.
 
     Raises:
         CommandError: The node is down.

@@ -39,9 +39,10 @@ POLL_S = 0.002
 
 
 async def reset(harness: Harness) -> None:
-    """Return the cluster to its initial state: all nodes run, and there are no faults, topics,
-    consumer groups, transactional ids, users, ACLs, quotas or changed configs. The cluster's
-    initial `topics` are created again, without records. The processes of `application` are killed.
+    """Return the cluster to its initial state: all nodes are running, and there are no faults,
+    topics, consumer groups, transactional ids, users, ACLs, quotas or changed configs. The
+    cluster's initial `topics` are created again, without records. Processes started with
+    `application` are killed.
 
     Close your clients first, because a running client can create its topics and groups again.
 

@@ -18,7 +18,7 @@ POLL_S = 0.02
 
 
 async def topics(harness: Harness, *names: str) -> list[metadata_pb2.Topic]:
-    """The topics with these names, or all topics if no name is given. Unknown names are left out.
+    """The topics with these names, or all topics if no name is given. Unknown names are ignored.
 
     A topic has a `name` and `partitions`. Each partition has a `leader_id` (-1 if it has no
     leader), and the broker ids of its `replicas` and of its in-sync replicas, `isr`.
@@ -51,8 +51,8 @@ async def active_controller(harness: Harness) -> str:
 
 
 async def in_sync(harness: Harness, *names: str) -> bool:
-    """Whether all replicas of the topics with these names are in sync. Without a name, all topics
-    are checked."""
+    """Whether all replicas of the topics with these names are in sync. By default, all topics are
+    checked."""
     return all(
         set(partition.isr) == set(partition.replicas)
         for topic in await topics(harness, *names)
@@ -63,7 +63,7 @@ async def in_sync(harness: Harness, *names: str) -> bool:
 async def state(harness: Harness) -> str:
     """A description of the cluster for error messages. Its lines name the nodes that are down or
     paused, the active controller, partitions that lack a leader or an in-sync replica, the groups
-    that the test has asked about, and faults that have affected no request."""
+    that the test has asked about, and faults that have not affected any request."""
     lines = [f"{name} is {now}" for name, now in harness.nodes.items() if now != "running"]
     try:
         lines.append(f"{await active_controller(harness)} is active")

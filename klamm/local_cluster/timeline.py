@@ -17,12 +17,12 @@ INDENT = "\n" + 14 * " "
 
 
 async def timeline(harness: Harness, since: float = 0.0) -> str:
-    """What was done to the cluster, and how the cluster reacted. Each event has a line, and its
-    results have indented lines. Changes of internal topics are left out. The last lines name the
-    faults that have affected no request.
+    """What was done to the cluster, and how the cluster reacted. There is one line per event, with
+    its results indented below it. Changes to internal topics are omitted. The last lines list the
+    faults that have not affected any request.
 
     Args:
-        since: Earlier events are left out. In seconds since the Unix epoch, like `time.time()`.
+        since: Omit events before this time, in seconds since the Unix epoch, like `time.time()`.
     """
     events = [*harness.actions, *await _decisions(harness)]
     events += [event for application in harness.applications for event in application.events]

@@ -23,7 +23,7 @@ async def create_topic(
         config: The topic's configuration keys, with `_` for `.`: `min_insync_replicas=2`.
 
     Raises:
-        ApiError: The controller refuses the topic. `code` is Kafka's error, such as
+        ApiError: The controller rejects the topic. `code` is Kafka's error, such as
             TOPIC_ALREADY_EXISTS or INVALID_CONFIG.
     """
     new = admin_pb2.NewTopic(

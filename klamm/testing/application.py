@@ -15,33 +15,34 @@ class Application:
 
     @property
     def is_running(self) -> bool:
-        """Whether the process runs, or is about to be started again."""
+        """Whether the process is running, or is about to be restarted."""
         return self._started.is_running
 
     @property
     def output(self) -> str:
-        """The last megabyte of standard output and standard error, of all its processes."""
+        """The last megabyte of the application's standard output and standard error, across
+        restarts."""
         return self._started.output
 
     def kill(self) -> None:
-        """Send SIGKILL, and wait until the process has ended. It is not started again."""
+        """Send SIGKILL, and wait for the process to exit. It is not restarted."""
         self._harness.run(self._started.kill())
 
     def stop(self) -> None:
-        """Send SIGTERM, and wait until the process has ended; after 10 s it is killed. It is not
-        started again."""
+        """Send SIGTERM, and wait for the process to exit; after 10 s it is killed. It is not
+        restarted."""
         self._harness.run(self._started.stop())
 
     def start(self) -> None:
         """Start the process again after `kill` or `stop`. Does nothing if it is running.
 
         Raises:
-            StartError: The program does not exist any more.
+            StartError: The program no longer exists.
         """
         self._harness.run(self._started.start())
 
     def close(self) -> None:
-        """Kill the process for good."""
+        """Kill the process. It cannot be started again."""
         self._harness.run(self._started.close())
 
     def __enter__(self) -> Self:

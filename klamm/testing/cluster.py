@@ -114,10 +114,10 @@ class Addresses:
 
     @property
     def client_settings(self) -> dict[str, str]:
-        """The configuration for clients of confluent-kafka: `Producer(kafka.client_settings)`.
+        """The configuration for confluent-kafka clients: `Producer(kafka.client_settings)`.
 
-        For a secure cluster, it has the paths of two PEM files, which other clients can read, too:
-        the administrator's certificate, and the certificate of the trusted authority.
+        For a secure cluster, it includes the paths of two PEM files, which other clients can also
+        use: the administrator's certificate, and the certificate of the trusted authority.
         """
         directory = self.harness.local.layout.directory
         return dict(credentials.client_settings(directory, self.bootstrap_servers))
@@ -134,7 +134,7 @@ class Addresses:
 
     @property
     def nodes(self) -> dict[str, str]:
-        """The state of each node by its name: "running", "paused" or "down"."""
+        """The state of each node, keyed by name: "running", "paused" or "down"."""
         return self.harness.nodes
 
 
@@ -208,7 +208,7 @@ class Cluster(Addresses):
         return self
 
     def close(self) -> None:
-        """Stop all nodes. Does nothing if the cluster was not started, or is closed already."""
+        """Stop all nodes. Does nothing if the cluster was not started, or is already closed."""
         self._harness = None
         self._cleanup.close()
 
@@ -246,9 +246,9 @@ class Cluster(Addresses):
         Args:
             topic: The topic's name.
             values: The values of the records.
-            key: The key of all records. It goes to the same partition as with Java's producer;
-                [confluent-kafka's default is another
-                one](../how-to/connect-a-client.md#send-a-key-to-the-same-partition).
+            key: The key of all records. It maps to the same partition as in the Java producer;
+                [confluent-kafka's default partitioner
+                differs](../how-to/connect-a-client.md#send-a-key-to-the-same-partition).
             config: librdkafka's configuration keys, with `_` for `.`: `compression_type="zstd"`.
 
         Raises:
@@ -281,7 +281,8 @@ class Cluster(Addresses):
             timeout: How long to wait, in seconds.
 
         Raises:
-            TimeoutError: The condition was not true in time. The message has the cluster's `state`.
+            TimeoutError: The condition did not become true in time. The message includes the
+                cluster's `state`.
         """
         timeout += self.harness.extra_wait_s
         deadline_s = time.monotonic() + timeout
@@ -309,12 +310,13 @@ class Cluster(Addresses):
 
         Args:
             name: The group's id.
-            members: The group has this many members, and each has got its partitions.
+            members: The group has this many members, and each has received its assignment.
             lag_max: The group's `lag` is at most this.
             timeout: How long to wait, in seconds.
 
         Raises:
-            TimeoutError: The condition was not true in time. The message has the group's state.
+            TimeoutError: The condition did not become true in time. The message includes the
+                group's state.
         """
         wanted = groups.GroupCondition.of(members, lag_max)
         self.until(lambda: wanted.is_met_by(self.group(name)), f"group {name}: {wanted}", timeout)

@@ -33,7 +33,8 @@ class RequestFault:
         self._harness.run(self._injected.wait(hits, timeout), timeout + OPERATION_TIMEOUT_S)
 
     def release(self) -> None:
-        """Release the requests and responses that the fault holds. It holds no later ones."""
+        """Release the requests and responses that the fault is holding, and stop holding new
+        ones."""
         self._harness.run(self._injected.release())
 
     def end(self) -> None:

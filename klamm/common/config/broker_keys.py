@@ -65,7 +65,7 @@ BROKER_KEYS: KeyTable = table(
         "klamm.create.topics.min.brokers",
         1,
         "How many brokers must be unfenced before those topics are created. Brokers that join "
-        "later lead none of their partitions.",
+        "later do not lead any partition of these topics.",
         low=1,
     ),
     _shared.integer("num.partitions", 1, "The default number of partitions per topic.", low=1),
@@ -218,8 +218,8 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "offsets.retention.minutes",
         10_080,
-        "How long an offset is retained that no member reads. The time counts from its commit, or "
-        "from when a group of the classic protocol became empty.",
+        "How long a committed offset is retained if no member consumes its topic. The time is "
+        "measured from the commit or, for a classic group, from when the group became empty.",
         low=1,
     ),
     _broker.long(

@@ -68,14 +68,16 @@ THROTTLES: KeyTable = table(
     _throttle.long(
         "leader.replication.throttled.rate",
         None,
-        "Bytes per second that the broker sends to all followers that are not in sync, of the "
-        "partitions in the topics' leader.replication.throttled.replicas. 0 counts as 1.",
+        "The maximum total rate, in bytes per second, at which the broker sends to out-of-sync "
+        "followers of the partitions listed in leader.replication.throttled.replicas. 0 counts as "
+        "1.",
     ),
     _throttle.long(
         "follower.replication.throttled.rate",
         None,
-        "Bytes per second that the broker fetches for all its replicas that are not in sync, and "
-        "are in the topics' follower.replication.throttled.replicas. 0 counts as 1.",
+        "The maximum total rate, in bytes per second, at which the broker fetches for its "
+        "out-of-sync replicas that are listed in follower.replication.throttled.replicas. 0 "
+        "counts as 1.",
     ),
     Definer(Scope.BROKER, effect=False).long(
         "replica.alter.log.dirs.io.max.bytes.per.second", None, "A broker has one log directory."

@@ -94,7 +94,7 @@ class Fault:
     """The HTTP API refuses unknown fields, too: ignoring a misspelled selector would affect other
     requests."""
     api: str | None = None
-    """Kafka's name of the API: "Produce", "JoinGroup", …"""
+    """The API's name in Kafka: "Produce", "JoinGroup", …"""
     topic: str | None = None
     partition: int | None = None
     group: str | None = None
@@ -103,7 +103,7 @@ class Fault:
     node: str | None = None
     """The name of the broker that gets the request, such as "broker-1"."""
     then: str
-    """One of OUTCOMES, or Kafka's name of an error."""
+    """One of OUTCOMES, or the name of a Kafka error."""
     when: str | None = None
     """For OF_GROUPS and OF_APPLICATIONS: "before" the request is handled, or "after" (default)."""
     delay_ms: int | None = None

@@ -121,15 +121,15 @@ RAFT_VOTER_LOST = _gauge(
     _C,
     "raft_voter_lost",
     "",
-    "On the active controller, for each voter: 1 if it does not fetch with the disk that the log "
-    "names, or has lost records.",
+    "On the active controller, for each voter: 1 if it is not fetching with the directory id that "
+    "the voter set lists, or has lost records.",
     "voter",
 )
 RAFT_LOG_DAMAGE = _counter(
     _C,
     "raft_log_damage_total",
     "",
-    "Errors found in parts of the metadata log that were valid before.",
+    "Errors found in previously valid parts of the metadata log.",
 )
 RAFT_HIGH_WATERMARK = _gauge(
     _C, "raft_high_watermark", _RAFT + "high-watermark", "High watermark of the metadata log."
@@ -414,7 +414,7 @@ BROKER_FAILED_UPKEEP = _gauge(
     _B,
     "broker_failed_upkeep_partitions",
     "uncleanable-partitions-count",
-    "Replicas whose last compaction or retention has ended with an unexpected error.",
+    "Replicas whose last compaction or retention failed with an unexpected error.",
 )
 BROKER_TOMBSTONES_HELD = _gauge(
     _B,
@@ -434,7 +434,7 @@ BROKER_LATE_TRANSACTIONS = _gauge(
     "broker_partitions_with_late_transactions",
     "PartitionsWithLateTransactionsCount",
     "Partitions that this broker leads in which a transaction has been open for longer than "
-    "transaction.max.timeout.ms. The time counts from the broker's start at the earliest.",
+    "transaction.max.timeout.ms. Time before the broker started does not count.",
 )
 BROKER_LOG_DAMAGE = _counter(
     _B,
@@ -458,8 +458,8 @@ KAFKA_REQUEST_ERRORS = _counter(
     _B,
     "kafka_request_errors_total",
     "ErrorsPerSec",
-    "Errors in responses: one for each partition, topic or group that has failed, and one for an "
-    "error of the whole response. Unlike Kafka's, it does not count NONE.",
+    "Errors in responses: one for each partition, topic or group that failed, and one for a "
+    "top-level error. Unlike Kafka's, it does not count NONE.",
     "api",
     "error",
 )
@@ -477,8 +477,8 @@ BUILD_INFO = _gauge(
     _BOTH,
     "klamm_build_info",
     "app-info: version, commit-id",
-    "Always 1. `build` is a digest of the source code, which tells commits of one version apart. "
-    "`klamm --version` prints both.",
+    "Always 1. `build` is a digest of the source code, which distinguishes commits with the same "
+    "version. `klamm --version` prints both.",
     "version",
     "build",
 )
@@ -493,7 +493,7 @@ CERTIFICATE_EXPIRY = _gauge(
     _BOTH,
     "klamm_certificate_expiry_seconds",
     "",
-    "Time until the certificate in use, or an authority that has issued it, expires.",
+    "Time until the certificate in use, or one of its issuers, expires.",
     "listener",
 )
 EVENT_LOOP_LAG = _gauge(
@@ -506,7 +506,7 @@ _gauge(
     _BOTH,
     "klamm_event_loop_longest_step_seconds",
     "",
-    "CPU time of the longest iteration of the event loop since the node began to serve.",
+    "CPU time of the longest iteration of the event loop since the node started serving.",
 ).set_function(event_loop.longest_step_s)
 
 for _registry in _BOTH:

@@ -178,7 +178,7 @@ routes = APIRouter(prefix=PREFIX, route_class=RestRoute)
 
 @routes.get("")
 async def list_clusters(cluster: This) -> Json:
-    """List the clusters. The list has only this cluster."""
+    """List the clusters. The list contains only this cluster."""
     parent = replace(cluster, root=cluster.root.rpartition("/")[0])
     return parent.collection("KafkaCluster", (), [_cluster(cluster)])
 

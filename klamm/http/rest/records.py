@@ -91,7 +91,7 @@ async def read_records(
     """Read the stored records of all partitions or of one partition, oldest first. Keys and values
     are truncated to `cut` bytes; a truncated key or value has the field `cut`. `from` is where to
     start: `earliest`, `latest`, an offset, `-10` for the last ten of each partition, a time such as
-    `2026-12-31T18:00Z`, or `PARTITION:OFFSET,…`. The address in `metadata.next` continues after the
+    `2026-12-31T18:00Z`, or `PARTITION:OFFSET,…`. The URL in `metadata.next` continues after the
     last record, even if there are no later records yet."""
     positions = await _positions(cluster, topic, start)
     if partition is not None:

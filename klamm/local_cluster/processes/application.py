@@ -195,7 +195,7 @@ class ApplicationProcess:
             await asyncio.shield(self._supervising)
 
     async def close(self) -> None:
-        """Kill the process for good. Its output can still be read."""
+        """Kill the process. It cannot be started again. Its output can still be read."""
         await self.end(signal.SIGKILL)
         self._last_output = self.output()
         self._output.close()
