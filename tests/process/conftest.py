@@ -1,11 +1,12 @@
 """Fixtures of the tests with real processes: a shared cluster, and a check of its logs."""
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from tests.process.launcher import Quorum
+from tests.process.launcher import Nodes
 from tests.process.running import Running, running
 
 
@@ -38,10 +39,7 @@ def no_traceback(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 @pytest.fixture
-def quorum(tmp_path: Path) -> Iterator[Quorum]:
-    it = Quorum(tmp_path)
-    try:
-        it.first()
-        yield it
-    finally:
-        it.close()
+def nodes(tmp_path: Path) -> Iterator[Nodes]:
+    """For a test that starts its nodes itself."""
+    with closing(Nodes(tmp_path)) as made:
+        yield made

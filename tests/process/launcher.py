@@ -1,6 +1,16 @@
-"""Controllers that are formatted and started with commands, as an operator does it."""
+"""Nodes that are configured, formatted and started with commands, as an operator does it.
+
+    nodes.first()               # The fixture `nodes` begins without any.
+    nodes.join(2)
+    nodes.start_broker(11)
+    nodes.ask("topics", "create", "orders")
+    nodes.kill(1)
+
+It is for tests of these steps. All others get a whole cluster from running.py.
+"""
 
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -12,97 +22,177 @@ from klamm.common.metadata.codec import features_to_proto
 from klamm.common.metadata.features import supported
 from klamm.local_cluster.processes.node_process import node_environment
 from klamm.v1 import controller_pb2, metadata_pb2, records_pb2
-from tests.deadline import until
+from tests.deadline import PROCESSES_S, until
 from tests.process.commands import kafka_command, klamm
-from tests.process.running import free_address
+from tests.process.running import SECURE, free_address
 
 CALL_MS = 30_000
+AUTO_JOIN = "controller.quorum.auto.join.enable=true"
 
 
-class Quorum:
-    """Controllers that are created with commands, each in a directory of its own."""
+class Nodes:
+    """The nodes of one cluster. They are started one by one, or all together by `up`.
+
+    root/ID/server.properties   a node's configuration
+    root/ID/data                its disk
+    root/ID.log                 its output, of all starts
+    root/local                  the directory of `klamm up`
+    """
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
-        self.addresses: dict[int, str] = {}
+        self.local = root / "local"
         self.cluster_id = "orders"
+        self.addresses: dict[int, str] = {}
+        """The controllers that commands and new nodes are told about."""
+        self.bootstrap = free_address()
+        """The address of the only broker that is started singly."""
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._log_starts: dict[int, int] = {}
+
+    # Commands
+
+    def run(self, *words: str, typed: str = "") -> tuple[int, str]:
+        """Run `klamm WORDS`. Returns its exit status, and its output followed by its errors."""
+        environment = {"KLAMM_STATE_DIR": str(self.root / "state")}
+        status, output, errors = klamm(*words, typed=typed, environment=environment)
+        return status, output + errors
 
     def klamm(self, *words: str, fails: bool = False, typed: str = "") -> str:
-        """Run a command. Returns its output."""
-        status, told = self._run(*words, typed=typed)
-        assert (status != 0) is fails, f"klamm {' '.join(words)}: {told}"
-        return told
+        """Like `run`, but checks the exit status."""
+        status, output = self.run(*words, typed=typed)
+        assert (status != 0) is fails, f"klamm {' '.join(words)}: {output}"
+        return output
 
-    def _run(self, *words: str, typed: str = "") -> tuple[int, str]:
-        status, told, complaint = klamm(*words, typed=typed)
-        return status, told + complaint
+    def ask(self, *words: str, fails: bool = False) -> str:
+        """Run a command for this cluster."""
+        return self.klamm(*words, *self.where, fails=fails)
 
-    def first(self, *settings: str) -> None:
-        """Begin the cluster with controller 1, which is configured as the only voter."""
-        self.addresses[1] = free_address()
-        self.format(
-            1, self.root / "1", f"controller.quorum.voters=1@{self.addresses[1]}", *settings
-        )
-        self.start(1, self.root / "1")
+    @property
+    def where(self) -> tuple[str, str]:
+        """The option with which a command finds this cluster."""
+        return ("--dir", str(self.local)) if self.local.exists() else ("--controller", self.servers)
 
-    def format(self, node: int, where: Path, *settings: str, how: str = "-N") -> None:
-        """Write a controller's configuration, and run `kafka-storage format HOW`."""
+    @property
+    def servers(self) -> str:
+        return ",".join(self.addresses.values())
+
+    # Files
+
+    def directory(self, node: int) -> Path:
+        return self.root / str(node)
+
+    def data(self, node: int) -> Path:
+        return self.directory(node) / "data"
+
+    def file(self, node: int) -> str:
+        return str(self.directory(node) / "server.properties")
+
+    def log(self, node: int) -> str:
+        """The node's output since its last start."""
+        return (self.root / f"{node}.log").read_bytes()[self._log_starts[node] :].decode()
+
+    def wait_logged(self, node: int, text: str) -> None:
+        until(lambda: text in self.log(node), f"node {node} to log {text!r}")
+
+    def configure(self, node: int, *settings: str, roles: str = "controller") -> None:
+        """Write a node's configuration, with these lines besides its roles, listeners and disk."""
+        listeners = [f"PLAINTEXT://{self.bootstrap}"] if "broker" in roles else []
+        if "controller" in roles:
+            listeners.append(f"CONTROLLER://{self.addresses[node]}")
         lines = (
-            "process.roles=controller",
+            f"process.roles={roles}",
             f"node.id={node}",
-            f"cluster.id={self.cluster_id}",
-            f"listeners=CONTROLLER://{self.addresses[node]}",
+            f"listeners={','.join(listeners)}",
             "controller.listener.names=CONTROLLER",
-            f"log.dirs={where / 'data'}",
+            f"log.dirs={self.data(node)}",
             *settings,
         )
-        where.mkdir()
-        file = where / "server.properties"
-        file.write_text("\n".join(lines))
-        kafka_command("kafka-storage", "format", "-t", self.cluster_id, "-c", str(file), how)
+        self.directory(node).mkdir(exist_ok=True)
+        Path(self.file(node)).write_text("".join(f"{line}\n" for line in lines))
 
-    def start(self, node: int, where: Path, *options: str) -> None:
-        """Start a controller with its configuration file, as an operator does."""
-        with (where / "controller.log").open("ab") as log:
+    def format(self, node: int, how: str = "--no-initial-controllers") -> None:
+        """Give a configured node an empty disk, and run `kafka-storage format HOW`."""
+        if self.data(node).exists():
+            shutil.rmtree(self.data(node))
+        kafka_command("kafka-storage", "format", "-t", self.cluster_id, "-c", self.file(node), how)
+
+    # Processes
+
+    def start(self, node: int, *options: str) -> None:
+        """Run `kafka-server-start` with the node's configuration. Does not wait."""
+        command = [sys.executable, "-m", "klamm.server", self.file(node), *options]
+        with (self.root / f"{node}.log").open("ab") as log:
+            self._log_starts[node] = log.tell()
             self.processes[node] = subprocess.Popen(
-                [sys.executable, "-m", "controller", str(where / "server.properties"), *options],
-                stdout=log,
-                stderr=log,
-                env=node_environment(),
+                command, stdout=log, stderr=log, env=node_environment()
             )
 
-    def join(self, node: int, where: Path, *settings: str) -> None:
+    def first(self, *settings: str) -> None:
+        """Begin the cluster with controller 1 as the only voter, and wait until it leads."""
+        self.addresses[1] = free_address()
+        voters = f"controller.quorum.voters=1@{self.addresses[1]}"
+        self.configure(1, f"cluster.id={self.cluster_id}", voters, *settings)
+        self.format(1)
+        self.start(1)
+        until(lambda: self.leader() == 1, "the first leader")
+
+    def join(self, node: int, *settings: str) -> None:
         """Start a controller with a new disk and with auto-join, and wait until it is a voter.
 
         It replaces a former disk with its id. Later starts are without auto-join.
         """
-        others = ",".join(address for at, address in self.addresses.items() if at != node)
+        self.addresses.pop(node, None)
+        cluster = self._settings_of_cluster()
         self.addresses[node] = free_address()
-        servers = f"controller.quorum.bootstrap.servers={others}"
-        self.format(node, where, servers, *settings)
-        self.start(node, where, "--override", "controller.quorum.auto.join.enable=true")
-        log = where / "controller.log"
-        until(lambda: "joined the voter set" in log.read_text(), f"controller {node} to join")
+        self.configure(node, *cluster, *settings)
+        self.format(node)
+        self.start(node, "--override", AUTO_JOIN)
+        self.wait_logged(node, "joined the voter set")
 
-    def change(self, what: str, node: int, *more: str, fails: bool = False) -> str:
-        controllers = ",".join(self.addresses.values())
-        words = ("quorum", what, "--id", str(node), "--controller", controllers)
-        return self.klamm(*words, *more, fails=fails)
+    def start_broker(self, node: int) -> None:
+        """Start a broker with the disk that it has, if any, and wait until it is active."""
+        self.configure(node, *self._settings_of_cluster(), roles="broker")
+        self.start(node)
+        until(lambda: self.broker_states().get(node) == "active", f"broker {node} to be active")
+
+    def _settings_of_cluster(self) -> tuple[str, str]:
+        servers = f"controller.quorum.bootstrap.servers={self.servers}"
+        return f"cluster.id={self.cluster_id}", servers
+
+    def up(self, *options: str) -> None:
+        """Start a local cluster with `klamm up`."""
+        secure = ("--secure",) if SECURE else ()
+        self.klamm("up", "--detach", "--dir", str(self.local), *secure, *options)
+
+    def stop(self, node: int) -> None:
+        """Send SIGTERM, and wait for a clean exit."""
+        self.processes[node].terminate()
+        assert self.processes[node].wait(PROCESSES_S) == 0, self.log(node)
+        del self.processes[node]
 
     def kill(self, node: int) -> None:
         process = self.processes.pop(node)
         process.kill()
         process.wait()
 
+    def close(self) -> None:
+        """End all nodes, and check that none has logged a traceback."""
+        for node in list(self.processes):
+            self.kill(node)
+        if self.local.exists():
+            self.ask("down")
+        for log in (*self.root.glob("*.log"), *self.local.glob("logs/*.log")):
+            assert "Traceback" not in log.read_text(), log.read_text()
+
+    # What the controllers say
+
     def describe(self) -> dict[str, Any]:
         """The quorum according to its leader. Waits for one."""
-        controllers = ",".join(self.addresses.values())
-        words = ("quorum", "describe", "-o", "json", "--controller", controllers)
         results: list[tuple[int, str]] = []
 
         def has_leader() -> bool:
-            results.append(self._run(*words))
+            results.append(self.run("quorum", "describe", "-o", "json", *self.where))
             return results[-1][0] == 0
 
         until(has_leader, "a leader")
@@ -110,7 +200,7 @@ class Quorum:
         return described
 
     def voters(self) -> list[int]:
-        return [voter["id"] for voter in self.describe()["current_voters"]]
+        return sorted(voter["id"] for voter in self.describe()["current_voters"])
 
     def leader(self) -> int:
         return int(self.describe()["leader_id"])
@@ -134,11 +224,9 @@ class Quorum:
         replicas = self.describe()["replicas"]
         return any(replica["node_id"] == node and replica["lag"] == 0 for replica in replicas)
 
-    def close(self) -> None:
-        for node in list(self.processes):
-            self.kill(node)
-        for log in self.root.glob("*/controller.log"):
-            assert "Traceback" not in log.read_text(), log.read_text()
+    def broker_states(self) -> dict[int, str]:
+        listed = json.loads(self.ask("brokers", "list", "-o", "json"))
+        return {row["id"]: row["state"] for row in listed}
 
 
 def _registration(cluster_id: str, broker: int) -> controller_pb2.RegisterBrokerRequest:
@@ -166,12 +254,12 @@ async def registered(addresses: tuple[str, ...]) -> set[int]:
         await client.close()
 
 
-async def register(quorum: Quorum, *brokers: int, fat: bool = False) -> None:
+async def register(nodes: Nodes, *brokers: int, fat: bool = False) -> None:
     """Register brokers that do not exist. Large registrations have four kilobytes and fill the
     log."""
-    client = ControllerClient(tuple(quorum.addresses.values()))
+    client = ControllerClient(tuple(nodes.addresses.values()))
     try:
-        cluster_id = quorum.describe()["cluster_id"]
+        cluster_id = nodes.describe()["cluster_id"]
         for broker in brokers:
             request = _registration(cluster_id, broker)
             if fat:

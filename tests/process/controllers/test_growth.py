@@ -5,16 +5,12 @@ all the time, all reads are linearizable, and all acknowledged records are there
 """
 
 import asyncio
-import json
-import os
 import random
 import re
-import signal
 import threading
 import time
-from collections.abc import Iterator, Mapping
-from pathlib import Path
-from typing import Any, Self
+from collections.abc import Mapping
+from typing import Self
 
 import grpc.aio
 import pytest
@@ -24,10 +20,10 @@ from klamm.common.errors import DefiniteError
 from klamm.common.rpc.status import from_call
 from klamm.common.rpc.transport import Transport
 from klamm.local_cluster import lifecycle
-from klamm.local_cluster.processes import credentials
+from klamm.local_cluster.processes import cluster_file, credentials
 from klamm.v1 import metadata_pb2 as metadata
 from tests.deadline import PROCESSES_S, until
-from tests.process.commands import klamm
+from tests.process.launcher import Nodes
 from tests.process.namespaces.clients import CALL_DEADLINE_S, describe, set_config
 from tests.process.namespaces.history import CONFIG, Entry, Kind, Outcome, Written, judge
 from tests.process.running import SECURE
@@ -43,82 +39,51 @@ WRITES_BETWEEN = 10
 """Acknowledged writes between two changes of the quorum."""
 
 
-class Cluster:
-    """A cluster that is created and changed only with commands."""
+@pytest.fixture
+def growing(nodes: Nodes) -> Nodes:
+    nodes.up("--controllers", "1", "--brokers", "1", "--base-port", "0")
+    return nodes
 
-    def __init__(self, root: Path) -> None:
-        self.directory = root / "cluster"
-        self._state = root / "state"
 
-    def klamm(self, *words: str, controller: str = "") -> str:
-        """Run a command for this directory, or for the quorum of a controller's address."""
-        status, told, complaint = self._run(*words, controller=controller)
-        assert status == 0, f"klamm {' '.join(words)}: {told}{complaint}"
-        return told
+def change(nodes: Nodes, *words: str, controller: str = "") -> None:
+    """Change the voters, of the local cluster or only at this controller's address. Repeated if it
+    is refused because too few voters are healthy on a busy machine."""
+    options = ["--timeout", str(PROCESSES_S)]
+    options += ["--controller", controller] if controller else nodes.where
+    if controller and SECURE:
+        options += ["--command-config", str(nodes.local / credentials.CLIENT_NAME)]
+    deadline = time.monotonic() + PROCESSES_S
+    while True:
+        status, output = nodes.run(*words, *options)
+        if status == 0:
+            return
+        assert "nothing could be committed" in output, f"{words}: {output}"
+        if time.monotonic() >= deadline:
+            raise TimeoutError(f"{words} was refused until the timeout: {output}")
+        if (begun := re.search(r"Try again with `klamm (.*?)`", output)) is not None:
+            words = tuple(begun[1].split())
 
-    def change(self, *words: str, controller: str = "") -> None:
-        """Change the voters. Repeated if it is refused because too few voters are healthy on a busy
-        machine."""
-        deadline = time.monotonic() + PROCESSES_S
-        words = (*words, "--timeout", str(PROCESSES_S))
-        while True:
-            status, _, complaint = self._run(*words, controller=controller)
-            if status == 0:
-                return
-            assert "nothing could be committed" in complaint, f"{words}: {complaint}"
-            if time.monotonic() >= deadline:
-                raise TimeoutError(f"{words} was refused until the timeout: {complaint}")
-            if (begun := re.search(r"Try again with `klamm (.*?)`", complaint)) is not None:
-                words = (*begun[1].split(), "--timeout", str(PROCESSES_S))
 
-    def _run(self, *words: str, controller: str) -> tuple[int, str, str]:
-        where = ["--controller", controller] if controller else ["--dir", str(self.directory)]
-        if controller and SECURE:
-            where += ["--command-config", str(self.directory / credentials.CLIENT_NAME)]
-        return klamm(*words, *where, environment={"KLAMM_STATE_DIR": str(self._state)})
+def controllers(nodes: Nodes) -> dict[int, str]:
+    """The addresses of the controllers' processes, by id."""
+    return {node.node_id: node.address for node in cluster_file.read(nodes.local).controllers}
 
-    def up(self, *words: str) -> None:
-        self.klamm("up", "--detach", *words, *(("--secure",) if SECURE else ()))
 
-    def json(self, *words: str) -> dict[str, Any]:
-        told: dict[str, Any] = json.loads(self.klamm(*words, "-o", "json"))
-        return told
+def client_settings(nodes: Nodes) -> Mapping[str, str]:
+    bootstrap = cluster_file.read(nodes.local).bootstrap_servers
+    return credentials.client_settings(nodes.local, bootstrap)
 
-    def processes(self) -> dict[int, str]:
-        """The addresses of controllers by id."""
-        return {controller["id"]: controller["grpc"] for controller in self._file()["controllers"]}
 
-    def voters(self) -> list[int]:
-        voters = self.json("quorum", "describe")["current_voters"]
-        return sorted(voter["id"] for voter in voters)
-
-    def kill(self, node_id: int) -> None:
-        (pid,) = (
-            controller["pid"]
-            for controller in self._file()["controllers"]
-            if controller["id"] == node_id
-        )
-        os.kill(pid, signal.SIGKILL)
-
-    @property
-    def client_settings(self) -> Mapping[str, str]:
-        bootstrap = ",".join(broker["kafka"] for broker in self._file()["brokers"])
-        return credentials.client_settings(self.directory, bootstrap)
-
-    def node(self, address: str) -> Node:
-        """A controller's address."""
-        security = credentials.client_security_in(self.directory)
-        return Node(address, Transport(security.tls).open_channel(address))
-
-    def _file(self) -> dict[str, Any]:
-        told: dict[str, Any] = json.loads((self.directory / "cluster.json").read_text())
-        return told
+def connect(nodes: Nodes, address: str) -> Node:
+    """A channel to a controller. It must be closed."""
+    security = credentials.client_security_in(nodes.local)
+    return Node(address, Transport(security.tls).open_channel(address))
 
 
 class Clients:
     """Write and read a topic's config. Each call is made once, at any controller."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Nodes) -> None:
         self.history: list[Entry] = []
         self.acknowledged = 0
         self._cluster = cluster
@@ -165,9 +130,9 @@ class Clients:
     async def _go_on(self, number: int) -> None:
         chance = random.Random(number)
         while not self._over.is_set():
-            node_id, address = chance.choice(sorted(self._cluster.processes().items()))
+            node_id, address = chance.choice(sorted(controllers(self._cluster).items()))
             if address not in self._nodes:
-                self._nodes[address] = self._cluster.node(address)
+                self._nodes[address] = connect(self._cluster, address)
             work = self._write if chance.random() < 0.5 else self._read
             await work(node_id, self._nodes[address])
             await asyncio.sleep(PAUSE_S)
@@ -228,9 +193,9 @@ class Clients:
         )
 
 
-async def written(cluster: Cluster, address: str) -> list[Written]:
+async def written(cluster: Nodes, address: str) -> list[Written]:
     """The values of the topic's config in a controller's log."""
-    node = cluster.node(address)
+    node = connect(cluster, address)
     try:
         answer = await describe(node, Kind.LINEARIZABLE, 0, [TOPIC])
         found: list[Written] = []
@@ -249,22 +214,10 @@ async def written(cluster: Cluster, address: str) -> list[Written]:
         await node.close()
 
 
-@pytest.fixture
-def growing(tmp_path: Path) -> Iterator[Cluster]:
-    it = Cluster(tmp_path)
-    it.up("--controllers", "1", "--brokers", "1", "--base-port", "0")
-    try:
-        yield it
-    finally:
-        it.klamm("down")
-    for log in (it.directory / "logs").glob("*.log"):
-        assert "Traceback" not in log.read_text(), log.read_text()
-
-
-def test_a_quorum_grows_from_one_to_five_and_shrinks_to_one(growing: Cluster) -> None:
+def test_a_quorum_grows_from_one_to_five_and_shrinks_to_one(growing: Nodes) -> None:
     words = ("--partitions", str(PARTITIONS), "--replication-factor", "1")
-    growing.klamm("topics", "create", TOPIC, *words)
-    load = Workload(growing.client_settings, TOPIC, PARTITIONS)
+    growing.ask("topics", "create", TOPIC, *words)
+    load = Workload(client_settings(growing), TOPIC, PARTITIONS)
     with load, Clients(growing) as clients:
 
         def writes_go_on() -> None:
@@ -272,59 +225,59 @@ def test_a_quorum_grows_from_one_to_five_and_shrinks_to_one(growing: Cluster) ->
             until(lambda: clients.have_written(before + WRITES_BETWEEN), "writes")
 
         for there in (2, 3, 4, 5):
-            growing.change("quorum", "add")
+            change(growing, "quorum", "add")
             assert len(growing.voters()) == there
             writes_go_on()
         for gone in (101, 103, 102, 104):
-            growing.change("quorum", "remove", "--id", str(gone))
-            assert gone not in growing.processes()
+            change(growing, "quorum", "remove", "--id", str(gone))
+            assert gone not in controllers(growing)
             assert gone not in growing.voters()
             writes_go_on()
-        assert growing.voters() == list(growing.processes()) == [105]
-        growing.klamm("topics", "create", "later", *words)
-        with Workload(growing.client_settings, "later", PARTITIONS) as later:
+        assert growing.voters() == list(controllers(growing)) == [105]
+        growing.ask("topics", "create", "later", *words)
+        with Workload(client_settings(growing), "later", PARTITIONS) as later:
             later.wait_acknowledged(1)  # So the broker has found the last controller.
     report = load.report()
     assert report.clean, report
     _judge(growing, clients.history)
-    growing.klamm("down")
+    growing.ask("down")
     growing.up()
-    assert growing.voters() == list(growing.processes()) == [105]
-    growing.change("quorum", "add")
-    assert growing.voters() == list(growing.processes()) == [105, 106]
+    assert growing.voters() == list(controllers(growing)) == [105]
+    change(growing, "quorum", "add")
+    assert growing.voters() == list(controllers(growing)) == [105, 106]
     _judge(growing, clients.history)
 
 
-def _judge(cluster: Cluster, history: list[Entry]) -> None:
-    for address in cluster.processes().values():
+def _judge(cluster: Nodes, history: list[Entry]) -> None:
+    for address in controllers(cluster).values():
         assert not judge(history, asyncio.run(written(cluster, address)))
 
 
-def test_an_interrupted_change_can_be_continued(growing: Cluster) -> None:
+def test_an_interrupted_change_can_be_continued(growing: Nodes) -> None:
     """After a process was started but is no voter, or is no voter any more but still running."""
-    lifecycle.change_controllers(growing.directory, "add", "controller-2")
-    assert list(growing.processes()) == [101, 102]
+    lifecycle.change_controllers(growing.local, "add", "controller-2")
+    assert list(controllers(growing)) == [101, 102]
     assert growing.voters() == [101]
-    growing.change("quorum", "add", "--id", "controller-2")
+    change(growing, "quorum", "add", "--id", "controller-2")
     assert growing.voters() == [101, 102]
-    growing.change("quorum", "remove", "--id", "102", controller=growing.processes()[101])
+    change(growing, "quorum", "remove", "--id", "102", controller=controllers(growing)[101])
     assert growing.voters() == [101]
-    assert list(growing.processes()) == [101, 102]
-    growing.change("quorum", "remove", "--id", "controller-2")
-    assert list(growing.processes()) == [101]
+    assert list(controllers(growing)) == [101, 102]
+    change(growing, "quorum", "remove", "--id", "controller-2")
+    assert list(controllers(growing)) == [101]
     assert growing.voters() == [101]
 
 
-def test_a_broker_finds_controllers_that_were_added_later(growing: Cluster) -> None:
+def test_a_broker_finds_controllers_that_were_added_later(growing: Nodes) -> None:
     """It began with one controller, which is killed."""
-    growing.change("quorum", "add")
-    growing.change("quorum", "add")
-    log = growing.directory / "logs" / "broker-1.log"
-    later = [address for node_id, address in growing.processes().items() if node_id != 101]
+    change(growing, "quorum", "add")
+    change(growing, "quorum", "add")
+    log = growing.local / "logs" / "broker-1.log"
+    later = [address for node_id, address in controllers(growing).items() if node_id != 101]
     until(lambda: all(name in log.read_text() for name in later), "the broker to know them all")
-    growing.kill(101)
-    growing.klamm("topics", "create", TOPIC, "--partitions", "1", "--replication-factor", "1")
-    load = Workload(growing.client_settings, TOPIC, 1)
+    growing.ask("kill", "controller-101")
+    growing.ask("topics", "create", TOPIC, "--partitions", "1", "--replication-factor", "1")
+    load = Workload(client_settings(growing), TOPIC, 1)
     with load:
         until(lambda: len(load.acknowledged) > WRITES_BETWEEN, "records to be acknowledged")
     assert load.report().clean

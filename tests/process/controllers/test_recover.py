@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.deadline import until
-from tests.process.launcher import Quorum, register, registered
+from tests.process.launcher import Nodes, register, registered
 from tests.process.running import free_address
 from tests.unit.controller.recovery.test_restore import ID, SOURCE, prepare
 
@@ -17,46 +17,46 @@ pytestmark = pytest.mark.process
 
 
 def test_one_of_three_voters_continues_and_an_old_one_with_a_longer_log_is_refused(
-    quorum: Quorum, tmp_path: Path
+    nodes: Nodes, tmp_path: Path
 ) -> None:
-    until(lambda: quorum.leader() == 1, "the first leader")
+    nodes.first()
     for node in (2, 3):
-        quorum.join(node, tmp_path / str(node))
-    asyncio.run(register(quorum, 1_001))
-    until(lambda: quorum.has_all(3), "the survivor to have it")
-    quorum.kill(3)
-    asyncio.run(register(quorum, 1_002))  # The survivor does not know this record.
-    quorum.kill(2)
+        nodes.join(node)
+    asyncio.run(register(nodes, 1_001))
+    until(lambda: nodes.has_all(3), "the survivor to have it")
+    nodes.kill(3)
+    asyncio.run(register(nodes, 1_002))  # The survivor does not know this record.
+    nodes.kill(2)
     shutil.rmtree(tmp_path / "2")
-    data = str(tmp_path / "3" / "data")
+    data = str(nodes.data(3))
     recover = ("quorum", "recover", "--dir", data)
-    until(lambda: quorum._run(*recover, "--dry-run")[0] == 0, "the lock to be free")
-    refused = ("quorum", "recover", "--dir", str(tmp_path / "1" / "data"), "--dry-run")
-    assert "in use by another process" in quorum.klamm(*refused, fails=True)
-    quorum.kill(1)
-    told = json.loads(quorum.klamm(*recover, "--yes", "-o", "json"))
+    until(lambda: nodes.run(*recover, "--dry-run")[0] == 0, "the lock to be free")
+    refused = ("quorum", "recover", "--dir", str(nodes.data(1)), "--dry-run")
+    assert "in use by another process" in nodes.klamm(*refused, fails=True)
+    nodes.kill(1)
+    told = json.loads(nodes.klamm(*recover, "--yes", "-o", "json"))
     assert told["chosen"] == 3
     account = json.loads(Path(told["account"]).read_text())
     assert {removed_voter["id"] for removed_voter in account["removed_voters"]} == {1, 2}
-    del quorum.addresses[2]
-    quorum.start(3, tmp_path / "3")
-    until(lambda: quorum.voters() == [3], "the survivor to lead")
-    asyncio.run(register(quorum, 1_003))
-    _check_old_voter_is_refused(quorum, tmp_path)
-    quorum.join(2, tmp_path / "2")
-    assert quorum.voters() == [2, 3]
-    there = asyncio.run(registered((quorum.addresses[3],)))
+    del nodes.addresses[2]
+    nodes.start(3)
+    until(lambda: nodes.voters() == [3], "the survivor to lead")
+    asyncio.run(register(nodes, 1_003))
+    _check_old_voter_is_refused(nodes)
+    nodes.join(2)
+    assert nodes.voters() == [2, 3]
+    there = asyncio.run(registered((nodes.addresses[3],)))
     assert {1_001, 1_003} <= there
     assert 1_002 not in there
 
 
-def _check_old_voter_is_refused(quorum: Quorum, root: Path) -> None:
-    quorum.start(1, root / "1")
-    until(lambda: 1 in quorum.observers(), "the old one to follow")
-    described = quorum.describe()
+def _check_old_voter_is_refused(nodes: Nodes) -> None:
+    nodes.start(1)
+    until(lambda: 1 in nodes.observers(), "the old one to follow")
+    described = nodes.describe()
     assert described["leader_id"] == 3
     assert [voter["id"] for voter in described["current_voters"]] == [3]
-    assert "removed" in quorum.change("add", 1, fails=True)
+    assert "removed" in nodes.ask("quorum", "add", "--id", "1", fails=True)
 
 
 SMALL = (
@@ -66,49 +66,46 @@ SMALL = (
 )
 
 
-def test_the_command_asks_before_it_changes_files_and_refuses_a_majority(tmp_path: Path) -> None:
+def test_the_command_asks_before_it_changes_files_and_refuses_a_majority(
+    nodes: Nodes, tmp_path: Path
+) -> None:
     """The survivors' logs begin at a snapshot."""
-    quorum = Quorum(tmp_path)
-    try:
-        _three_with_snapshots(quorum, tmp_path)
-        brokers = asyncio.run(registered(tuple(quorum.addresses.values())))
-        cluster_id = quorum.describe()["cluster_id"]
-        for node in (1, 2, 3):
-            quorum.kill(node)
-        one, two, three = (str(tmp_path / name / "data") for name in "123")
-        (tmp_path / "2" / "data" / ".lock").unlink()  # As in a copy of the directory.
-        before = _everything(tmp_path)
-        pair = ("--dir", one, "--dir", two)
-        alone = ("--dir", three)
-        recover = ("quorum", "recover")
-        told = json.loads(quorum.klamm(*recover, *pair, "--dry-run", "-o", "json"))
-        assert told["has_majority"]
-        assert {survivor["log_start_offset"] > 0 for survivor in told["survivors"]} == {True}
-        assert "A majority of the voters" in quorum.klamm(*recover, *pair, "--yes", fails=True)
-        asked = quorum.klamm(*recover, *alone, typed="yes\n", fails=True)
-        assert "Type the cluster id to continue" in asked
-        assert "That is not the cluster id. Nothing was changed." in asked
-        assert _everything(tmp_path) == before
-        done = quorum.klamm(*recover, *alone, typed=f"{cluster_id}\n")
-        assert "Node 3 is the only voter" in done
-        del quorum.addresses[1], quorum.addresses[2]
-        quorum.start(3, tmp_path / "3")
-        until(lambda: quorum.voters() == [3], "the survivor to lead")
-        assert asyncio.run(registered((quorum.addresses[3],))) == brokers
-    finally:
-        quorum.close()
+    _three_with_snapshots(nodes, tmp_path)
+    brokers = asyncio.run(registered(tuple(nodes.addresses.values())))
+    cluster_id = nodes.describe()["cluster_id"]
+    for node in (1, 2, 3):
+        nodes.kill(node)
+    one, two, three = (str(tmp_path / name / "data") for name in "123")
+    (nodes.data(2) / ".lock").unlink()  # As in a copy of the directory.
+    before = _everything(tmp_path)
+    pair = ("--dir", one, "--dir", two)
+    alone = ("--dir", three)
+    recover = ("quorum", "recover")
+    told = json.loads(nodes.klamm(*recover, *pair, "--dry-run", "-o", "json"))
+    assert told["has_majority"]
+    assert {survivor["log_start_offset"] > 0 for survivor in told["survivors"]} == {True}
+    assert "A majority of the voters" in nodes.klamm(*recover, *pair, "--yes", fails=True)
+    asked = nodes.klamm(*recover, *alone, typed="yes\n", fails=True)
+    assert "Type the cluster id to continue" in asked
+    assert "That is not the cluster id. Nothing was changed." in asked
+    assert _everything(tmp_path) == before
+    done = nodes.klamm(*recover, *alone, typed=f"{cluster_id}\n")
+    assert "Node 3 is the only voter" in done
+    del nodes.addresses[1], nodes.addresses[2]
+    nodes.start(3)
+    until(lambda: nodes.voters() == [3], "the survivor to lead")
+    assert asyncio.run(registered((nodes.addresses[3],))) == brokers
 
 
-def _three_with_snapshots(quorum: Quorum, root: Path) -> None:
-    quorum.first(*SMALL)
-    until(lambda: quorum.leader() == 1, "the first leader")
+def _three_with_snapshots(nodes: Nodes, root: Path) -> None:
+    nodes.first(*SMALL)
     for node in (2, 3):
-        quorum.join(node, root / str(node), *SMALL)
+        nodes.join(node, *SMALL)
     begun = 1_000
 
     def all_begin_later() -> bool:
         nonlocal begun
-        asyncio.run(register(quorum, *range(begun, begun + 20), fat=True))
+        asyncio.run(register(nodes, *range(begun, begun + 20), fat=True))
         begun += 20
         return all(_begins_at(root / name) > 0 for name in "123")
 
@@ -126,27 +123,24 @@ def _everything(root: Path) -> dict[Path, tuple[int, bytes]]:
     return {file: (file.stat().st_mtime_ns, file.read_bytes()) for file in files}
 
 
-def test_a_snapshot_is_restored_into_a_new_cluster(tmp_path: Path) -> None:
+def test_a_snapshot_is_restored_into_a_new_cluster(nodes: Nodes, tmp_path: Path) -> None:
     _, data = prepare()
     source = tmp_path / SOURCE.name
     source.write_bytes(data)
-    quorum = Quorum(tmp_path)
-    try:
-        where = tmp_path / "1"
-        quorum.cluster_id = "another"
-        quorum.addresses[1] = free_address()
-        servers = f"controller.quorum.bootstrap.servers={quorum.addresses[1]}"
-        quorum.format(1, where, servers, how="--standalone")
-        restored = ("metadata", "restore", "--from", str(source), "--dir", str(where))
-        source.write_bytes(data[:-1])
-        assert SOURCE.name in quorum.klamm(*restored, fails=True)
-        source.write_bytes(data)
-        quorum.klamm(*restored)
-        assert "already" in quorum.klamm(*restored, fails=True)
-        quorum.start(1, where)
-        until(lambda: quorum.voters() == [1], "the only voter")
-        described = quorum.describe()
-        assert described["cluster_id"] == "another"
-        assert described["high_watermark"] > ID.offset
-    finally:
-        quorum.close()
+    where = nodes.directory(1)
+    nodes.cluster_id = "another"
+    nodes.addresses[1] = free_address()
+    servers = f"controller.quorum.bootstrap.servers={nodes.addresses[1]}"
+    nodes.configure(1, f"cluster.id={nodes.cluster_id}", servers)
+    nodes.format(1, "--standalone")
+    restored = ("metadata", "restore", "--from", str(source), "--dir", str(where))
+    source.write_bytes(data[:-1])
+    assert SOURCE.name in nodes.klamm(*restored, fails=True)
+    source.write_bytes(data)
+    nodes.klamm(*restored)
+    assert "already" in nodes.klamm(*restored, fails=True)
+    nodes.start(1)
+    until(lambda: nodes.voters() == [1], "the only voter")
+    described = nodes.describe()
+    assert described["cluster_id"] == "another"
+    assert described["high_watermark"] > ID.offset
