@@ -14,9 +14,8 @@ import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.deadline import PROCESSES_S, until
-from tests.docker.test_compose import ON_THE_HOST, consume, docker, is_whole, leaders, producing
-from tests.docker.test_image import image  # noqa: F401 - a fixture
-from tests.docker.test_switched import PROJECT, Project, container, up  # noqa: F401 - a fixture
+from tests.docker.compose_cluster import ON_THE_HOST, consume, is_whole, leaders, producing
+from tests.docker.engine import PROJECT, Project, container, docker
 
 NODES = (1, 2, 3)
 LOOK_EVERY_S = 0.005
@@ -45,7 +44,7 @@ def longest_stop_s(acknowledged: list[int], is_over: Callable[[], bool]) -> floa
 
 @pytest.mark.parametrize("failure", FAILURES)
 def test_the_container_of_the_active_controller_is_replaced(
-    up: Callable[[str], Project],  # noqa: F811 - the fixture
+    up: Callable[[str], Project],
     failure: str,
 ) -> None:
     up("both-roles")

@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.deadline import until
-from tests.docker.test_compose import docker
-from tests.docker.test_image import image  # noqa: F401 - a fixture
+from tests.docker.engine import docker
 from tests.process.full_disk_scenario import CLIENT_SOURCE, DISK_MIB, fill_and_free
 from tests.process.small_disks import mount, unmount
 

@@ -19,9 +19,8 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 
 from klamm.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import DEADLINE_S, until
-from tests.docker.test_compose import docker, has_engine, health
+from tests.docker.engine import ROOT, docker, health
 
-ROOT = Path(__file__).resolve().parents[2]
 NAME = "klamm-one"
 KAFKA = 9092
 BROKER = 9093
@@ -69,13 +68,6 @@ export KAFKA_ZOOKEEPER_CONNECT=localhost:2181
 """
 
 pytestmark = pytest.mark.docker
-
-
-@pytest.fixture(scope="module")
-def image() -> None:
-    if not has_engine():
-        pytest.skip("no Docker engine can be had here")
-    docker("build", "--network", "host", "-q", "-f", "deploy/Dockerfile", "-t", "klamm", str(ROOT))
 
 
 @pytest.fixture(autouse=True)

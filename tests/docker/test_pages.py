@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.docker.test_compose import compose_command
-from tests.process.tools.test_doc_pages import ALONE, check_page, pages
+from tests.docker.engine import compose_command
+from tests.process.doc_pages import ALONE, check_page, pages
 
 pytestmark = pytest.mark.docker
 

@@ -4,18 +4,15 @@ The files are in `switched`. Skipped if there is no Docker engine.
 """
 
 import subprocess
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Callable
 
 import pytest
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.deadline import PROCESSES_S, until
-from tests.docker.test_compose import compose_command, docker, health
-from tests.docker.test_image import image  # noqa: F401 - a fixture
+from tests.docker.engine import PROJECT, Project, container, docker, health
 
-PROJECT = "klammswitched"
 CLIENT: dict[str, str | int | float | bool] = {
     "bootstrap.servers": "localhost:19392",
     "log_level": 0,
@@ -23,40 +20,6 @@ CLIENT: dict[str, str | int | float | bool] = {
 }
 
 pytestmark = [pytest.mark.docker, pytest.mark.usefixtures("image")]
-
-
-class Project:
-    def __init__(self, compose: list[str], name: str) -> None:
-        file = Path(__file__).with_name("switched") / f"{name}.yml"
-        self._command = [*compose, "-p", PROJECT, "-f", str(file)]
-
-    def run(self, *arguments: str) -> None:
-        done = subprocess.run(
-            [*self._command, *arguments], capture_output=True, text=True, timeout=300, check=False
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
-
-
-@pytest.fixture
-def up() -> Iterator[Callable[[str], Project]]:
-    compose = compose_command()
-    if compose is None:
-        pytest.skip("no compose can be had here")
-    projects: list[Project] = []
-
-    def start(name: str) -> Project:
-        projects.append(Project(compose, name))
-        projects[0].run("up", "-d", "--force-recreate", "--renew-anon-volumes")
-        return projects[0]
-
-    yield start
-    for project in projects:
-        project.run("down", "-v", "-t", "0")
-
-
-def container(service: str) -> str:
-    labels = (f"project={PROJECT}", f"service={service}")
-    return docker("ps", "-aq", *(f"-flabel=com.docker.compose.{it}" for it in labels)).strip()
 
 
 def round_trip(value: str, count: int = 1, **security: str) -> list[bytes | None]:

@@ -20,8 +20,8 @@ import pytest
 
 from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
+from tests.process.doc_pages import check_page
 from tests.process.full_disk_scenario import CLIENT_SOURCE, DISK_MIB, fill_and_free
-from tests.process.tools.test_doc_pages import check_page
 
 CHART = str(doc_pages.ROOT / "deploy" / "helm" / "klamm")
 WAIT_S_MAX = 2.0

@@ -18,11 +18,13 @@ secured.py             a node with TLS, SASL and ACLs
 other_version.py       runs a node as if it had another version
 commands.py            runs `klamm` and Kafka's commands
 workload.py            producers with unique values, and the check of what is read back
+kill_scenarios.py      clients that go on while nodes are killed
 raw_broker.py          a connection on which a test can send any bytes
 share_scenario.py      what a share consumer sees, in any cluster
 small_disks.py         file systems of a few megabytes
 full_disk_scenario.py  the way out of a full disk; full_disk_client.py is its client
 doc_pages.py           runs a page of the documentation
+toolchains.py          runs Kafka's Java tools, and examples in other languages
 oracle                 Apache Kafka's controller, which gets the same events as Klamm's
 namespaces             controllers with a network namespace each, under faults
 soak.py                the command that runs these faults for longer

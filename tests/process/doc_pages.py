@@ -1,5 +1,5 @@
 """Turns a page of the documentation into a script for bash that does what the page says, in its
-order.
+order, and runs it.
 
     ```              commands. If a line begins with `$ `, the lines below it are its output
     ```python        a script; or, with `def test_`, tests, which run at the end of the page
@@ -19,11 +19,19 @@ Comments in the page, which readers do not see, say the rest:
     <!-- needs Kubernetes -->               only `make test-kubernetes` runs this page
 """
 
+import os
 import re
+import subprocess
+import sys
 import textwrap
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.deadline import PROCESSES_S
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "docs" / "reference" / "command-line.md"
@@ -50,6 +58,14 @@ _TEST = re.compile(r"^(async )?def test_", re.MULTILINE)
 _ID = re.compile(r"(?<![\w-])[\w-]{22}(?![\w-])")
 _NUMBER = re.compile(r"^\d+$|(?<!\S)\d+(?= [a-z])|(\d+)")
 """The group has numbers that may differ."""
+
+COMMANDS = os.environ.get("COMMANDS") or str(Path(sys.executable).parent)
+LONG_S = 1_800.0
+"""The time limit of a page that says that it takes long."""
+ALONE = ("unshare", "--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc")
+"""Runs a command so that all processes that it has started end with it."""
+WITH_PORTS = (*ALONE, "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
+"""The same with a network of its own, where all ports are free."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,3 +199,68 @@ def _without_variables(line: str) -> str:
 
 def _append(file: str, code: str) -> str:
     return f"cat >> {file} <<'END OF BLOCK'\n{code}END OF BLOCK\n"
+
+
+def pages(*, with_docker: bool) -> Iterator[Any]:
+    """Test parameters: of each page, the part that needs Docker, or the other part."""
+    for path in PAGES:
+        text = split_at_docker(path.read_text())[with_docker]
+        if KUBERNETES in comments(text):
+            continue
+        if any(block.runs for block in blocks(text)):
+            name = str(path.relative_to(ROOT))
+            marks = [] if with_docker else [pytest.mark.xdist_group(name)]
+            if any(comment.startswith(LONG) for comment in comments(text)):
+                marks += [pytest.mark.long, pytest.mark.timeout(2 * LONG_S)]
+            yield pytest.param(text, id=name, marks=marks)
+
+
+def check_page(text: str, tmp_path: Path, alone: tuple[str, ...], before: str = "") -> None:
+    """Run a page, and compare the output with what the page shows.
+
+    Args:
+        text: The page.
+        tmp_path: An empty directory.
+        alone: The command that isolates the script: `ALONE` or `WITH_PORTS`.
+        before: Lines for bash that run first.
+    """
+    if subprocess.run([*alone, "true"], capture_output=True, check=False).returncode:
+        # `make release` sets COMMANDS, and must not pass without having run its pages.
+        leave = pytest.fail if "COMMANDS" in os.environ else pytest.skip
+        leave("this user cannot create namespaces for processes and networks")
+    here = tmp_path / "here"
+    home = tmp_path / "home"
+    here.mkdir()
+    home.mkdir()
+    path = tmp_path / "page.sh"
+    path.write_text(before + script(text))
+    is_long = any(comment.startswith(LONG) for comment in comments(text))
+    limit_s = LONG_S if is_long else PROCESSES_S
+    done = subprocess.run(
+        ["timeout", "-s", "KILL", str(limit_s), *alone, "bash", "-evo", "pipefail", path],
+        cwd=here,
+        env={
+            **{key: value for key, value in os.environ.items() if not key.startswith("PYTEST")},
+            "PATH": f"{COMMANDS}:{os.environ['PATH']}",
+            "HOME": str(home),
+            "TMPDIR": str(home),
+            "HERE": str(here),
+            "CLONE": str(ROOT),
+            "PYTEST_ADDOPTS": "-o klamm_controllers=1",  # Three would only take longer.
+        },
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+    )
+    others = "".join(f"\n{file.name}:\n{file.read_text()}" for file in here.glob("terminal-*"))
+    assert done.returncode == 0, done.stdout + others
+    assert [
+        f"line {block.line}: `{command}` does not print {line!r}"
+        for block in blocks(text)
+        if block.runs
+        for file, command, shown in block.shown()
+        if shown
+        for line in missing(shown, (here / file).read_text())
+    ] == [], done.stdout

@@ -9,9 +9,13 @@ effect on the state.
 
 import runpy
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Any
 from unittest import mock
+
+from klamm.local_cluster.processes.layout import NodeKind, NodeLayout
+from klamm.local_cluster.processes.node_process import python_module
 
 PRESENT = "present"
 LATER = "later"
@@ -111,6 +115,19 @@ def be_earlier() -> None:
 
 def _replace(where: Any, name: str, make: Callable[[Any], Any]) -> None:
     mock.patch.object(where, name, make(getattr(where, name))).start()
+
+
+class Versions:
+    """The version of each kind of node in a cluster."""
+
+    def __init__(self) -> None:
+        self.of = dict.fromkeys(NodeKind, PRESENT)
+
+    def command(self, node: NodeLayout, properties: Path) -> Sequence[str]:
+        version = self.of[node.kind]
+        if version == PRESENT:
+            return python_module(node, properties)
+        return (sys.executable, __file__, version, node.kind.value, str(properties))
 
 
 if __name__ == "__main__":

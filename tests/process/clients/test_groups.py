@@ -3,22 +3,23 @@
 import asyncio
 
 import aiokafka
-import confluent_kafka
 import kafka
 import pytest
-from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
+from confluent_kafka import ConsumerGroupTopicPartitions, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from broker.coordination.led_partitions import partition_of
-from broker.groups.coordinator import OFFSETS_TOPIC
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
+from tests.process.kill_scenarios import (
+    GROUP_PARTITIONS,
+    GROUP_RECORDS,
+    consumer,
+    kill_coordinators,
+    produce,
+)
 from tests.process.running import Running
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
-
-PARTITIONS = 4
-RECORDS = 200
 
 
 PROTOCOLS = pytest.mark.parametrize(
@@ -27,28 +28,6 @@ PROTOCOLS = pytest.mark.parametrize(
     ids="-".join,
 )
 """The protocols of the two members: both classic, both of KIP-848, or one of each."""
-
-
-def produce(cluster: Running, topic: str) -> None:
-    cluster.fresh_topic(topic, PARTITIONS, min_insync_replicas="2")
-    producer = Producer({**cluster.client_settings, "acks": "all"})
-    for value in range(RECORDS):
-        producer.produce(topic, str(value).encode(), partition=value % PARTITIONS)
-    assert producer.flush(PROCESSES_S) == 0
-
-
-def consumer(cluster: Running, group: str, topic: str, protocol: str = "classic") -> Consumer:
-    made = Consumer(
-        {
-            **cluster.client_settings,
-            "group.id": group,
-            "group.protocol": protocol,
-            "auto.offset.reset": "earliest",
-            "enable.auto.commit": False,
-        }
-    )
-    made.subscribe([topic])
-    return made
 
 
 @PROTOCOLS
@@ -60,16 +39,16 @@ def test_two_consumers_share_a_topic(cluster: Running, protocols: tuple[str, ...
 
     def shared() -> bool:
         for member in members:
-            messages = member.consume(RECORDS, 0.05)
+            messages = member.consume(GROUP_RECORDS, 0.05)
             values.extend(message.value() or b"" for message in messages if not message.error())
         return (
             sorted(len(member.assignment()) for member in members) == [2, 2]
-            and len(set(values)) == RECORDS
+            and len(set(values)) == GROUP_RECORDS
         )
 
     until(shared, "each consumer to have half, and all records to be read")
     owned = [part.partition for member in members for part in member.assignment()]
-    assert sorted(owned) == list(range(PARTITIONS))
+    assert sorted(owned) == list(range(GROUP_PARTITIONS))
     for member in members:
         member.close()
 
@@ -83,10 +62,10 @@ def test_kafka_python_subscribes(cluster: Running) -> None:
         auto_offset_reset="earliest",
         consumer_timeout_ms=PROCESSES_S * 1_000,
     )
-    values = {next(reader).value for _ in range(RECORDS)}
+    values = {next(reader).value for _ in range(GROUP_RECORDS)}
     reader.commit()
     reader.close()
-    assert len(values) == RECORDS
+    assert len(values) == GROUP_RECORDS
 
 
 async def test_aiokafka_subscribes(cluster: Running) -> None:
@@ -98,67 +77,28 @@ async def test_aiokafka_subscribes(cluster: Running) -> None:
         auto_offset_reset="earliest",
     )
     async with asyncio.timeout(PROCESSES_S), reader:
-        values = {(await reader.getone()).value for _ in range(RECORDS)}
+        values = {(await reader.getone()).value for _ in range(GROUP_RECORDS)}
         await reader.commit()
-    assert len(values) == RECORDS
+    assert len(values) == GROUP_RECORDS
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 def test_no_committed_offset_goes_back_when_coordinators_die(
     cluster: Running, protocol: str
 ) -> None:
-    topic = f"survives-{protocol}"
-    produce(cluster, topic)
-    member = consumer(cluster, "survivor", topic, protocol)
-    committed: dict[int, int] = {}
-    for _ in range(2):
-        for _ in range(20):
-            _commit_next(member, committed)
-        index = partition_of("survivor", len(cluster.topics(OFFSETS_TOPIC)[0].partitions))
-        coordinator = f"broker-{cluster.topics(OFFSETS_TOPIC)[0].partitions[index].leader_id}"
-        cluster.kill(coordinator)
-        _commit_next(member, committed)
-        parts = [TopicPartition(topic, number) for number in committed]
-        found = {
-            partition.partition: partition.offset
-            for partition in member.committed(parts, PROCESSES_S)
-        }
-        assert not (
-            {partition for partition, offset in committed.items() if found[partition] < offset}
-        )
-        cluster.start_node(coordinator)
-        cluster.wait_in_sync()
-    member.close()
-
-
-def _commit_next(member: Consumer, committed: dict[int, int]) -> None:
-    """Read a record and commit its offset. If the group has rebalanced meanwhile, try the next
-    record."""
-
-    def done() -> bool:
-        message = member.poll(0.1)
-        if message is None or message.error() is not None:
-            return False
-        try:
-            (part,) = member.commit(message=message, asynchronous=False)
-        except confluent_kafka.KafkaException:
-            return False
-        committed[part.partition] = max(part.offset, committed.get(part.partition, 0))
-        return True
-
-    until(done, "an offset to be committed")
+    kill_coordinators(cluster, protocol)
 
 
 def test_the_lag_is_exported_for_partitions_of_all_brokers(cluster: Running) -> None:
-    cluster.fresh_topic("lagging", PARTITIONS, replicas=1, min_insync_replicas="1")
+    cluster.fresh_topic("lagging", GROUP_PARTITIONS, replicas=1, min_insync_replicas="1")
     producer = Producer({**cluster.client_settings})
-    for value in range(RECORDS):
-        producer.produce("lagging", str(value).encode(), partition=value % PARTITIONS)
+    for value in range(GROUP_RECORDS):
+        producer.produce("lagging", str(value).encode(), partition=value % GROUP_PARTITIONS)
     assert producer.flush(PROCESSES_S) == 0
     member = consumer(cluster, "laggard", "lagging")
     until(lambda: member.poll(0.1) is not None, "a record")
     member.commit(
-        offsets=[TopicPartition("lagging", partition, 10) for partition in range(PARTITIONS)]
+        offsets=[TopicPartition("lagging", partition, 10) for partition in range(GROUP_PARTITIONS)]
     )
     member.close()
 
@@ -167,19 +107,21 @@ def test_the_lag_is_exported_for_partitions_of_all_brokers(cluster: Running) -> 
         lines = [line for page in shown for line in page.splitlines() if 'p="laggard"' in line]
         return sum(float(line.split()[-1]) for line in lines)
 
-    until(lambda: lag() == RECORDS - 10 * PARTITIONS, "the lag of all partitions")
-    deleted = [TopicPartition("lagging", partition, 15) for partition in range(PARTITIONS)]
+    until(lambda: lag() == GROUP_RECORDS - 10 * GROUP_PARTITIONS, "the lag of all partitions")
+    deleted = [TopicPartition("lagging", partition, 15) for partition in range(GROUP_PARTITIONS)]
     admin = AdminClient({**cluster.client_settings})
     for record in admin.delete_records(deleted).values():
         record.result(PROCESSES_S)
-    until(lambda: lag() == RECORDS - 15 * PARTITIONS, "the lag without deleted records")
+    until(lambda: lag() == GROUP_RECORDS - 15 * GROUP_PARTITIONS, "the lag without deleted records")
 
 
 def test_klamm_consume_commits_the_offsets_of_its_group(cluster: Running) -> None:
     produce(cluster, "told")
-    reading = ("consume", "told", "--group", "teller", "--from-beginning", "-n", str(RECORDS))
+    reading = ("consume", "told", "--group", "teller", "--from-beginning", "-n", str(GROUP_RECORDS))
     status, said, _ = klamm(*reading, "--dir", str(cluster.directory))
-    assert (status, len(said.split())) == (0, RECORDS)
+    assert (status, len(said.split())) == (0, GROUP_RECORDS)
     admin = AdminClient({**cluster.client_settings})
     (listed,) = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions("teller")]).values()
-    assert sum(place.offset for place in listed.result(PROCESSES_S).topic_partitions) == RECORDS
+    assert (
+        sum(place.offset for place in listed.result(PROCESSES_S).topic_partitions) == GROUP_RECORDS
+    )

@@ -5,7 +5,6 @@ Needs Java and Kafka's jars (`make kafka-jars`); skipped without them.
 """
 
 import json
-import shutil
 import subprocess
 import time
 from collections import Counter
@@ -17,13 +16,8 @@ from confluent_kafka import Producer
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command
 from tests.process.running import Running
+from tests.process.toolchains import JARS, kafka_tool, needs_java
 from tests.process.workload import read_to_the_end
-
-JARS = Path("build/kafka-jars")
-
-needs_java = pytest.mark.skipif(
-    shutil.which("java") is None or not JARS.exists(), reason="needs Java and `make kafka-jars`"
-)
 
 pytestmark = [pytest.mark.process, pytest.mark.system, needs_java]
 
@@ -121,15 +115,6 @@ def test_kafka_reassign_partitions(cluster: Running, tmp_path: Path) -> None:
         if time.monotonic() >= deadline_s:
             raise TimeoutError(said)
     assert cluster.topics(topic)[0].partitions[0].replicas == replicas
-
-
-def kafka_tool(name: str, *options: str) -> str:
-    """The output of one of Kafka's tools."""
-    java = "java", "-XX:TieredStopAtLevel=1", "-cp", f"{JARS}/*"  # The option shortens its start.
-    command = [*java, f"org.apache.kafka.tools.{name}", *options]
-    return subprocess.run(
-        command, capture_output=True, text=True, timeout=PROCESSES_S, check=True
-    ).stdout
 
 
 def kafka_configs(cluster: Running, *options: str) -> str:

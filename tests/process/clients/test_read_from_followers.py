@@ -9,7 +9,7 @@ from confluent_kafka import Consumer
 
 from klamm.testing import Cluster
 from tests.deadline import PROCESSES_S
-from tests.process.clients.test_java import kafka_tool, needs_java
+from tests.process.toolchains import kafka_tool, needs_java
 
 pytestmark = pytest.mark.process
 

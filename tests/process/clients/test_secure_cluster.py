@@ -16,8 +16,7 @@ from klamm.local_cluster.processes.certificate_authority import Authority, Certi
 from klamm.testing import Cluster
 from klamm.v1 import admin_pb2 as admin
 from tests.deadline import PROCESSES_S
-from tests.process.clients import test_groups
-from tests.process.failures import test_kills
+from tests.process.kill_scenarios import kill_controller_and_leader, kill_coordinators
 from tests.process.running import Running
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("secure cluster")]
@@ -36,7 +35,7 @@ def shared(directory: Path) -> Iterator[Running]:
 
 @pytest.fixture(scope="module")
 def cluster(shared: Running) -> Running:
-    """Also used by other modules."""
+    """Replaces the shared cluster, so that its logs are checked for tracebacks."""
     return shared
 
 
@@ -108,8 +107,8 @@ def test_commands_find_their_certificates(
 
 
 def test_a_controller_and_a_partition_leader_are_killed(cluster: Running) -> None:
-    test_kills.test_the_active_controller_and_a_leader_killed_at_once(cluster)
+    kill_controller_and_leader(cluster)
 
 
 def test_coordinators_are_killed(cluster: Running) -> None:
-    test_groups.test_no_committed_offset_goes_back_when_coordinators_die(cluster, "classic")
+    kill_coordinators(cluster, "classic")

@@ -31,9 +31,9 @@ from kafka.net.sasl.oauth import AbstractTokenProvider as KafkaTokenProvider
 from klamm.v1 import admin_pb2
 from klamm.v1.admin_pb2_grpc import AdminServiceStub
 from tests.deadline import PROCESSES_S, until
-from tests.process.clients.test_java import kafka_tool, needs_java
 from tests.process.commands import kafka_command, klamm
 from tests.process.secured import MECHANISMS, REAUTHENTICATE_MS, SecuredNode
+from tests.process.toolchains import kafka_tool, needs_java
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("security")]
 

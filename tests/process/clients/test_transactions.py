@@ -20,6 +20,7 @@ from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from tests.deadline import PROCESSES_S
+from tests.process.kill_scenarios import EXACTLY_ONCE
 from tests.process.running import Running
 from tests.process.workload import read_to_the_end
 
@@ -28,51 +29,6 @@ pytestmark = [pytest.mark.process, pytest.mark.kills]
 PARTITIONS = 2
 RECORDS = 200
 """Records that are sent at a time."""
-
-APPLICATION = """
-import json, os, sys, threading
-from confluent_kafka import Consumer, KafkaException, Producer
-source, target, protocol, batch_size = sys.argv[2:]
-cluster = json.loads(sys.argv[1])
-
-def work():
-    producer = Producer({**cluster, "transactional.id": source})
-    producer.init_transactions(30)
-    consumer = Consumer({
-        **cluster,
-        "group.id": source,
-        "group.protocol": protocol,
-        # With the protocol `consumer`, a successor with the same id would be refused.
-        "group.instance.id": "the only one" if protocol == "classic" else None,
-        "auto.offset.reset": "earliest",
-        "enable.auto.commit": False,
-        "isolation.level": "read_committed",
-    })
-    consumer.subscribe([source])
-    while True:
-        messages = [each for each in consumer.consume(int(batch_size), 0.2) if not each.error()]
-        if not messages:
-            continue
-        producer.begin_transaction()
-        for each in messages:
-            producer.produce(target, str(2 * int(each.value())), partition=each.partition())
-        positions = consumer.position(consumer.assignment())
-        group = consumer.consumer_group_metadata()
-        # After a broker's restart, this call may ignore its timeout: librdkafka's issue 5511.
-        restart = threading.Timer(35, os.execv, (sys.executable, sys.orig_argv))
-        restart.start()
-        try:
-            producer.send_offsets_to_transaction(positions, group, 30)
-        finally:
-            restart.cancel()
-        producer.commit_transaction(30)
-
-while True:
-    try:
-        work()
-    except KafkaException as error:  # Begin at the last committed offset, like the application.
-        print("begins anew:", error, file=sys.stderr)
-"""
 
 
 def coordinator(cluster: Running, topic: str, key: str) -> str:
@@ -94,7 +50,7 @@ def test_each_record_is_processed_exactly_once(cluster: Running, tmp_path: Path)
     # With an idempotent producer. Otherwise, the input may have duplicates when a broker is killed.
     producer = Producer({**cluster.client_settings, "enable.idempotence": True})
     settings = json.dumps(cluster.client_settings)
-    command = [sys.executable, "-c", APPLICATION, settings, source, target, "classic", "10"]
+    command = [sys.executable, "-c", EXACTLY_ONCE, settings, source, target, "classic", "10"]
     log = (tmp_path / "application.log").open("w")
     application = subprocess.Popen(command, stderr=log)
     sent = 0

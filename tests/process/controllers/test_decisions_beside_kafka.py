@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.clients.test_java import needs_java
 from tests.process.oracle import differences, histories
 from tests.process.oracle.nodes import Kafka, Klamm
+from tests.process.toolchains import needs_java
 
 pytestmark = [pytest.mark.process, pytest.mark.system]
 

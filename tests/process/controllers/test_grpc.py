@@ -5,12 +5,12 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, cast
+from typing import cast
 
 import grpc
 import pytest
 from google.rpc import error_details_pb2
-from grpc_health.v1 import health_pb2, health_pb2_grpc
+from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
     ProtoReflectionDescriptorDatabase,
 )
@@ -18,7 +18,7 @@ from grpc_status import rpc_status
 
 from klamm.v1 import admin_pb2, admin_pb2_grpc, metadata_pb2, metadata_pb2_grpc
 from tests.deadline import PROCESSES_S
-from tests.process.running import Running
+from tests.process.running import Running, check_health
 
 pytestmark = pytest.mark.process
 
@@ -79,13 +79,6 @@ def test_grpcurl(cluster: Running) -> None:
     assert "rpc Watch" in type_grpcurl(host, "describe", "klamm.v1.MetadataService")
     answer = json.loads(type_grpcurl(host, "klamm.v1.MetadataService/DescribeCluster"))
     assert len(answer["brokers"]) == len(answer["controllers"]) == 3
-
-
-def check_health(channel: grpc.Channel, service: str) -> health_pb2.HealthCheckResponse:
-    stub: Any = health_pb2_grpc.HealthStub(channel)  # The type stub has no methods.
-    answer = stub.Check(health_pb2.HealthCheckRequest(service=service), timeout=PROCESSES_S)
-    assert isinstance(answer, health_pb2.HealthCheckResponse)
-    return answer
 
 
 @pytest.mark.parametrize("service", ["", *OURS])

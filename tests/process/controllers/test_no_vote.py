@@ -8,8 +8,7 @@ from grpc_health.v1 import health_pb2
 
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
-from tests.process.controllers.test_grpc import check_health
-from tests.process.running import Running, running
+from tests.process.running import Running, check_health, running
 
 pytestmark = pytest.mark.process
 

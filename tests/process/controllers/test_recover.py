@@ -11,7 +11,7 @@ import pytest
 from tests.deadline import until
 from tests.process.launcher import Nodes, register, registered
 from tests.process.running import free_address
-from tests.unit.controller.recovery.test_restore import ID, SOURCE, prepare
+from tests.unit.controller.recovery.directories import ID, SOURCE, prepare
 
 pytestmark = pytest.mark.process
 

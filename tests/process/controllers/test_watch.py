@@ -16,7 +16,7 @@ from klamm.v1 import metadata_pb2 as pb
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub
 from tests.deadline import PROCESSES_S, until
 from tests.process.running import SECURE, running
-from tests.process.testing.test_any_language import EXAMPLES, fetched, run
+from tests.process.toolchains import EXAMPLES, fetched, run
 
 pytestmark = pytest.mark.process
 

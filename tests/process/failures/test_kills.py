@@ -12,16 +12,20 @@ import pytest
 
 from klamm.common.errors import ErrorCode
 from tests.deadline import PROCESSES_S
+from tests.process.kill_scenarios import (
+    GO_ON,
+    PARTITIONS,
+    assert_clean,
+    kill_controller_and_leader,
+    workload,
+)
 from tests.process.raw_broker import RawBroker, batch_of
 from tests.process.running import Running, running
-from tests.process.workload import Report, Workload, check, read_back
+from tests.process.workload import Workload, check, read_back
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
 
-PARTITIONS = 6
 SESSION_TIMEOUT_MS = 2_000
-GO_ON = 4 * PARTITIONS
-"""Number of further acknowledgements that show that all partitions work."""
 
 
 @pytest.fixture(scope="module")
@@ -35,17 +39,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
         yield it
 
 
-def workload(cluster: Running, topic: str, **config: str) -> Workload:
-    """A producer to a new topic."""
-    cluster.fresh_topic(topic, PARTITIONS, min_insync_replicas="2")
-    return Workload(
-        cluster.client_settings,
-        topic,
-        PARTITIONS,
-        {key.replace("_", "."): text for key, text in config.items()},
-    )
-
-
 def kill_each(cluster: Running, load: Workload, *names: str) -> None:
     """Kill the nodes one after the other, each time waiting until all replicas are in sync."""
     for name in names:
@@ -54,12 +47,6 @@ def kill_each(cluster: Running, load: Workload, *names: str) -> None:
         load.wait_acknowledged(GO_ON)
         cluster.start_node(name)
         cluster.wait_in_sync()
-
-
-def assert_clean(report: Report) -> None:
-    assert report.clean, report
-    assert report.failed == []
-    assert report.read >= report.acknowledged > 0
 
 
 def test_no_record_is_lost_when_each_node_is_killed(cluster: Running) -> None:
@@ -78,18 +65,7 @@ def test_a_leader_killed_under_a_producer_without_idempotence(cluster: Running) 
 
 
 def test_the_active_controller_and_a_leader_killed_at_once(cluster: Running) -> None:
-    with workload(cluster, "both") as load:
-        load.wait_acknowledged(GO_ON)
-        leader = f"broker-{cluster.topics('both')[0].partitions[0].leader_id}"
-        controller = cluster.active_controller()
-        cluster.kill(controller)
-        cluster.kill(leader)
-        load.wait_acknowledged(GO_ON)
-        cluster.start_node(controller)
-        cluster.start_node(leader)
-        cluster.wait_in_sync()
-        load.wait_acknowledged(GO_ON)
-    assert_clean(load.report())
+    kill_controller_and_leader(cluster)
 
 
 def test_a_broker_paused_for_longer_than_its_session(cluster: Running) -> None:

@@ -10,8 +10,7 @@ import pytest
 
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import kafka_command, klamm
-from tests.process.failures.test_unknown_brokers import data
-from tests.process.running import Running, running
+from tests.process.running import Running, data_directory, running
 
 pytestmark = pytest.mark.process
 
@@ -40,7 +39,7 @@ def create(cluster: Running, topic: str, replicas: str) -> None:
 
 
 def strays(cluster: Running, broker: str) -> list[str]:
-    return sorted(path.name for path in data(cluster, broker).glob("*-stray"))
+    return sorted(path.name for path in data_directory(cluster, broker).glob("*-stray"))
 
 
 def restore(cluster: Running, backup: Path) -> None:
@@ -53,8 +52,8 @@ def restore(cluster: Running, backup: Path) -> None:
         *("--id", str(cluster.node_id(controller)), "--listen", cluster.address(controller)),
     )
     assert status == 0, errors
-    shutil.rmtree(data(cluster, controller))
-    (restored / "data").rename(data(cluster, controller))
+    shutil.rmtree(data_directory(cluster, controller))
+    (restored / "data").rename(data_directory(cluster, controller))
     shutil.rmtree(restored)
     cluster.start_node(controller)
 
@@ -87,14 +86,16 @@ def test_a_backup_that_is_restored_twice_costs_no_records(cluster: Running, tmp_
     expected = ["grown-1.0-stray", "moved-0.0-stray", "newer-0.0-stray"]
     until(lambda: strays(cluster, "broker-2") == expected, "the third stray")
 
-    shutil.rmtree(data(cluster, "broker-1") / "moved-0")
-    (data(cluster, "broker-2") / "moved-0.0-stray").rename(data(cluster, "broker-1") / "moved-0")
-    (data(cluster, "broker-1") / "history-id").unlink()
+    shutil.rmtree(data_directory(cluster, "broker-1") / "moved-0")
+    (data_directory(cluster, "broker-2") / "moved-0.0-stray").rename(
+        data_directory(cluster, "broker-1") / "moved-0"
+    )
+    (data_directory(cluster, "broker-1") / "history-id").unlink()
     cluster.start_node("broker-1")
     cluster.wait_in_sync(PROCESSES_S)
     assert cluster.records("moved") == ORDERS
     admin(cluster, "kafka-topics", *grow)
-    stray = data(cluster, "broker-2") / "grown-1.0-stray"
+    stray = data_directory(cluster, "broker-2") / "grown-1.0-stray"
     run(cluster, "produce", "grown", "--partition", "1", "--from-log", str(stray))
     cluster.produce("grown", "one nut")
     run(cluster, "produce", "grown", "--partition", "0", typed="one date\n")
@@ -104,7 +105,7 @@ def test_a_backup_that_is_restored_twice_costs_no_records(cluster: Running, tmp_
 
 def test_the_only_replica_leads_with_a_new_disk_and_with_its_former_one(cluster: Running) -> None:
     create(cluster, "orders", "1")
-    disk = data(cluster, "broker-1")
+    disk = data_directory(cluster, "broker-1")
     cluster.stop("broker-1")
     disk.rename(disk.with_name("former"))
     cluster.start_node("broker-1")
@@ -131,12 +132,15 @@ def test_records_in_another_format_stay_offline_until_they_can_be_read(cluster: 
 
     create(cluster, "orders", "1:2")
     cluster.wait_in_sync(PROCESSES_S)
-    paths = [data(cluster, broker) / "orders-0/partition.metadata" for broker in cluster.brokers]
+    paths = [
+        data_directory(cluster, broker) / "orders-0/partition.metadata"
+        for broker in cluster.brokers
+    ]
     intact = paths[0].read_text()
     for broker, path in zip(cluster.brokers, paths, strict=True):
         cluster.stop(broker)
-        (data(cluster, broker) / "flushed-logs").unlink()
-        for file in (path, *data(cluster, broker).glob("*-offset-checkpoint")):
+        (data_directory(cluster, broker) / "flushed-logs").unlink()
+        for file in (path, *data_directory(cluster, broker).glob("*-offset-checkpoint")):
             file.write_text(file.read_text().partition("checksum")[0])
     for broker, path in zip(cluster.brokers, paths, strict=True):
         cluster.start_node(broker)

@@ -12,7 +12,7 @@ import pytest
 from klamm.common.errors import StartError
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import kafka_command, klamm
-from tests.process.running import Running, running
+from tests.process.running import Running, data_directory, running
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
 
@@ -29,12 +29,10 @@ def cluster(tmp_path: Path) -> Iterator[Running]:
         yield it
 
 
-def data(cluster: Running, node: str) -> Path:
-    return cluster.directory / node / "data"
-
-
 def segments(cluster: Running, broker: str) -> list[bytes]:
-    return [path.read_bytes() for path in sorted(data(cluster, broker).glob("orders-0/*.log"))]
+    return [
+        path.read_bytes() for path in sorted(data_directory(cluster, broker).glob("orders-0/*.log"))
+    ]
 
 
 def start_controllers(cluster: Running) -> None:
@@ -61,7 +59,7 @@ def test_brokers_keep_their_data_when_all_controllers_begin_anew(cluster: Runnin
     for name in cluster.controllers:
         cluster.stop(name)
     for name in (*cluster.controllers, is_emptied):
-        data(cluster, name).rename(cluster.directory / name / "former")
+        data_directory(cluster, name).rename(cluster.directory / name / "former")
     start_controllers(cluster)
     check_stops(cluster, runs)
 
@@ -79,10 +77,12 @@ def test_brokers_keep_their_data_when_all_controllers_begin_anew(cluster: Runnin
     # The way back, with only one of the former disks.
     for name in (is_emptied, *cluster.controllers):
         cluster.stop(name)
-        shutil.rmtree(data(cluster, name))
+        shutil.rmtree(data_directory(cluster, name))
     survivor = cluster.controllers[-1]
-    (cluster.directory / survivor / "former").rename(data(cluster, survivor))
-    status, *said = klamm("quorum", "recover", "--dir", str(data(cluster, survivor)), "--yes")
+    (cluster.directory / survivor / "former").rename(data_directory(cluster, survivor))
+    status, *said = klamm(
+        "quorum", "recover", "--dir", str(data_directory(cluster, survivor)), "--yes"
+    )
     assert status == 0, said
     for name in (survivor, *cluster.brokers):
         cluster.start_node(name)
@@ -107,7 +107,7 @@ def test_an_unregistered_broker_comes_back(cluster: Running) -> None:
     cluster.start_node("broker-4")
     cluster.wait_in_sync(PROCESSES_S)
     assert segments(cluster, "broker-4") == before
-    (stray,) = data(cluster, "broker-4").glob("*-stray")
+    (stray,) = data_directory(cluster, "broker-4").glob("*-stray")
     assert stray.name == "deleted-0.0-stray"
     assert "partition kept as a stray" in cluster.log("broker-4")
     assert "broker_stray_partitions 1.0" in cluster.metrics("broker-4")

@@ -26,7 +26,7 @@ from klamm.v1 import metadata_pb2 as metadata
 from tests.deadline import PROCESSES_S
 from tests.process import other_version
 from tests.process.commands import kafka_command
-from tests.process.operations.test_versions import Versions
+from tests.process.other_version import Versions
 
 pytestmark = [pytest.mark.process, pytest.mark.long]
 

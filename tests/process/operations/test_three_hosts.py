@@ -15,8 +15,8 @@ import pytest
 
 from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
+from tests.process.doc_pages import COMMANDS
 from tests.process.namespaces.network import Network, Unavailable, network
-from tests.process.tools.test_doc_pages import COMMANDS
 
 pytestmark = [pytest.mark.process, pytest.mark.system, pytest.mark.long]
 

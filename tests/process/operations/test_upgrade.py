@@ -21,8 +21,8 @@ from klamm.local_cluster.processes.layout import NodeLayout
 from klamm.local_cluster.processes.node_process import python_module
 from tests.baseline import source
 from tests.deadline import PROCESSES_S, until
-from tests.process.clients.test_transactions import APPLICATION
 from tests.process.commands import klamm, run_kafka_command
+from tests.process.kill_scenarios import EXACTLY_ONCE
 from tests.process.running import Running, running
 from tests.process.workload import ATTEMPT_S, Placed, Workload, read_back, read_to_the_end
 
@@ -123,10 +123,10 @@ def has_all_partitions(workload: Workload, since: int) -> bool:
 
 @contextmanager
 def application(cluster: Running, protocol: str) -> Iterator[None]:
-    """Run the application of test_transactions.py on the topic that is named like the protocol."""
+    """Run the exactly-once application on the topic that is named like the protocol."""
     settings = json.dumps(cluster.client_settings)
     arguments = (settings, protocol, f"{protocol}-doubled", protocol, str(RECORDS_PER_TRANSACTION))
-    with subprocess.Popen([sys.executable, "-c", APPLICATION, *arguments]) as process:
+    with subprocess.Popen([sys.executable, "-c", EXACTLY_ONCE, *arguments]) as process:
         try:
             yield
         finally:

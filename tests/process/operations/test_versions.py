@@ -5,8 +5,6 @@ version finalizes a feature that another one does not know, the latter stops wit
 """
 
 import random
-import sys
-from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -17,12 +15,12 @@ from klamm.common.log.record_batch import build_batch, iter_batches
 from klamm.common.metadata.codec import encode
 from klamm.common.metadata.records import Cause, FeatureLevelRecord
 from klamm.local_cluster.processes.cluster import LocalCluster
-from klamm.local_cluster.processes.layout import NodeKind, NodeLayout
-from klamm.local_cluster.processes.node_process import python_module
+from klamm.local_cluster.processes.layout import NodeKind
 from tests.deadline import PROCESSES_S
 from tests.process import other_version
 from tests.process.namespaces.network import Unavailable, network
 from tests.process.namespaces.trial import Trial
+from tests.process.other_version import Versions
 
 pytestmark = pytest.mark.process
 
@@ -40,19 +38,6 @@ async def test_versions_can_be_mixed_under_faults(tmp_path: Path) -> None:
         pytest.skip(str(why))
     seed = random.randrange(1 << 32)
     await Trial(tmp_path / "run", seed, FAULT_S, of_versions=True).run()
-
-
-class Versions:
-    """The version of each kind of node in a cluster."""
-
-    def __init__(self) -> None:
-        self.of = dict.fromkeys(NodeKind, other_version.PRESENT)
-
-    def command(self, node: NodeLayout, properties: Path) -> Sequence[str]:
-        version = self.of[node.kind]
-        if version == other_version.PRESENT:
-            return python_module(node, properties)
-        return (sys.executable, other_version.__file__, version, node.kind.value, str(properties))
 
 
 def finalize_feature(log: Path, record: FeatureLevelRecord) -> None:

@@ -30,7 +30,7 @@ from klamm.local_cluster.processes import ports
 from klamm.v1 import controller_pb2 as pb
 from klamm.v1 import controller_pb2_grpc, records_pb2
 from tests.deadline import DEADLINE_MS, PROCESSES_S
-from tests.process.clients.test_java import JARS
+from tests.process.toolchains import JARS
 from tests.unit.broker.api.asking import message
 
 HOST = "127.0.0.1"

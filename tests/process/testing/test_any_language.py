@@ -1,25 +1,21 @@
 """Examples in Java, Go and JavaScript, each run where its toolchain is."""
 
-import os
-import shutil
-import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.process.commands import klamm
+from tests.process.toolchains import fetched, run
 
 pytestmark = [pytest.mark.process, pytest.mark.long]
 
-EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 COMMANDS = {
     "java": ("mvn -q -B dependency:go-offline", "mvn -q -B test"),
     "go": ("go mod download", "go test -count=1 ./..."),
     "javascript": ("npm install --no-audit --no-fund --no-package-lock", "npm test"),
 }
-TIMEOUT_S = 800
 
 
 @pytest.fixture(scope="module")
@@ -52,29 +48,3 @@ def test_the_sweep_finds_the_order_that_is_written_twice(tmp_path: Path) -> None
     source.write_text(source.read_text().replace("producer()", "producer({idempotent: true})"))
     done = run(project, [*sweep, *test.split()])
     assert done.returncode == 0, done.stdout + done.stderr
-
-
-def fetched(example: str, fetch: str, directory: Path) -> Path:
-    """A copy of an example with its client library."""
-    tool = fetch.split()[0]
-    if shutil.which(tool) is None:
-        pytest.skip(f"needs {tool}")
-    project = shutil.copytree(EXAMPLES / example, directory / "project")
-    done = run(project, fetch.split())
-    if done.returncode:
-        pytest.skip(f"`{fetch}` cannot fetch the client: {done.stdout[-300:]}{done.stderr[-300:]}")
-    return project
-
-
-def run(
-    project: Path, command: Sequence[str], **variables: str
-) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        command,
-        cwd=project,
-        env={**os.environ, **variables},
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT_S,
-        check=False,
-    )

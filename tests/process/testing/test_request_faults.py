@@ -12,7 +12,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from klamm.testing import AsyncCluster, Cluster
 from tests.deadline import PROCESSES_S
-from tests.process.clients.test_java import kafka_tool, needs_java
+from tests.process.toolchains import kafka_tool, needs_java
 
 pytestmark = pytest.mark.process
 

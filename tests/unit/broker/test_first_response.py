@@ -17,7 +17,7 @@ from klamm.common.protocol.messages.metadata import MetadataRequest
 from klamm.v1 import controller_pb2
 from tests.deadline import wait_until
 from tests.process.raw_broker import RawBroker
-from tests.unit.broker.control.test_directory_guard import FORMER, ME, Controller, running_broker
+from tests.unit.broker.control.fakes import FORMER, ME, Controller, running_broker
 
 METADATA_VERSION = 12
 HEARTBEATS_AHEAD = 5

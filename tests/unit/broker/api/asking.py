@@ -11,6 +11,10 @@ from broker.api.served import APIS
 from klamm.common.errors import ApiError
 from klamm.common.protocol import codec
 from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.describe_configs import (
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+)
 from tests.unit.broker.api.one_broker import OneBroker
 
 
@@ -70,3 +74,19 @@ async def ask(
     is_written = isinstance(answer, Encoded)
     parts = answer.body if is_written else codec.encode_response(key, version, answer)
     return codec.decode_response(key, version, memoryview(b"".join(map(bytes, parts))))
+
+
+async def describe_configs(
+    one: OneBroker, kind: int, name: str, *keys: str, version: int | None = None
+) -> Any:
+    request = DescribeConfigsRequest(
+        resources=[
+            DescribeConfigsResource(
+                resource_type=kind, resource_name=name, configuration_keys=list(keys) or None
+            )
+        ],
+        include_synonyms=True,
+        include_documentation=True,
+    )
+    (result,) = (await ask(one, ApiKey.DESCRIBE_CONFIGS, request, version)).results
+    return result

@@ -51,7 +51,10 @@ from klamm.common.metadata.records import (
     Endpoint,
     FeatureLevelRecord,
     MetadataRecord,
+    PartitionImage,
+    PartitionRecord,
     RegisterBrokerRecord,
+    TopicRecord,
 )
 from klamm.common.protocol import codec, header
 from klamm.common.protocol.api import ApiKey
@@ -333,3 +336,20 @@ class RawClient:
             await self.writer.wait_closed()
         except ConnectionError:
             return
+
+
+def nodes(*ids: int) -> tuple[NodeId, ...]:
+    return tuple(map(NodeId, ids))
+
+
+def write_topic(one: OneBroker, name: str, *partitions: PartitionImage) -> None:
+    """With two partitions on this broker, unless others are given."""
+    me = nodes(1)
+    topic_id = TopicId(uuid4())
+    own = (
+        PartitionImage(partition=number, replicas=me, isr=me, leader=me[0]) for number in range(2)
+    )
+    one.metadata.write(
+        TopicRecord(topic_id=topic_id, name=name),
+        PartitionRecord(topic_id=topic_id, partitions=partitions or tuple(own)),
+    )

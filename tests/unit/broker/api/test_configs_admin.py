@@ -21,7 +21,7 @@ from klamm.common.protocol.messages.incremental_alter_configs import (
     IncrementalAlterConfigsRequest,
 )
 from klamm.common.protocol.messages.list_config_resources import ListConfigResourcesRequest
-from tests.unit.broker.api.asking import ask, versions
+from tests.unit.broker.api.asking import ask, describe_configs, versions
 from tests.unit.broker.api.one_broker import ME, OneBroker
 
 DESCRIBE = ApiKey.DESCRIBE_CONFIGS
@@ -41,22 +41,6 @@ STATIC = 4
 DEFAULT = 5
 
 
-async def describe(
-    one: OneBroker, kind: int, name: str, *keys: str, version: int | None = None
-) -> Any:
-    request = DescribeConfigsRequest(
-        resources=[
-            DescribeConfigsResource(
-                resource_type=kind, resource_name=name, configuration_keys=list(keys) or None
-            )
-        ],
-        include_synonyms=True,
-        include_documentation=True,
-    )
-    (result,) = (await ask(one, DESCRIBE, request, version)).results
-    return result
-
-
 async def create(one: OneBroker, name: str = "orders") -> None:
     row = CreatableTopic(name=name, num_partitions=1, replication_factor=1)
     await ask(one, ApiKey.CREATE_TOPICS, CreateTopicsRequest(topics=[row]))
@@ -69,7 +53,7 @@ def put(one: OneBroker, kind: ResourceType, name: str, key: str, value: str) -> 
 @pytest.mark.parametrize("version", versions(DESCRIBE))
 async def test_all_keys_of_a_topic_are_described(one: OneBroker, version: int) -> None:
     await create(one)
-    result = await describe(one, TOPIC, "orders", version=version)
+    result = await describe_configs(one, TOPIC, "orders", version=version)
     assert [config.name for config in result.configs] == [
         topic_key for topic_key in TOPIC_KEYS if not topic_key.startswith("internal.")
     ]
@@ -87,7 +71,7 @@ async def test_the_source_and_synonyms_of_a_topics_value(one: OneBroker) -> None
     """The most specific source counts. The others are returned as synonyms."""
     await create(one)
     put(one, ResourceType.TOPIC, "orders", "retention.ms", "1")
-    (entry,) = (await describe(one, TOPIC, "orders", "retention.ms")).configs
+    (entry,) = (await describe_configs(one, TOPIC, "orders", "retention.ms")).configs
     assert (entry.value, entry.config_source, entry.config_type) == ("1", OWN, 5)
     assert [(synonym.name, synonym.value, synonym.source) for synonym in entry.synonyms] == [
         ("retention.ms", "1", OWN),
@@ -109,7 +93,7 @@ async def test_topics_use_the_brokers_configuration_by_default(
     one = OneBroker(tmp_path, **given)
     one.register()
     await create(one)
-    (entry,) = (await describe(one, TOPIC, "orders", "retention.ms")).configs
+    (entry,) = (await describe_configs(one, TOPIC, "orders", "retention.ms")).configs
     assert (entry.value, entry.config_source) == (value, source)
     names = [synonym.name for synonym in entry.synonyms]
     assert names[:1] == (["log.retention.ms"] if source == STATIC else [])
@@ -117,7 +101,7 @@ async def test_topics_use_the_brokers_configuration_by_default(
 
 async def test_passwords_are_hidden_even_in_keys_without_effect(tmp_path: Path) -> None:
     one = OneBroker(tmp_path, delegation_token_secret_key="s3cret")
-    (entry,) = (await describe(one, BROKER, str(ME), "delegation.token.secret.key")).configs
+    (entry,) = (await describe_configs(one, BROKER, str(ME), "delegation.token.secret.key")).configs
     assert (entry.value, entry.is_sensitive) == (None, True)
 
 
@@ -139,16 +123,16 @@ async def test_dynamic_broker_configs_apply_to_topics(tmp_path: Path) -> None:
         await create(one, "new")
         assert [retention_ms(one, name) for name in ("orders", "own", "new")] == [3, 7, 3]
 
-        (entry,) = (await describe(one, TOPIC, "orders", "retention.ms")).configs
+        (entry,) = (await describe_configs(one, TOPIC, "orders", "retention.ms")).configs
         assert [(synonym.name, synonym.value, synonym.source) for synonym in entry.synonyms] == [
             ("log.retention.ms", "3", ONE_BROKER),
             ("log.retention.ms", "2", ALL_BROKERS),
             ("log.retention.ms", "1", STATIC),
             ("log.retention.hours", "168", DEFAULT),
         ]
-        (entry,) = (await describe(one, BROKER, str(ME), "log.retention.ms")).configs
+        (entry,) = (await describe_configs(one, BROKER, str(ME), "log.retention.ms")).configs
         assert (entry.value, entry.config_source, entry.read_only) == ("3", ONE_BROKER, False)
-        (entry,) = (await describe(one, BROKER, "")).configs
+        (entry,) = (await describe_configs(one, BROKER, "")).configs
         assert (entry.value, entry.config_source, entry.read_only) == ("2", ALL_BROKERS, False)
 
 
@@ -158,7 +142,7 @@ async def test_dynamic_broker_configs_apply_to_topics(tmp_path: Path) -> None:
 async def test_log_retention_hours_is_shown_in_hours(
     one: OneBroker, key: str, value: str | None
 ) -> None:
-    (entry,) = (await describe(one, BROKER, str(ME), key)).configs
+    (entry,) = (await describe_configs(one, BROKER, str(ME), key)).configs
     assert (entry.value, entry.config_source) == (value, DEFAULT)
 
 
@@ -174,7 +158,7 @@ async def test_the_configs_of_a_group_must_be_within_the_brokers_limits(one: One
 
     codes = [await alter(name) for name in ("44999", "60001", "50000")]
     assert codes == [ErrorCode.INVALID_CONFIG, ErrorCode.INVALID_CONFIG, 0]
-    (entry,) = (await describe(one, GROUP, "g", session)).configs
+    (entry,) = (await describe_configs(one, GROUP, "g", session)).configs
     assert [(synonym.name, synonym.value, synonym.source) for synonym in entry.synonyms] == [
         (session, "50000", 8),
         (f"group.{session}", "45000", DEFAULT),
@@ -188,7 +172,7 @@ async def test_the_configs_of_a_group_must_be_within_the_brokers_limits(one: One
 async def test_the_brokers_configuration_is_described(tmp_path: Path) -> None:
     voters = "1@one:9093,2@two:9093"
     one = OneBroker(tmp_path, controller_quorum_voters=voters, log_segment_bytes="5000000")
-    result = await describe(one, BROKER, str(ME))
+    result = await describe_configs(one, BROKER, str(ME))
     by_name = {config.name: config for config in result.configs}
     assert by_name["controller.quorum.voters"].value == voters
     segment = by_name["log.segment.bytes"]
@@ -203,7 +187,7 @@ async def test_the_brokers_configuration_is_described(tmp_path: Path) -> None:
 
 
 async def test_the_default_configuration_of_brokers_can_be_empty(one: OneBroker) -> None:
-    result = await describe(one, BROKER, "")
+    result = await describe_configs(one, BROKER, "")
     assert (result.error_code, result.configs) == (0, [])
 
 
@@ -237,7 +221,7 @@ async def test_only_the_requested_keys_and_details_are_returned(one: OneBroker) 
 async def test_unknown_resources_are_refused(
     one: OneBroker, kind: int, name: str, code: ErrorCode
 ) -> None:
-    result = await describe(one, kind, name)
+    result = await describe_configs(one, kind, name)
     assert (result.error_code, result.configs) == (code, [])
     assert result.error_message
 
@@ -264,7 +248,7 @@ async def test_altered_configs_can_be_described(one: OneBroker, version: int) ->
         request = IncrementalAlterConfigsRequest(resources=[row])
         (result,) = (await ask(one, ALTER, request, version)).responses
         assert (result.error_code, result.resource_name) == (0, "orders")
-        (entry,) = (await describe(one, TOPIC, "orders", "retention.ms")).configs
+        (entry,) = (await describe_configs(one, TOPIC, "orders", "retention.ms")).configs
         assert (entry.value, entry.config_source) == (read, source)
 
 

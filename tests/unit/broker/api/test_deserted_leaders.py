@@ -9,8 +9,14 @@ from broker.api.context import LastAnswerError
 from broker.replica.partition import FOLLOWED_MS
 from klamm.common.errors import ErrorCode
 from klamm.common.protocol.messages.produce import ProduceResponse
-from tests.unit.broker.api import test_fetch
-from tests.unit.broker.api.test_produce import follow, request, row, send
+from tests.unit.broker.api.produce_and_fetch import (
+    fetch_from,
+    fetched_row,
+    follow,
+    request,
+    row,
+    send,
+)
 from tests.unit.broker.api.worlds import ME, THREE, TOPIC, TWO, Replicas, batch, partition_image
 
 
@@ -67,11 +73,11 @@ async def test_waiting_requests_are_refused_when_the_contact_is_lost(cut_off: Re
 
 def test_a_consumer_ahead_of_the_log_keeps_its_position(cut_off: Replicas) -> None:
     """OFFSET_OUT_OF_RANGE would let consumers drop their positions."""
-    ahead = test_fetch.row(test_fetch.ask(cut_off, 1))
+    ahead = fetched_row(fetch_from(cut_off, 1))
     assert ahead.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert ahead.current_leader is None
     cut_off.in_session = True
-    assert test_fetch.row(test_fetch.ask(cut_off, 1)).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
+    assert fetched_row(fetch_from(cut_off, 1)).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
 
 
 def test_a_leader_that_is_alone_in_the_isr_serves_without_contact(cut_off: Replicas) -> None:

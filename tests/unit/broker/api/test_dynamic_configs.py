@@ -21,9 +21,8 @@ from klamm.common.protocol.messages.incremental_alter_configs import (
     IncrementalAlterConfigsRequest,
 )
 from klamm.common.protocol.messages.list_config_resources import ListConfigResourcesRequest
-from tests.unit.broker.api.asking import ask
+from tests.unit.broker.api.asking import ask, describe_configs
 from tests.unit.broker.api.one_broker import ME, FakeMetadata, OneBroker, RawClient
-from tests.unit.broker.api.test_configs_admin import describe
 
 BROKER = 4
 LOGGER = 8
@@ -48,7 +47,7 @@ async def alter(
 
 
 async def entry(one: OneBroker, key: str, name: str = str(ME)) -> Any:
-    (found,) = (await describe(one, BROKER, name, key)).configs
+    (found,) = (await describe_configs(one, BROKER, name, key)).configs
     return found
 
 
@@ -134,7 +133,7 @@ def level() -> Iterator[None]:
 @pytest.mark.usefixtures("level")
 async def test_levels_of_loggers(one: OneBroker) -> None:
     async def shown() -> tuple[str, int]:
-        (config,) = (await describe(one, LOGGER, str(ME), NAME)).configs
+        (config,) = (await describe_configs(one, LOGGER, str(ME), NAME)).configs
         return config.value, config.config_source
 
     before = await shown()
@@ -162,7 +161,7 @@ async def test_which_changes_of_loggers_are_refused(
 
 async def test_subscriptions_to_metrics_are_described_and_listed(one: OneBroker) -> None:
     assert await alter(one, METRICS, "m", "interval.ms", "5000") == (0, None)
-    configs = (await describe(one, METRICS, "m")).configs
+    configs = (await describe_configs(one, METRICS, "m")).configs
     assert [(row.name, row.value, row.config_source) for row in configs] == [
         ("interval.ms", "5000", 7),
         ("metrics", "", DEFAULT),

@@ -12,24 +12,15 @@ from broker.api import fetch
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset
 from klamm.common.log.record_batch import iter_batches
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import (
-    FetchPartition,
-    FetchRequest,
     FetchResponse,
-    FetchTopic,
-    PartitionData,
-    ReplicaState,
 )
+from tests.unit.broker.api.produce_and_fetch import fetch_from, fetched_row
 from tests.unit.broker.api.worlds import (
-    EPOCHS,
     ME,
-    TOPIC,
-    TOPIC_ID,
     TWO,
     Replicas,
     batch,
-    context,
     partition_image,
 )
 
@@ -41,76 +32,36 @@ def replicas(tmp_path: Path) -> Replicas:
     made.publish(partition_image(replicas=(ME, TWO)))
     for value in (b"a", b"b", b"c"):
         made.partition().append_as_leader(batch(value), needs_in_sync=False)
-    ask(made, 2, replica=True, last_epoch=1, wait_ms=0)
+    fetch_from(made, 2, replica=True, last_epoch=1, wait_ms=0)
     assert made.partition().high_watermark == 2
     return made
 
 
-def ask(
-    replicas: Replicas,
-    offset: int,
-    *,
-    version: int = 17,
-    replica: bool = False,
-    epoch: int = -1,
-    last_epoch: int = -1,
-    start: int = -1,
-    wait_ms: int = 60_000,
-    min_bytes: int = 1,
-    max_bytes: int = 1 << 20,
-    topic: str = TOPIC,
-    topic_id: UUID = TOPIC_ID,
-    **more: Any,
-) -> Any:
-    asked = FetchPartition(
-        partition=0,
-        current_leader_epoch=epoch,
-        fetch_offset=offset,
-        last_fetched_epoch=last_epoch,
-        log_start_offset=start,
-        partition_max_bytes=max_bytes,
-    )
-    request = FetchRequest(
-        max_wait_ms=wait_ms,
-        min_bytes=min_bytes,
-        topics=[FetchTopic(topic=topic, topic_id=topic_id, partitions=[asked])],
-        **more,
-    )
-    if replica:
-        request.replica_state = ReplicaState(replica_id=TWO, replica_epoch=EPOCHS[TWO])
-    return fetch.handle(replicas.services, context(ApiKey.FETCH, version), request)
-
-
-def row(response: FetchResponse) -> PartitionData:
-    ((only,),) = (topic.partitions for topic in response.responses)
-    return only
-
-
 def offsets(response: FetchResponse) -> list[int]:
-    records = row(response).records
+    records = fetched_row(response).records
     assert isinstance(records, bytes | memoryview)
     return [header.base_offset for header, _ in iter_batches(records)]
 
 
 def test_consumers_get_committed_records(replicas: Replicas) -> None:
-    response = ask(replicas, 0)
+    response = fetch_from(replicas, 0)
     assert offsets(response) == [0, 1]
-    only = row(response)
+    only = fetched_row(response)
     assert (only.high_watermark, only.last_stable_offset, only.log_start_offset) == (2, 2, 0)
     assert response.session_id == 0
 
 
 def test_followers_get_all_records(replicas: Replicas) -> None:
-    assert offsets(ask(replicas, 1, replica=True, last_epoch=1)) == [1, 2]
+    assert offsets(fetch_from(replicas, 1, replica=True, last_epoch=1)) == [1, 2]
 
 
 def test_consumers_get_nothing_after_the_high_watermark(replicas: Replicas) -> None:
-    response = ask(replicas, 3, wait_ms=0)
-    assert (row(response).error_code, offsets(response)) == (0, [])
+    response = fetch_from(replicas, 3, wait_ms=0)
+    assert (fetched_row(response).error_code, offsets(response)) == (0, [])
 
 
 def test_at_least_one_batch_is_returned(replicas: Replicas) -> None:
-    assert offsets(ask(replicas, 0, max_bytes=1)) == [0]
+    assert offsets(fetch_from(replicas, 0, max_bytes=1)) == [0]
 
 
 def test_fetch_max_bytes_limits_the_response(tmp_path: Path) -> None:
@@ -118,7 +69,7 @@ def test_fetch_max_bytes_limits_the_response(tmp_path: Path) -> None:
     made.publish(partition_image(replicas=(ME,)))
     for _ in range(4):
         made.partition().append_as_leader(batch(b"v" * 400), needs_in_sync=False)
-    assert offsets(ask(made, 0, max_bytes=1 << 30)) == [0, 1]
+    assert offsets(fetch_from(made, 0, max_bytes=1 << 30)) == [0, 1]
 
 
 @pytest.mark.parametrize(
@@ -137,20 +88,22 @@ def test_fetch_max_bytes_limits_the_response(tmp_path: Path) -> None:
 def test_errors_are_returned_at_once(
     replicas: Replicas, asked: dict[str, Any], code: ErrorCode
 ) -> None:
-    response = ask(replicas, **asked)
+    response = fetch_from(replicas, **asked)
     assert isinstance(response, FetchResponse)
-    assert row(response).error_code == code
+    assert fetched_row(response).error_code == code
 
 
 def test_an_unknown_session_is_refused(replicas: Replicas) -> None:
-    response = ask(replicas, 0, session_id=7, session_epoch=3)
+    response = fetch_from(replicas, 0, session_id=7, session_epoch=3)
     assert response.error_code == ErrorCode.FETCH_SESSION_ID_NOT_FOUND
 
 
 def test_a_diverging_epoch_is_returned_at_once(replicas: Replicas) -> None:
     """To a follower with records of epoch 1, which this leader never had, and one of epoch 0."""
     for last_epoch, offset, epoch, end in ((1, 9, 1, 3), (0, 2, 0, 0)):
-        diverging = row(ask(replicas, offset, replica=True, last_epoch=last_epoch)).diverging_epoch
+        diverging = fetched_row(
+            fetch_from(replicas, offset, replica=True, last_epoch=last_epoch)
+        ).diverging_epoch
         assert diverging is not None
         assert (diverging.epoch, diverging.end_offset) == (epoch, end)
     assert replicas.partition().high_watermark == 2, (
@@ -160,24 +113,24 @@ def test_a_diverging_epoch_is_returned_at_once(replicas: Replicas) -> None:
 
 def test_a_refused_fetch_names_the_new_leader(replicas: Replicas) -> None:
     replicas.publish(partition_image(leader=TWO, leader_epoch=2, replicas=(ME, TWO), isr=(TWO,)))
-    response = ask(replicas, 0)
-    hint = row(response).current_leader
-    assert row(response).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    response = fetch_from(replicas, 0)
+    hint = fetched_row(response).current_leader
+    assert fetched_row(response).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert hint is not None
     assert (hint.leader_id, hint.leader_epoch) == (TWO, 2)
     assert [node_endpoint.host for node_endpoint in response.node_endpoints] == ["broker-2"]
 
 
 async def test_a_consumer_waits_for_committed_records(replicas: Replicas) -> None:
-    waiting = ask(replicas, 2)
-    ask(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
+    waiting = fetch_from(replicas, 2)
+    fetch_from(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
     assert offsets(await waiting) == [2]
     assert replicas.manager.purgatory.fetches == 0
     assert replicas.partition().watchers == {}
 
 
 async def test_a_follower_waits_for_appended_records(replicas: Replicas) -> None:
-    waiting = ask(replicas, 3, replica=True, last_epoch=1)
+    waiting = fetch_from(replicas, 3, replica=True, last_epoch=1)
     for value in (b"d", b"e"):
         replicas.partition().append_as_leader(batch(value), needs_in_sync=False)
     assert offsets(await waiting) == [3, 4], (
@@ -188,63 +141,66 @@ async def test_a_follower_waits_for_appended_records(replicas: Replicas) -> None
 async def test_a_follower_learns_of_a_new_log_start_at_once(replicas: Replicas) -> None:
     """Because it may be the next leader."""
     replicas.partition().delete_before(Offset(1))
-    assert row(ask(replicas, 3, replica=True, last_epoch=1, start=0)).log_start_offset == 1
-    waiting = ask(replicas, 3, replica=True, last_epoch=1, start=1)
+    assert (
+        fetched_row(fetch_from(replicas, 3, replica=True, last_epoch=1, start=0)).log_start_offset
+        == 1
+    )
+    waiting = fetch_from(replicas, 3, replica=True, last_epoch=1, start=1)
     assert not waiting.done()
     replicas.partition().delete_before(Offset(2))
-    assert row(await waiting).log_start_offset == 2
+    assert fetched_row(await waiting).log_start_offset == 2
 
 
 async def test_only_committed_bytes_count_for_min_bytes(replicas: Replicas) -> None:
     size = len(batch(b"c"))
-    waiting = ask(replicas, 2, min_bytes=3 * size)
-    ask(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
+    waiting = fetch_from(replicas, 2, min_bytes=3 * size)
+    fetch_from(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
     for value in (b"d", b"e"):
         replicas.partition().append_as_leader(batch(value), needs_in_sync=False)
         await asyncio.sleep(0)
     await asyncio.sleep(0)
     assert not waiting.done(), "records must not be returned before they are committed"
-    ask(replicas, 5, replica=True, last_epoch=1, wait_ms=0)
+    fetch_from(replicas, 5, replica=True, last_epoch=1, wait_ms=0)
     assert offsets(await waiting) == [2, 3, 4]
 
 
 async def test_available_records_are_returned_at_the_deadline(replicas: Replicas) -> None:
-    response = await ask(replicas, 1, min_bytes=10_000, wait_ms=1)
+    response = await fetch_from(replicas, 1, min_bytes=10_000, wait_ms=1)
     assert offsets(response) == [1]
 
 
 async def test_a_change_of_leader_ends_the_wait(replicas: Replicas) -> None:
-    waiting = ask(replicas, 2)
+    waiting = fetch_from(replicas, 2)
     replicas.publish(partition_image(leader=TWO, leader_epoch=2, replicas=(ME, TWO), isr=(TWO,)))
-    assert row(await waiting).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert fetched_row(await waiting).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
 
 
 async def test_a_fetch_of_many_partitions_waits_in_pieces(
     replicas: Replicas, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(fetch, "ROWS_AT_ONCE", 0.5)  # One partition is many.
-    assert offsets(await ask(replicas, 1, min_bytes=10_000, wait_ms=1)) == [1]
+    assert offsets(await fetch_from(replicas, 1, min_bytes=10_000, wait_ms=1)) == [1]
     purgatory = replicas.manager.purgatory
-    waiting = asyncio.ensure_future(ask(replicas, 2, min_bytes=2 * len(batch(b"d"))))
+    waiting = asyncio.ensure_future(fetch_from(replicas, 2, min_bytes=2 * len(batch(b"d"))))
     while not purgatory.rows:
         await asyncio.sleep(0)
-    await ask(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
+    await fetch_from(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
     replicas.partition().append_as_leader(batch(b"d"), needs_in_sync=False)
     await asyncio.sleep(0)
     assert not waiting.done()
-    await ask(replicas, 4, replica=True, last_epoch=1, wait_ms=0)
+    await fetch_from(replicas, 4, replica=True, last_epoch=1, wait_ms=0)
     assert offsets(await waiting) == [2, 3]
-    moved = asyncio.ensure_future(ask(replicas, 4))
+    moved = asyncio.ensure_future(fetch_from(replicas, 4))
     while not purgatory.rows:
         await asyncio.sleep(0)
     replicas.publish(partition_image(leader=TWO, leader_epoch=2, replicas=(ME, TWO), isr=(TWO,)))
-    assert row(await moved).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert fetched_row(await moved).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert (purgatory.fetches, purgatory.rows, replicas.partition().watchers) == (0, 0, {})
 
 
 async def test_a_cancelled_fetch_is_removed(replicas: Replicas) -> None:
     for _ in range(1_000):
-        ask(replicas, 2).cancel()
+        fetch_from(replicas, 2).cancel()
     await asyncio.sleep(0)
     assert (replicas.manager.purgatory.fetches, replicas.partition().watchers) == (0, {})
 
@@ -255,11 +211,11 @@ def test_a_refused_replica_can_fetch_again_and_join_the_isr(tmp_path: Path) -> N
     made = Replicas(tmp_path)
     made.publish(partition_image(replicas=(ME,)))
     asked: dict[str, Any] = {"replica": True, "epoch": 1, "wait_ms": 0}
-    assert row(ask(made, 0, **asked)).error_code == ErrorCode.UNKNOWN_LEADER_EPOCH
-    without = row(ask(made, 0, **{**asked, "epoch": -1}))
+    assert fetched_row(fetch_from(made, 0, **asked)).error_code == ErrorCode.UNKNOWN_LEADER_EPOCH
+    without = fetched_row(fetch_from(made, 0, **{**asked, "epoch": -1}))
     assert without.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER, (
         "the error code differs from Kafka's"
     )
     made.publish(partition_image(partition_epoch=2, replicas=(ME, TWO), isr=(ME,)))
-    assert row(ask(made, 0, **asked)).error_code == 0
+    assert fetched_row(fetch_from(made, 0, **asked)).error_code == 0
     assert [change.isr for change, _ in made.proposals.asked] == [(ME, TWO)]

@@ -5,13 +5,12 @@ import struct
 from collections.abc import Awaitable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 from uuid import UUID
 
 import pytest
 from crc32c import crc32c
 
-from broker.api import fetch, produce
+from broker.api import produce
 from broker.api.context import ConnectionState
 from broker.api.produce import UnacknowledgedProduceError
 from broker.replica import admission
@@ -22,13 +21,6 @@ from klamm.common.log.record_batch import build_batch, read_header, read_records
 from klamm.common.log.records import NewRecord
 from klamm.common.metadata.image import TopicImage, TopicsImage
 from klamm.common.persistent_map import Map
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import (
-    FetchPartition,
-    FetchRequest,
-    FetchTopic,
-    ReplicaState,
-)
 from klamm.common.protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
@@ -36,9 +28,9 @@ from klamm.common.protocol.messages.produce import (
     ProduceResponse,
     TopicProduceData,
 )
-from tests.deadline import DEADLINE_MS, wait_until
+from tests.deadline import wait_until
+from tests.unit.broker.api.produce_and_fetch import follow, request, row, send
 from tests.unit.broker.api.worlds import (
-    EPOCHS,
     ME,
     THREE,
     TOPIC,
@@ -47,11 +39,8 @@ from tests.unit.broker.api.worlds import (
     Delta,
     Replicas,
     batch,
-    context,
     partition_image,
 )
-
-VERSION = 11
 
 
 @pytest.fixture
@@ -61,54 +50,10 @@ def replicas(tmp_path: Path) -> Replicas:
     return made
 
 
-def request(
-    *records: memoryview | bytes, acks: int = -1, topic: str = TOPIC, timeout_ms: int = DEADLINE_MS
-) -> ProduceRequest:
-    data = [PartitionProduceData(index=at, records=data) for at, data in enumerate(records)]
-    return ProduceRequest(
-        acks=acks,
-        timeout_ms=timeout_ms,
-        topic_data=[TopicProduceData(name=topic, partition_data=data)],
-    )
-
-
-def send(
-    replicas: Replicas,
-    sent: ProduceRequest,
-    version: int = VERSION,
-    connection: ConnectionState | None = None,
-) -> Any:
-    return produce.handle(replicas.services, context(ApiKey.PRODUCE, version, connection), sent)
-
-
 async def answer_to(replicas: Replicas, records: memoryview) -> PartitionProduceResponse:
     """The answer for one batch with acks=1, which may have to be opened in a thread."""
     answer = send(replicas, request(records, acks=1))
     return row(await answer if isinstance(answer, Awaitable) else answer)
-
-
-def row(response: ProduceResponse) -> PartitionProduceResponse:
-    ((only,),) = (topic.partition_responses for topic in response.responses)
-    return only
-
-
-def follow(replicas: Replicas, broker: NodeId, offset: int, last_epoch: int = 1) -> Any:
-    """Fetch as the follower from `offset`, which acknowledges all records before it."""
-    partition = replicas.partition()
-    asked = FetchPartition(
-        partition=0,
-        current_leader_epoch=partition.leader_epoch,
-        fetch_offset=offset,
-        last_fetched_epoch=last_epoch if offset else -1,
-        partition_max_bytes=1 << 20,
-    )
-    sent = FetchRequest(
-        replica_state=ReplicaState(replica_id=broker, replica_epoch=EPOCHS[broker]),
-        max_wait_ms=500,
-        min_bytes=1,
-        topics=[FetchTopic(topic_id=TOPIC_ID, partitions=[asked])],
-    )
-    return fetch.handle(replicas.services, context(ApiKey.FETCH, 17), sent)
 
 
 def test_acks_1_is_answered_at_once(replicas: Replicas) -> None:

@@ -1,12 +1,9 @@
 """AlterPartitionReassignments and ListPartitionReassignments."""
 
-from uuid import uuid4
-
 import pytest
 
 from klamm.common.errors import ErrorCode, UnreachableError
-from klamm.common.ids import NodeId, TopicId
-from klamm.common.metadata.records import PartitionImage, PartitionRecord, TopicRecord
+from klamm.common.metadata.records import PartitionImage
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
@@ -18,14 +15,10 @@ from klamm.common.protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsTopics,
 )
 from tests.unit.broker.api.asking import ask, versions
-from tests.unit.broker.api.one_broker import OneBroker
+from tests.unit.broker.api.one_broker import OneBroker, nodes, write_topic
 
 ALTER = ApiKey.ALTER_PARTITION_REASSIGNMENTS
 LIST = ApiKey.LIST_PARTITION_REASSIGNMENTS
-
-
-def nodes(*ids: int) -> tuple[NodeId, ...]:
-    return tuple(map(NodeId, ids))
 
 
 def request(*indexes: int) -> AlterPartitionReassignmentsRequest:
@@ -38,23 +31,10 @@ def request(*indexes: int) -> AlterPartitionReassignmentsRequest:
     return AlterPartitionReassignmentsRequest(topics=topics, timeout_ms=5_000)
 
 
-def create(one: OneBroker, name: str, *partitions: PartitionImage) -> None:
-    """With two partitions on this broker, unless others are given."""
-    me = nodes(1)
-    topic_id = TopicId(uuid4())
-    own = (
-        PartitionImage(partition=number, replicas=me, isr=me, leader=me[0]) for number in range(2)
-    )
-    one.metadata.write(
-        TopicRecord(topic_id=topic_id, name=name),
-        PartitionRecord(topic_id=topic_id, partitions=partitions or tuple(own)),
-    )
-
-
 @pytest.mark.parametrize("version", versions(ALTER))
 async def test_each_partition_gets_its_own_result(one: OneBroker, version: int) -> None:
     for name in ("orders", "pay"):
-        create(one, name)
+        write_topic(one, name)
     answer = await ask(one, ALTER, request(0, 1), version)
     told = {
         response.name: [(row.partition_index, row.error_code) for row in response.partitions]
@@ -93,7 +73,7 @@ async def test_reassignments_in_progress_are_listed(one: OneBroker) -> None:
         removing=nodes(1, 2),
     )
     still = PartitionImage(partition=0, replicas=isr, isr=isr, leader=isr[0])
-    create(one, "orders", still, turned)
+    write_topic(one, "orders", still, turned)
     for names in (None, {"orders": [0, 1, 1, 7, -1], "none": [0]}):
         topics = (
             None

@@ -250,3 +250,16 @@ def batch(
             )
         )
     )
+
+
+def topics_image(**partitions: int) -> TopicsImage:
+    by_id = Map[TopicId, TopicImage]()
+    ids = Map[str, TopicId]()
+    for name, count in partitions.items():
+        topic_id = TopicId(UUID(int=int.from_bytes(name.encode())))
+        image = TopicImage(
+            topic_id=topic_id, name=name, partitions=tuple(map(partition_image, range(count)))
+        )
+        by_id = by_id.set(topic_id, image)
+        ids = ids.set(name, topic_id)
+    return TopicsImage(by_id, ids)

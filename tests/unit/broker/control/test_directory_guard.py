@@ -4,65 +4,27 @@ tests/process/failures/test_unknown_brokers.py."""
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
-from typing import Any
 from uuid import UUID
 
 import pytest
 
-from broker.app import serve
 from broker.replica.strays import HISTORY_ID
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.config.sources import from_file
-from klamm.common.directory import DataDirectory
 from klamm.common.errors import StartError, UnknownRecordError
-from klamm.common.ids import DirectoryId, NodeId, Offset
+from klamm.common.ids import DirectoryId, Offset
 from klamm.common.log.checkpoint import read_whole
 from klamm.common.log.files import SystemFiles
 from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.v1 import controller_pb2
-from klamm.v1.controller_pb2_grpc import (
-    ControllerServiceServicer,
-    add_ControllerServiceServicer_to_server,
-)
 from tests.deadline import DEADLINE_S, wait_until
-from tests.unit.broker.control.test_metadata_subscription import CLUSTER, FakeController, FakeLog
-from tests.unit.controller.plan.views import cluster, with_topic
-from tests.unit.klamm.common.metadata.test_metadata_snapshot import snapshot_of
+from tests.unit.broker.control.fakes import (
+    FORMER,
+    ME,
+    Controller,
+    running_broker,
+)
 
-ME = NodeId(1)
-FORMER = with_topic(cluster([ME]), ((ME,), (ME,), ME)).image
 UNKNOWN = r"do not recognize its directory .* or any of its topics: orders \(1 partition\)\."
-
-
-class Controller(FakeController, ControllerServiceServicer):  # type: ignore[misc]
-    """Serves `FORMER` at first, and accepts the registration. It never responds to heartbeats."""
-
-    def __init__(self) -> None:
-        super().__init__(1, FakeLog())
-        self.server.add("C", partial(add_ControllerServiceServicer_to_server, self))
-        self.has_begun_anew = False
-        self.offer(FORMER)
-
-    def offer(self, image: MetadataImage) -> None:
-        """Give this snapshot to the broker's next fetch."""
-        self.snapshot = snapshot_of(image)
-        self.snapshot_end = image.provenance.offset
-        self.log.end = self.snapshot_end
-
-    async def RegisterBroker(self, request: Any, context: Any) -> Any:
-        if self.has_begun_anew:
-            return controller_pb2.RegisterBrokerResponse(strays=request.stored)
-        return controller_pb2.RegisterBrokerResponse(broker_epoch=FORMER.brokers[ME].broker_epoch)
-
-    async def ReportLostReplicas(self, request: Any, context: Any) -> Any:
-        return controller_pb2.ReportLostReplicasResponse()
-
-    async def Session(self, requests: Any, context: Any) -> Any:
-        yield await asyncio.Event().wait()
 
 
 @pytest.fixture
@@ -77,30 +39,6 @@ async def controller() -> AsyncIterator[Controller]:
 async def broker(controller: Controller, tmp_path: Path) -> AsyncIterator[asyncio.Task[None]]:
     async with running_broker(controller, tmp_path) as running:
         yield running
-
-
-@asynccontextmanager
-async def running_broker(controller: Controller, path: Path) -> AsyncIterator[asyncio.Task[None]]:
-    """A broker that has created orders-0 in `path`."""
-    DataDirectory.open(path, CLUSTER, ME, FORMER.brokers[ME].log_dirs[0]).close()
-    keys = {
-        "process.roles": "broker",
-        "node.id": str(ME),
-        "cluster.id": CLUSTER,
-        "listeners": "PLAINTEXT://127.0.0.1:0",
-        "controller.listener.names": "CONTROLLER",
-        "controller.quorum.bootstrap.servers": controller.address,
-        "log.dirs": str(path),
-    }
-    text = "".join(f"{key}={value}\n" for key, value in keys.items())
-    config = BrokerConfig.from_sources(from_file("server.properties", text))
-    running = asyncio.create_task(serve(config, asyncio.Event()))
-    try:
-        await wait_until(lambda: (path / "orders-0").exists() or running.done())
-        yield running
-    finally:
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
 
 
 async def test_a_snapshot_without_the_brokers_directory_deletes_nothing(

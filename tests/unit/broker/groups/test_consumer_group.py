@@ -18,10 +18,7 @@ from broker.groups.consumer import STATIC_LEAVE_EPOCH, ConsumerGroup, by_name
 from broker.groups.consumer_records import CURRENT
 from broker.groups.group import Client, GroupKey, GroupLimits, Now
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import TopicId
 from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import TopicImage, TopicsImage
-from klamm.common.persistent_map import Map
 from klamm.common.protocol import consumer_protocol
 from klamm.common.protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
@@ -29,7 +26,7 @@ from klamm.common.protocol.messages.consumer_group_heartbeat import (
 )
 from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
 from klamm.common.protocol.messages.sync_group import SyncGroupRequest
-from tests.unit.broker.api.worlds import partition_image
+from tests.unit.broker.api.worlds import topics_image
 
 SESSION_MS = 10_000
 REBALANCE_MS = 30_000
@@ -43,19 +40,6 @@ EXPECTED = (
 )
 
 Owned = frozenset[tuple[UUID, int]]
-
-
-def topics(**partitions: int) -> TopicsImage:
-    by_id = Map[TopicId, TopicImage]()
-    ids = Map[str, TopicId]()
-    for name, count in partitions.items():
-        topic_id = TopicId(UUID(int=int.from_bytes(name.encode())))
-        image = TopicImage(
-            topic_id=topic_id, name=name, partitions=tuple(map(partition_image, range(count)))
-        )
-        by_id = by_id.set(topic_id, image)
-        ids = ids.set(name, topic_id)
-    return TopicsImage(by_id, ids)
 
 
 @dataclass
@@ -77,7 +61,7 @@ class Consumer:
 class ConsumerHistory:
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        self.topics = topics(a=4, b=3)
+        self.topics = topics_image(a=4, b=3)
         self.group = ConsumerGroup("g")
         self.log: list[NewRecord] = []
         self.now_ms = 0
@@ -221,7 +205,9 @@ class ConsumerHistory:
             case 3 if alive:
                 self.leave(self.random.choice(alive))
             case 4:
-                self.topics = topics(a=self.random.randint(4, 6), b=3, b2=self.random.randint(1, 2))
+                self.topics = topics_image(
+                    a=self.random.randint(4, 6), b=3, b2=self.random.randint(1, 2)
+                )
             case 5:
                 self.move()
             case 6 if alive:
@@ -346,7 +332,7 @@ def numbers_of(world: ConsumerHistory, instance_id: str) -> list[int]:
 
 def test_an_assignor_takes_effect_when_most_members_ask_for_it() -> None:
     world = ConsumerHistory(0)
-    world.topics = topics(a=2, b=2)
+    world.topics = topics_image(a=2, b=2)
     restart_static(world, "u", "u1", "uniform")
     restart_static(world, "v", "v1", "uniform")
     epoch = world.group.epoch
@@ -359,10 +345,10 @@ def test_an_assignor_takes_effect_when_most_members_ask_for_it() -> None:
 
 def test_static_members_keep_their_ranges_with_new_member_ids() -> None:
     world = ConsumerHistory(0)
-    world.topics = topics(a=2)
+    world.topics = topics_image(a=2)
     restart_static(world, "u", "1", "range")
     restart_static(world, "v", "2", "range")
-    world.topics = topics(a=2, b=2)
+    world.topics = topics_image(a=2, b=2)
     restart_static(world, "u", "3", "range")
     assert (numbers_of(world, "u"), numbers_of(world, "v")) == ([0, 0], [1, 1])
 

@@ -1,18 +1,14 @@
 """The APIs of groups at one broker, in each version; and the state of the next coordinator."""
 
 import asyncio
-from collections.abc import AsyncIterator
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
-from uuid import UUID
 
 import pytest
 
-from broker.advanced_clock import AdvancedClock
 from broker.coordination import coordinated_partition, memory
 from broker.coordination.led_partitions import partition_of
-from broker.groups.coordinator import OFFSETS_TOPIC, GroupCoordinator
+from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.groups.group_records import Committed
 from klamm.common.clock import SystemClock
 from klamm.common.errors import ErrorCode
@@ -21,81 +17,24 @@ from klamm.common.metadata.records import RemoveTopicRecord
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
 from klamm.common.protocol.messages.describe_groups import DescribeGroupsRequest
-from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
-from klamm.common.protocol.messages.heartbeat import HeartbeatRequest
-from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from klamm.common.protocol.messages.join_group import JoinGroupRequestProtocol
 from klamm.common.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
 from klamm.common.protocol.messages.list_groups import ListGroupsRequest
-from klamm.common.protocol.messages.offset_commit import (
-    OffsetCommitRequest,
-    OffsetCommitRequestPartition,
-    OffsetCommitRequestTopic,
-)
-from klamm.common.protocol.messages.offset_fetch import (
-    OffsetFetchRequest,
-    OffsetFetchRequestGroup,
-    OffsetFetchRequestTopic,
-    OffsetFetchRequestTopics,
-)
 from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker
-
-LOADING = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
-
-EVERYTHING = 0b1101_0100_1000
-"""All operations on groups: read 3, delete 6, describe 8, describe and alter configs 10 and 11."""
-
-
-@pytest.fixture
-async def one(tmp_path: Path) -> AsyncIterator[OneBroker]:
-    """A broker with a topic `t` of three partitions, and a loaded coordinator."""
-    made = OneBroker(tmp_path, offsets_retention_check_interval_ms="1")
-    async with made.serving():
-        topic = pb.NewTopic(name="t", num_partitions=3, replication_factor=1)
-        await made.controllers.create_topics(pb.CreateTopicsRequest(topics=[topic]))
-        await ask(made, ApiKey.FIND_COORDINATOR, FindCoordinatorRequest(key="g"), 1)
-        await loaded(made)
-        yield made
-
-
-async def loaded(one: OneBroker) -> None:
-    async with asyncio.timeout(DEADLINE_S):
-        while (await heartbeat(one, "nobody")) in (LOADING, ErrorCode.NOT_COORDINATOR):
-            await asyncio.sleep(0.001)
-
-
-async def next_coordinator(one: OneBroker) -> None:
-    """A coordinator that loads the same log."""
-    one.groups.partitions.close()
-    again = GroupCoordinator(one.config, one.replicas, AdvancedClock(SystemClock()))
-    object.__setattr__(one.services, "groups", again)
-    one.groups = again
-    await loaded(one)
-
-
-async def heartbeat(one: OneBroker, member_id: str, generation: int = 1) -> ErrorCode:
-    request = HeartbeatRequest(group_id="g", member_id=member_id, generation_id=generation)
-    return ErrorCode((await ask(one, ApiKey.HEARTBEAT, request)).error_code)
-
-
-async def join(one: OneBroker, version: int = 9, **more: Any) -> Any:
-    """Join as clients do: a second time with the member id from the first response."""
-    fields: dict[str, Any] = {
-        "group_id": "g",
-        "session_timeout_ms": 10_000,
-        "rebalance_timeout_ms": 10_000,
-        "protocol_type": "consumer",
-        "protocols": [JoinGroupRequestProtocol(name="range", metadata=b"t")],
-        **more,
-    }
-    answer = await ask(one, ApiKey.JOIN_GROUP, JoinGroupRequest(**fields), version)
-    if answer.error_code == ErrorCode.MEMBER_ID_REQUIRED:
-        fields["member_id"] = answer.member_id
-        answer = await ask(one, ApiKey.JOIN_GROUP, JoinGroupRequest(**fields), version)
-    return answer
+from tests.unit.broker.groups.coordinator import (
+    EVERYTHING,
+    LOADING,
+    commit,
+    committed,
+    heartbeat,
+    join,
+    loaded,
+    next_coordinator,
+)
 
 
 async def member(one: OneBroker, version: int = 9, sync_version: int = 5) -> str:
@@ -142,40 +81,6 @@ async def test_a_damaged_offset_is_skipped_only_if_no_other_replica_is_complete(
     held._complete = complete
     await loaded(one)
     assert (1, 5, "m") in await committed(one)
-
-
-OF_THE_REQUEST = {"member_id", "generation_id_or_member_epoch", "retention_time_ms"}
-
-
-async def commit(one: OneBroker, version: int = 9, topic: str = "t", **more: Any) -> ErrorCode:
-    fields: dict[str, Any] = {
-        "partition_index": 1,
-        "committed_offset": 5,
-        "committed_metadata": "m",
-    }
-    of_request = {key: more.pop(key) for key in OF_THE_REQUEST & more.keys()}
-    row = OffsetCommitRequestPartition(**{**fields, **more})
-    topics = [OffsetCommitRequestTopic(name=topic, topic_id=id_of(one, topic), partitions=[row])]
-    request = OffsetCommitRequest(group_id="g", topics=topics, **of_request)
-    answer = await ask(one, ApiKey.OFFSET_COMMIT, request, version)
-    return ErrorCode(answer.topics[0].partitions[0].error_code)
-
-
-def id_of(one: OneBroker, topic: str) -> UUID:
-    return one.services.image.topics.by_name.get(topic, UUID(int=7))
-
-
-async def committed(one: OneBroker, version: int = 9) -> list[tuple[int, int, str | None]]:
-    topic = OffsetFetchRequestTopics(name="t", topic_id=id_of(one, "t"), partition_indexes=[0, 1])
-    request = OffsetFetchRequest(
-        group_id="g",
-        topics=[OffsetFetchRequestTopic(name="t", partition_indexes=[0, 1])],
-        groups=[OffsetFetchRequestGroup(group_id="g", topics=[topic])] * 2,
-    )
-    answer = await ask(one, ApiKey.OFFSET_FETCH, request, version)
-    assert len(answer.groups) == (version >= 8)
-    rows = (answer.groups[0] if version >= 8 else answer).topics[0].partitions
-    return [(row.partition_index, row.committed_offset, row.metadata) for row in rows]
 
 
 def test_the_partition_of_a_group_is_the_same_as_in_kafka() -> None:

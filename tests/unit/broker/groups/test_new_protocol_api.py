@@ -36,7 +36,7 @@ from klamm.common.security.acls import Authorizer
 from klamm.v1 import admin_pb2 as pb
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker
-from tests.unit.broker.groups.test_groups_api import (
+from tests.unit.broker.groups.coordinator import (
     EVERYTHING,
     commit,
     committed,
@@ -44,7 +44,6 @@ from tests.unit.broker.groups.test_groups_api import (
     join,
     next_coordinator,
 )
-from tests.unit.broker.groups.test_groups_api import one as one
 
 HEARTBEAT = ApiKey.CONSUMER_GROUP_HEARTBEAT
 JOINS: dict[str, Any] = {

@@ -18,7 +18,7 @@ from klamm.common.protocol.messages.share_group_heartbeat import (
     ShareGroupHeartbeatResponse,
 )
 from klamm.common.protocol.messages.write_share_group_state import StateBatch
-from tests.unit.broker.groups.test_consumer_group import topics
+from tests.unit.broker.api.worlds import topics_image
 
 A, B = (UUID(int=int.from_bytes(name)) for name in (b"a", b"b"))
 
@@ -28,7 +28,7 @@ class Coordinator:
 
     def __init__(self) -> None:
         self.group = ShareGroup("g")
-        self.topics = topics(a=2, b=1)
+        self.topics = topics_image(a=2, b=1)
         self.log: list[Any] = []
         self.now_ms = 0
 
@@ -79,7 +79,7 @@ def test_members_get_their_partitions_when_they_have_changed() -> None:
     after = coordinator.heartbeat("one", first.member_epoch)
     assert after.member_epoch == second.member_epoch
     assert (partitions(after) or set()) | (partitions(second) or set()) == {(A, 0), (A, 1)}
-    coordinator.topics = topics(a=3, b=1)
+    coordinator.topics = topics_image(a=3, b=1)
     assert len(partitions(coordinator.heartbeat("two", second.member_epoch)) or ()) >= 1
     assert coordinator.group.epoch == second.member_epoch + 1
 
@@ -135,7 +135,7 @@ def test_a_first_heartbeat_names_topics() -> None:
 def test_new_partitions_of_a_known_topic_are_read_from_the_beginning() -> None:
     coordinator = Coordinator()
     epoch = coordinator.heartbeat("one", 0, "a").member_epoch
-    coordinator.topics = topics(a=3)
+    coordinator.topics = topics_image(a=3)
     coordinator.heartbeat("one", epoch)
     starts = [value.start_offset for value in coordinator.group.deliveries.values()]
     assert starts == [NOT_BEGUN, NOT_BEGUN, 0]

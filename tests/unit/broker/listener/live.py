@@ -23,10 +23,20 @@ from klamm.common.protocol.messages.find_coordinator import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
+from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from tests.unit.broker.api.one_broker import RawClient
 
 COORDINATOR = ApiKey.FIND_COORDINATOR
 VERSION = 1
+
+SASL_KEYS = {
+    "listeners": "SASL_PLAINTEXT://127.0.0.1:0",
+    "sasl_enabled_mechanisms": "PLAIN",
+    "sasl_jaas_config": 'x.Y required username="me" password="m" user_alice="secret";',
+    "sasl_server_max_receive_size": "10000",
+    "connection_failed_authentication_delay_ms": "0",
+}
 
 
 class DelayedHandler:
@@ -99,3 +109,12 @@ async def hosts(client: RawClient, count: int) -> list[str]:
         _, body = header.read_response_header(COORDINATOR, VERSION, frame)
         found.append(codec.decode_response(COORDINATOR, VERSION, body).host)
     return found
+
+
+async def log_in(client: RawClient, password: bytes) -> int:
+    """Returns the error code."""
+    chosen = await client.ask(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism="PLAIN"))
+    assert chosen.error_code == 0
+    message = SaslAuthenticateRequest(auth_bytes=b"\0alice\0" + password)
+    answer = await client.ask(ApiKey.SASL_AUTHENTICATE, 2, message)
+    return int(answer.error_code)

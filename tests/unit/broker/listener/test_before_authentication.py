@@ -25,30 +25,14 @@ from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from klamm.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.one_broker import OneBroker, RawClient
+from tests.unit.broker.listener.live import SASL_KEYS, log_in
 from tests.unit.klamm.common.protocol.random_messages import random_message
-
-KEYS = {
-    "listeners": "SASL_PLAINTEXT://127.0.0.1:0",
-    "sasl_enabled_mechanisms": "PLAIN",
-    "sasl_jaas_config": 'x.Y required username="me" password="m" user_alice="secret";',
-    "sasl_server_max_receive_size": "10000",
-    "connection_failed_authentication_delay_ms": "0",
-}
 
 
 @pytest.fixture
 async def port(tmp_path: Path) -> AsyncIterator[int]:
-    async with OneBroker(tmp_path, **KEYS).serving() as broker:
+    async with OneBroker(tmp_path, **SASL_KEYS).serving() as broker:
         yield broker.listeners.ports["SASL_PLAINTEXT"]
-
-
-async def log_in(client: RawClient, password: bytes) -> int:
-    """Returns the error code."""
-    chosen = await client.ask(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism="PLAIN"))
-    assert chosen.error_code == 0
-    message = SaslAuthenticateRequest(auth_bytes=b"\0alice\0" + password)
-    answer = await client.ask(ApiKey.SASL_AUTHENTICATE, 2, message)
-    return int(answer.error_code)
 
 
 async def test_only_the_apis_for_authentication_are_served(port: int) -> None:
@@ -105,7 +89,7 @@ async def test_connections_without_authentication_are_closed_after_some_time(
 ) -> None:
     """Authenticated connections stay open."""
     monkeypatch.setattr(listeners, "SWEEP_INTERVAL_MS_MAX", 10)
-    async with OneBroker(tmp_path, **KEYS).serving() as broker:
+    async with OneBroker(tmp_path, **SASL_KEYS).serving() as broker:
         port = broker.listeners.ports["SASL_PLAINTEXT"]
         alice, nobody = [await RawClient.connect(port) for _ in range(2)]
         assert await log_in(alice, b"secret") == 0
@@ -129,7 +113,7 @@ async def test_the_number_of_requests_before_the_authentication_is_limited(port:
 
 
 async def test_unauthenticated_clients_do_not_use_the_quota_of_others(tmp_path: Path) -> None:
-    made = OneBroker(tmp_path, **KEYS)
+    made = OneBroker(tmp_path, **SASL_KEYS)
     made.metadata.publishers.append(made.services.quotas)
     async with made.serving() as broker:
         broker.metadata.write(ClientQuotaRecord(entity(user=""), REQUEST_PERCENTAGE, 1e-6))

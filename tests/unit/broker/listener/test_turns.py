@@ -18,8 +18,16 @@ from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
 from klamm.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import wait_until
-from tests.unit.broker.listener.live import COORDINATOR, VERSION, answer, ask, connect, listening
-from tests.unit.broker.listener.test_before_authentication import KEYS, log_in
+from tests.unit.broker.listener.live import (
+    COORDINATOR,
+    SASL_KEYS,
+    VERSION,
+    answer,
+    ask,
+    connect,
+    listening,
+    log_in,
+)
 
 BUSY = 40
 """The number of clients. Each has more pending requests than are handled during the test."""
@@ -39,7 +47,7 @@ async def test_busy_clients_do_not_delay_others() -> None:
         ApiKey.SASL_HANDSHAKE: sasl.handshake,
         ApiKey.SASL_AUTHENTICATE: sasl.authenticate,
     }
-    async with listening(handlers, **KEYS) as listeners:
+    async with listening(handlers, **SASL_KEYS) as listeners:
         busy = [await connect(listeners, "SASL_PLAINTEXT") for _ in range(BUSY)]
         for client in busy:
             assert await log_in(client, b"secret") == 0

@@ -18,8 +18,8 @@ from broker.replica.strays import HISTORY_ID
 from klamm.common.errors import StartError
 from klamm.common.log.checkpoint import CHECKPOINT_BYTES_MAX, CLEAN_SHUTDOWN
 from tests.unit.broker.api.worlds import TOPIC, Replicas, partition_image
-from tests.unit.broker.replica.test_failed_starts import DATA, serving
-from tests.unit.broker.replica.test_manager import append, started
+from tests.unit.broker.replica.brokers import append, started
+from tests.unit.broker.replica.disks import DATA, serving
 
 
 @pytest.fixture

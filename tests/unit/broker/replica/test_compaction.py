@@ -18,22 +18,15 @@ from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import CorruptLogError, ErrorCode
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
 from klamm.common.log.log import Log
-from klamm.common.log.record_batch import build_batch, empty_batch, iter_batches, read_records
-from klamm.common.log.records import NewRecord
+from klamm.common.log.record_batch import empty_batch, iter_batches, read_records
 from klamm.common.telemetry import metrics
 from tests.deadline import wait_until
-from tests.sim.disk import PowerCutError, SimFiles
+from tests.sim.disk import PowerCutError
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, partition_image
+from tests.unit.broker.replica.disks import CompactedPartition, keyed
 
 NAME = TopicPartition(TOPIC, 0)
 HOUR_MS = 3_600_000
-COMPACT = {
-    "cleanup.policy": "compact",
-    "internal.segment.bytes": "300",
-    "index.interval.bytes": "100",
-    "min.insync.replicas": "1",
-    "min.cleanable.dirty.ratio": "0",
-}
 
 Contents = dict[bytes | None, tuple[Offset, bytes | None]]
 
@@ -92,39 +85,6 @@ def test_added_time_counts_for_the_lags_of_compaction() -> None:
     most = TopicConfig.effective({"max.compaction.lag.ms": "999", **never})
     assert dirty_part([old, new], Offset(0), HOUR_MS, most) is None
     assert dirty_part([older, new], Offset(0), HOUR_MS, most) == DirtyPart(Offset(0), Offset(20))
-
-
-class CompactedPartition:
-    """A broker with a compacted partition on a simulated disk."""
-
-    def __init__(self, directory: Path) -> None:
-        self.files = SimFiles()
-        self.files.make_directory(directory)
-        self.replicas = Replicas(directory, files=self.files)
-        self.replicas.publish(partition_image(isr=(ME,)), configs=COMPACT)
-        self.compaction = Compaction((), self.replicas.config, self.replicas.clock)
-
-    @property
-    def partition(self) -> Partition:
-        return self.replicas.partition()
-
-    def produce(self, rng: Random, batches: int) -> None:
-        for _ in range(batches):
-            self.partition.append_as_leader(keyed(rng), needs_in_sync=False)
-
-    async def compact(self) -> None:
-        await self.compaction.compact(self.partition)
-
-
-def keyed(rng: Random) -> memoryview:
-    records = [
-        NewRecord(key=rng.choice((b"a", b"b", b"c", b"d")), value=rng.choice((None, b"1", b"22")))
-        for _ in range(rng.randint(1, 4))
-    ]
-    made = build_batch(
-        records, base_offset=Offset(0), leader_epoch=Epoch(0), timestamp_ms=1_700_000_000_000
-    )
-    return memoryview(bytearray(made))
 
 
 def contents(log: Log) -> Contents:

@@ -18,7 +18,7 @@ from klamm.common.log.files import SystemFiles
 from klamm.common.log.record_batch import LENGTH_END, MAGIC_AT
 from tests.deadline import wait_until
 from tests.unit.broker.api.worlds import EPOCHS, ME, THREE, TWO, Replicas, partition_image
-from tests.unit.broker.replica.test_manager import OTHER_ID, append, restarted, started
+from tests.unit.broker.replica.brokers import OTHER_ID, append, restarted, started
 
 DELTA_AT = 23
 """The position of `last_offset_delta` in a batch."""

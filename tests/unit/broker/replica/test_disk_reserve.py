@@ -18,8 +18,7 @@ from klamm.common.log.record_batch import assign_offsets
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image
-from tests.unit.broker.replica.test_compaction import CompactedPartition
-from tests.unit.broker.replica.test_partitions_short_of_room import refused, replicas_on
+from tests.unit.broker.replica.disks import CompactedPartition, refused, replicas_on
 
 MIB = 1024 * 1024
 RESERVED_BYTES = 64 * MIB

@@ -1,57 +1,27 @@
 """A start that fails at any step disarms no check of the next one."""
 
-import asyncio
 import errno
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from pathlib import Path
 from random import Random
 from uuid import UUID
 
 import pytest
 
 from broker.replica.last_use import BROKER_EPOCH
-from klamm.common import node
 from klamm.common.errors import StartError
 from klamm.common.ids import NO_NODE
 from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
 from klamm.common.request_limits import INCARNATIONS_MAX
-from tests.deadline import wait_until
 from tests.sim.disk import PowerCutError, SimFiles
-from tests.unit.broker.api.worlds import EPOCHS, ME, THREE, TWO, Replicas, batch, partition_image
+from tests.unit.broker.api.worlds import EPOCHS, ME, THREE, TWO, Replicas, partition_image
+from tests.unit.broker.replica.disks import DATA, save_checkpoints, serving, start
 
-DATA = Path("/data")
 SEGMENT = DATA / "orders-0" / f"{0:020d}.log"
 ELIGIBLE = partition_image(leader=NO_NODE, leader_epoch=2, isr=())._replace(elr=(ME,))
 ELSEWHERE = partition_image(replicas=(TWO, THREE), leader=TWO, leader_epoch=2)
 PERHAPS = [(0, None, True)]
 CERTAIN = [(0, None, False)]
-
-
-async def start(files: SimFiles, boot_id: str = "monday") -> Replicas:
-    replicas = Replicas(DATA, boot_id, files)
-    await replicas.manager.load()
-    return replicas
-
-
-async def save_checkpoints(replicas: Replicas) -> None:
-    """Run until the broker may be unfenced."""
-    running = asyncio.create_task(replicas.manager.run())
-    await wait_until(lambda: replicas.times_ready > 0)
-    await node.end([running])
-
-
-async def serving() -> tuple[SimFiles, Replicas]:
-    """A broker with two flushed records, which are later than its checkpoint."""
-    files = SimFiles()
-    files.make_directory(DATA)
-    replicas = await start(files)
-    replicas.publish(partition_image(isr=(ME,)))
-    await save_checkpoints(replicas)
-    for value in (b"1", b"2"):
-        replicas.partition().append_as_leader(batch(value), needs_in_sync=False)
-    replicas.partition().log.flush()
-    return files, replicas
 
 
 async def stop(files: SimFiles, replicas: Replicas) -> None:

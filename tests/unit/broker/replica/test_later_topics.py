@@ -20,7 +20,7 @@ from klamm.common.log.record_batch import BatchHeader, build_batch, peek_header
 from klamm.common.log.records import NewRecord
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.worlds import ME, TOPIC, Replicas, partition_image
-from tests.unit.broker.replica.test_manager import OTHER_ID, append, started
+from tests.unit.broker.replica.brokers import OTHER_ID, append, started
 
 ALONE = partition_image(replicas=(ME,))
 COMPACTED = {"cleanup.policy": "compact,delete", "min.cleanable.dirty.ratio": "0"}

@@ -21,41 +21,8 @@ from broker.replica.leader import (
 )
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset
-from klamm.common.metadata.image import PartitionImage
-
-ME = NodeId(1)
-TWO = NodeId(2)
-THREE = NodeId(3)
-ACTIVE = {ME: 11, TWO: 12, THREE: 13}
-LAG_MS = 30_000
-NOW_MS = 1_000_000
-
-
-def image(isr: tuple[int, ...], partition_epoch: int = 7, leader_epoch: int = 3) -> PartitionImage:
-    return PartitionImage(
-        partition=0,
-        replicas=(ME, TWO, THREE),
-        isr=tuple(map(NodeId, isr)),
-        leader=ME,
-        leader_epoch=Epoch(leader_epoch),
-        partition_epoch=partition_epoch,
-    )
-
-
-def epoch_state(
-    isr: tuple[int, ...] = (1, 2, 3), end: int = 10, high_watermark: int = 10, min_insync: int = 2
-) -> LeaderState:
-    state, _ = leader.lead(
-        image(isr),
-        me=ME,
-        end_offset=Offset(end),
-        high_watermark=Offset(high_watermark),
-        min_insync=min_insync,
-        lag_time_max_ms=LAG_MS,
-        now_ms=NOW_MS,
-        active=ACTIVE,
-    )
-    return state
+from tests.unit.broker.api.worlds import ME, THREE, TWO
+from tests.unit.broker.replica.brokers import ACTIVE, LAG_MS, NOW_MS, epoch_state, led_image
 
 
 def append(state: LeaderState, end: int, now_ms: int = NOW_MS) -> LeaderState:
@@ -133,7 +100,7 @@ def test_a_new_leader_epoch_forgets_the_followers_offsets() -> None:
     state, _ = fetch(state, TWO, 20)
     state, _ = fetch(state, THREE, 20)
     state, effects = leader.lead(
-        image((1, 2, 3), leader_epoch=5),
+        led_image((1, 2, 3), leader_epoch=5),
         me=ME,
         end_offset=Offset(25),
         high_watermark=state.high_watermark,
@@ -267,7 +234,7 @@ class TestAnswers:
 
     def test_newer_metadata_replaces_a_proposal(self) -> None:
         state, change = proposing(epoch_state((1, 2)), THREE)
-        state, _ = leader.on_metadata(state, image((1, 2, 3), 8), 2, NOW_MS, ACTIVE)
+        state, _ = leader.on_metadata(state, led_image((1, 2, 3), 8), 2, NOW_MS, ACTIVE)
         assert (state.epoch_state.isr, state.epoch_state.proposal) == ((1, 2, 3), None)
         late = IsrAnswer(error=ErrorCode.INELIGIBLE_REPLICA)
         assert answer(state, change, late) == (state, ())
@@ -278,7 +245,7 @@ class TestAnswers:
             error=ErrorCode.NONE, leader_epoch=Epoch(3), partition_epoch=9, isr=(ME, TWO, THREE)
         )
         state, _ = answer(state, change, committed)
-        state, _ = leader.on_metadata(state, image((1, 2), 8), 2, NOW_MS, ACTIVE)
+        state, _ = leader.on_metadata(state, led_image((1, 2), 8), 2, NOW_MS, ACTIVE)
         assert state.epoch_state.isr == (1, 2, 3)
 
 
@@ -351,7 +318,7 @@ def test_a_follower_that_caught_up_during_a_pending_change_joins_next() -> None:
         error=ErrorCode.NONE, leader_epoch=Epoch(3), partition_epoch=8, isr=(ME, TWO)
     )
     assert proposal(answer(state, change, granted)[1]).isr == (ME, TWO, THREE)
-    _, effects = leader.on_metadata(state, image((1, 2), partition_epoch=8), 1, NOW_MS, ACTIVE)
+    _, effects = leader.on_metadata(state, led_image((1, 2), partition_epoch=8), 1, NOW_MS, ACTIVE)
     assert proposal(effects).isr == (ME, TWO, THREE)
 
 
@@ -363,7 +330,7 @@ def test_writes_wait_for_a_follower_that_was_caught_up_unless_it_is_throttled_or
     broker_epoch: int, is_throttled: bool, is_awaited: bool
 ) -> None:
     state, _ = fetch(epoch_state(), THREE, 10)
-    state, _ = leader.on_metadata(state, image((1, 2), partition_epoch=8), 2, NOW_MS, {ME: 11})
+    state, _ = leader.on_metadata(state, led_image((1, 2), partition_epoch=8), 2, NOW_MS, {ME: 11})
     state, _ = leader.on_appended(state, Offset(20), NOW_MS, {ME: 11})
     state, _ = fetch(state, TWO, 20, active={ME: 11, TWO: 12})
     active = ACTIVE | {THREE: broker_epoch}
@@ -382,7 +349,7 @@ def test_writes_wait_for_a_follower_that_was_caught_up_unless_it_is_throttled_or
 
 def test_replicas_added_by_a_reassignment_do_not_count_as_missing() -> None:
     """Otherwise, there would be alerts about under-replicated partitions."""
-    moving = image((1, 2))._replace(adding=(TWO, THREE))
+    moving = led_image((1, 2))._replace(adding=(TWO, THREE))
     state, change = proposing(
         leader.on_metadata(epoch_state((1, 2)), moving, 1, NOW_MS, ACTIVE)[0], THREE
     )
@@ -392,5 +359,5 @@ def test_replicas_added_by_a_reassignment_do_not_count_as_missing() -> None:
     )
     state, _ = answer(state, change, there)
     # The metadata shows the new ISR, and that the reassignment has ended.
-    state, _ = leader.on_metadata(state, image((1, 2, 3), partition_epoch=8), 1, NOW_MS, ACTIVE)
+    state, _ = leader.on_metadata(state, led_image((1, 2, 3), partition_epoch=8), 1, NOW_MS, ACTIVE)
     assert (state.epoch_state.replication_factor, state.epoch_state.moves) == (3, False)

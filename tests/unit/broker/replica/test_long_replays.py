@@ -12,7 +12,7 @@ from broker.replica.producer_state_manager import PIECE_BYTES, ProducerStateMana
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset, OffsetAndEpoch
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
-from tests.unit.broker.replica.test_manager import restarted
+from tests.unit.broker.replica.brokers import restarted
 
 
 def send(held: Partition, producer_id: int, sequence: int) -> None:

@@ -1,24 +1,18 @@
 """The replica manager: from metadata to leaders and followers, and over restarts of the broker."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable
-from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from uuid import UUID
 
 import pytest
 
-from broker.api import fetch
 from broker.replica import maintenance
 from broker.replica.isr import IsrAnswer
-from broker.replica.link import Link
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import NO_NODE, Epoch, NodeId, TopicId, TopicPartition
+from klamm.common.ids import NO_NODE, Epoch, TopicId, TopicPartition
 from klamm.common.metadata.records import ResourceType
 from klamm.common.persistent_map import Map
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
 from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.broker.api.worlds import (
     EPOCHS,
@@ -30,33 +24,18 @@ from tests.unit.broker.api.worlds import (
     Delta,
     Replicas,
     batch,
-    context,
     partition_image,
     publish,
 )
-
-OTHER_ID = TopicId(UUID(int=0xDEF))
-
-
-def append(replicas: Replicas, *values: bytes, **producer: int) -> None:
-    for value in values:
-        replicas.partition().append_as_leader(batch(value, **producer), needs_in_sync=False)
-
-
-def directories(replicas: Replicas) -> list[str]:
-    return sorted(path.name for path in replicas.directory.iterdir() if path.is_dir())
-
-
-async def restarted(replicas: Replicas) -> Replicas:
-    """Shut the broker down, and start it on the same disk."""
-    await replicas.manager.stop()
-    return await started(replicas)
-
-
-async def started(replicas: Replicas) -> Replicas:
-    again = Replicas(replicas.directory)
-    await again.manager.load()
-    return again
+from tests.unit.broker.replica.brokers import (
+    OTHER_ID,
+    append,
+    directories,
+    lead,
+    restarted,
+    started,
+    two_brokers,
+)
 
 
 class TestRoles:
@@ -217,75 +196,6 @@ class TestRestart:
         third = await started(again)
         assert directories(third) == ["orders-0"], (
             "a deleted partition must be removed at the next start at the latest"
-        )
-
-
-class LocalLink:
-    """A connection to a leader in the same process, which calls the real handler."""
-
-    def __init__(self, leader: Replicas) -> None:
-        self._leader = leader
-        self._waiting: asyncio.Future[FetchResponse] | None = None
-        self._closed = False
-
-    async def fetch(self, request: FetchRequest, timeout_ms: int) -> FetchResponse:
-        if self._closed:
-            raise ConnectionResetError("closed")
-        answer = fetch.handle(self._leader.services, context(ApiKey.FETCH, 17), request)
-        if not isinstance(answer, Awaitable):
-            await asyncio.sleep(0)
-            return answer
-        self._waiting = asyncio.ensure_future(answer)
-        try:
-            return await self._waiting
-        except asyncio.CancelledError:
-            if self._closed:
-                raise ConnectionAbortedError("closed") from None
-            raise
-
-    def close(self) -> None:
-        self._closed = True
-        if self._waiting is not None:
-            self._waiting.cancel()
-
-
-@asynccontextmanager
-async def two_brokers(tmp_path: Path, **keys: str) -> AsyncIterator[tuple[Replicas, Replicas]]:
-    """Brokers ME and TWO, each of which can fetch from the other."""
-    made: dict[str, Replicas] = {}
-
-    async def connect(host: str, port: int) -> Link:
-        return LocalLink(made[host])
-
-    for id_ in (ME, TWO):
-        directory = tmp_path / str(id_)
-        directory.mkdir()
-        replicas = made[f"broker-{id_}"] = Replicas(directory, node_id=str(id_), **keys)
-        replicas.broker_epoch = EPOCHS[id_]
-        replicas.manager._fetchers._connect = connect
-    running = [asyncio.create_task(one_replicas.manager.run()) for one_replicas in made.values()]
-    try:
-        yield made["broker-1"], made["broker-2"]
-    finally:
-        for task in running:
-            task.cancel()
-            with suppress(asyncio.CancelledError):
-                await task
-
-
-def lead(both: tuple[Replicas, Replicas], leader: NodeId, epoch: int, *partitions: int) -> None:
-    for one_replicas in both:
-        one_replicas.publish(
-            *(
-                partition_image(
-                    index,
-                    leader=leader,
-                    leader_epoch=epoch,
-                    partition_epoch=epoch,
-                    replicas=(ME, TWO),
-                )
-                for index in partitions or (0,)
-            )
         )
 
 

@@ -20,7 +20,7 @@ from klamm.common.ids import Offset, TopicId
 from klamm.common.log.index import NO_TIMESTAMP
 from tests.deadline import wait_until
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
-from tests.unit.broker.replica.test_manager import OTHER_ID, restarted
+from tests.unit.broker.replica.brokers import OTHER_ID, restarted
 
 HOUR_MS = 3_600_000
 YEAR_MS = 365 * 24 * HOUR_MS

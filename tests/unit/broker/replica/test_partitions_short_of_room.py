@@ -15,7 +15,6 @@ from broker.replica import maintenance
 from broker.replica.checkpoints import offsets_of
 from broker.replica.context import NO_ROOM_MS, FetchRow
 from broker.replica.follower import FetchAnswer
-from broker.replica.partition import Partition
 from broker.replica.storage import HIGH_WATERMARKS, PARTITION_METADATA
 from klamm.common.errors import DISK_FULL, TOO_MANY_OPEN_FILES, ApiError, ErrorCode, StartError
 from klamm.common.ids import Epoch, Offset, TopicPartition
@@ -25,7 +24,8 @@ from klamm.common.log.record_batch import assign_offsets
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image
-from tests.unit.broker.replica.test_manager import append, restarted, started
+from tests.unit.broker.replica.brokers import append, restarted, started
+from tests.unit.broker.replica.disks import refused, replicas_on
 
 REASONS = {errno.ENOSPC: DISK_FULL, errno.EMFILE: TOO_MANY_OPEN_FILES}
 SHORT = pytest.mark.parametrize("code", REASONS)
@@ -46,18 +46,6 @@ def files() -> SimFiles:
 @pytest.fixture
 def replicas(tmp_path: Path, files: SimFiles) -> Replicas:
     return replicas_on(tmp_path, files)
-
-
-def replicas_on(tmp_path: Path, files: SimFiles) -> Replicas:
-    files.make_directory(tmp_path)
-    return Replicas(tmp_path, files=files, replica_lag_time_max_ms="100")
-
-
-def refused(partition: Partition) -> None:
-    with pytest.raises(ApiError) as caught:
-        partition.append_as_leader(batch(b"too much"), needs_in_sync=False)
-    assert caught.value.code is ErrorCode.KAFKA_STORAGE_ERROR
-    assert partition.offline is None
 
 
 @SHORT

@@ -23,8 +23,7 @@ from klamm.common.protocol.messages.fetch import (
 from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.broker.api.worlds import ME, THREE, TOPIC, TOPIC_ID, TWO, Replicas, context
 from tests.unit.broker.api.worlds import partition_image as image
-from tests.unit.broker.replica.test_leader import epoch_state
-from tests.unit.broker.replica.test_manager import append, lead, two_brokers
+from tests.unit.broker.replica.brokers import append, epoch_state, lead, two_brokers
 
 FOUR = NodeId(4)
 LONG_MS = str(10 * DEADLINE_MS)

@@ -2,32 +2,28 @@
 runs, gets the same checks as one that starts."""
 
 import asyncio
-from dataclasses import replace
-from uuid import UUID
 
 import pytest
 
 from broker.replica.last_use import BROKER_EPOCH, parse_epoch
 from klamm.common import node
-from klamm.common.ids import NO_NODE, Epoch, Offset
+from klamm.common.ids import NO_NODE, Epoch
 from tests.deadline import wait_until
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, partition_image
-from tests.unit.broker.replica.test_manager import append, directories, restarted
-from tests.unit.broker.replica.test_stray_partitions import ELSEWHERE, STRAY, fill, kept
+from tests.unit.broker.replica.brokers import (
+    ELSEWHERE,
+    STRAY,
+    append,
+    directories,
+    fill,
+    kept,
+    register,
+    restarted,
+)
 
 NEXT_EPOCH = 99
 WENT_ON = partition_image(leader=TWO, leader_epoch=5, isr=(TWO,))._replace(unclean_epoch=Epoch(3))
 """The partition went on without the records here."""
-
-
-def register(replicas: Replicas, broker_epoch: int, history_id: int = 5) -> None:
-    """Give the broker another registration in the next image."""
-    own = replace(
-        replicas.image.brokers[ME],
-        broker_epoch=Offset(broker_epoch),
-        history_id=UUID(int=history_id),
-    )
-    replicas.image = replace(replicas.image, brokers=replicas.image.brokers.set(ME, own))
 
 
 @pytest.fixture(params=["starts", "registers again", "is restored"])

@@ -20,31 +20,27 @@ from klamm.common.ids import EPOCH_JUMP, NO_NODE, Epoch, Offset
 from klamm.common.metadata.records import FIRST_HISTORY
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
-from tests.unit.broker.api.worlds import ME, THREE, TOPIC, TWO, Replicas, partition_image
-from tests.unit.broker.replica.test_manager import OTHER_ID, append, directories, restarted, started
+from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, partition_image
+from tests.unit.broker.replica.brokers import (
+    ELSEWHERE,
+    HERE,
+    OTHER_ID,
+    STRAY,
+    append,
+    directories,
+    fill,
+    kept,
+    restarted,
+    started,
+)
 
 RESTORED = UUID(int=5)
-HERE = partition_image()
-ELSEWHERE = partition_image(replicas=(TWO, THREE), leader=TWO, leader_epoch=2, partition_epoch=2)
-STRAY = "orders-0.0-stray"
 
 
 def set_history(replicas: Replicas, history_id: UUID) -> None:
     """Give the broker's registration this id in the next image."""
     own = replace(replicas.image.brokers[ME], history_id=history_id)
     replicas.image = replace(replicas.image, brokers=replicas.image.brokers.set(ME, own))
-
-
-def kept(replicas: Replicas) -> list[str]:
-    """The directories that have the record, and are not about to be deleted."""
-    segments = sorted(replicas.directory.glob("*/*.log"))
-    names = [path.parent.name for path in segments if b"precious" in path.read_bytes()]
-    return [name for name in names if not name.endswith("-delete")]
-
-
-def fill(replicas: Replicas) -> None:
-    replicas.publish(HERE)
-    append(replicas, b"precious")
 
 
 @pytest.mark.parametrize("is_restarted", [True, False], ids=["at the start", "while running"])

@@ -4,8 +4,7 @@ import pytest
 
 from klamm.common.ids import EPOCH_JUMP, NO_NODE, NodeId
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, partition_image
-from tests.unit.broker.replica.test_manager import append, directories, restarted
-from tests.unit.broker.replica.test_registering_again import register
+from tests.unit.broker.replica.brokers import append, directories, register, restarted
 
 LAST_EPOCH = 6
 

@@ -18,7 +18,7 @@ from klamm.common.metadata.features import (
     supported,
 )
 from klamm.common.metadata.records import Cause
-from tests.unit.controller.active.test_active import ActiveWorld
+from tests.unit.controller.active.world import ActiveWorld
 from tests.unit.controller.fake_quorum import ME
 
 CAUSE = Cause(principal="User:a", request="UpdateFeatures")

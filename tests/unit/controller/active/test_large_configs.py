@@ -6,7 +6,7 @@ from controller.plan.configs import Alteration, AlterResource, Operation
 from controller.plan.topics import NewTopic
 from klamm.common.errors import ErrorCode
 from klamm.common.metadata.records import ResourceType
-from tests.unit.controller.active.test_active import CAUSE, ActiveWorld, refused
+from tests.unit.controller.active.world import CAUSE, ActiveWorld, refused
 
 KEY = "leader.replication.throttled.replicas"
 

@@ -20,7 +20,7 @@ from klamm.common.request_limits import PARTITIONS_MAX
 from tests.clock import use_up_a_turn
 from tests.deadline import DEADLINE_MS
 from tests.sim.driver.failovers import small_parts
-from tests.unit.controller.active.test_active import CAUSE, ActiveWorld, run_ready_tasks
+from tests.unit.controller.active.world import CAUSE, ActiveWorld, run_ready_tasks
 from tests.unit.controller.plan.views import TOPIC, cluster, with_topic
 
 

@@ -13,7 +13,7 @@ from klamm.common.errors import ApiError, NotControllerError, UnreachableError
 from klamm.common.ids import NodeId, Offset
 from klamm.common.metadata.records import ResourceType
 from tests.deadline import DEADLINE_MS
-from tests.unit.controller.active.test_active import CAUSE, ActiveWorld, run_ready_tasks
+from tests.unit.controller.active.world import CAUSE, ActiveWorld, run_ready_tasks
 
 Request = Callable[[ActiveWorld], Coroutine[Any, Any, object]]
 

@@ -18,7 +18,7 @@ from klamm.common.log.records import NewRecord
 from klamm.common.metadata.records import Cause
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS, DEADLINE_S
-from tests.unit.controller.active.test_active import run_ready_tasks
+from tests.unit.controller.active.world import run_ready_tasks
 from tests.unit.controller.fake_quorum import ME, FakeQuorum, incarnation
 
 CAUSE = Cause(principal="User:a", request="CreateTopics")

@@ -3,11 +3,14 @@ directories."""
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import cast
 from uuid import UUID
 
+from controller.active.decisions import DecisionLog
+from controller.active.voter_changes import VoterChanges as Changes
 from controller.quorum.control_records import build_snapshot_footer, build_snapshot_header
 from controller.quorum.ports import SnapshotPoint
 from controller.quorum.quorum import SERVICE, Quorum
@@ -283,3 +286,19 @@ async def members(
     finally:
         for member in group.all:
             await member.kill()
+
+
+class Log:
+    """The part of the decision log that appends records between two decisions."""
+
+    def __init__(self, member: Member) -> None:
+        self.member = member
+
+    async def append_other(
+        self, append: Callable[[], Awaitable[Offset]], timeout_ms: int
+    ) -> Offset:
+        return await append()
+
+
+def changes(member: Member) -> Changes:
+    return Changes(member.node, cast("DecisionLog", Log(member)), SystemClock())

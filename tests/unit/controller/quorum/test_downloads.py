@@ -16,7 +16,7 @@ from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, Offset
 from klamm.common.log.files import SystemFiles
 from klamm.common.log.snapshot import SnapshotFiles, format_name
 from tests.clock import FakeClock
-from tests.unit.controller.quorum.test_installs import DIRECTORY, disk, put
+from tests.unit.controller.quorum.stores import DIRECTORY, disk, put
 
 
 def at(offset: int) -> OffsetAndEpoch:

@@ -6,56 +6,33 @@ snapshot   has a value for each record before its end
 
 import asyncio
 from dataclasses import replace
-from pathlib import Path
 from random import Random
-from uuid import UUID
 
 import pytest
 
 from controller.quorum.disk.bounds import QUORUM_BOUNDS, Bounds, read_bounds
-from controller.quorum.disk.known_voters import HasPeers, no_peers, peers_of
-from controller.quorum.disk.quorum_state import QUORUM_STATE, format_state
-from controller.quorum.disk.startup_recovery import METADATA_LOG
+from controller.quorum.disk.known_voters import no_peers
 from controller.quorum.disk.store import Loaded, LogStore
-from controller.quorum.ports import SnapshotPoint
 from controller.raft.effects import AppendChunk, AppendControl
-from controller.raft.state import SavedState
-from controller.raft.voters import Voter, VoterSet
-from klamm.common.clock import SystemClock
+from controller.raft.voters import VoterSet
 from klamm.common.errors import StartError
-from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.log.epochs import EpochChain
-from klamm.common.log.log import LogConfig
 from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles, format_name, parse_name
 from tests.deadline import DEADLINE_S
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.controller.quorum.flushes import flushed
-from tests.unit.controller.quorum.nodes import snapshot_bytes
-from tests.unit.controller.quorum.test_startup_recovery import batch
-
-ROOT = Path("/metadata")
-DIRECTORY = ROOT / METADATA_LOG
-SMALL = LogConfig(segment_bytes=250)
-VOTERS = VoterSet(
-    tuple(
-        Voter(node_id=NodeId(node_id), directory_id=DirectoryId(UUID(int=node_id)))
-        for node_id in (1, 2, 3)
-    )
+from tests.unit.controller.quorum.stores import (
+    DIRECTORY,
+    ROOT,
+    VOTERS,
+    at,
+    batch,
+    data_of,
+    disk,
+    opened,
+    put,
 )
-OTHERS = peers_of(NodeId(1), configured=True)
-
-
-def at(offset: int, epoch: int = 7) -> OffsetAndEpoch:
-    return OffsetAndEpoch(epoch=Epoch(epoch), offset=Offset(offset))
-
-
-def data_of(snapshot_id: OffsetAndEpoch) -> bytes:
-    values = [b"value %d" % number for number in range(snapshot_id.offset)]
-    return snapshot_bytes(SnapshotPoint(snapshot_id=snapshot_id, voters=VOTERS), values)
-
-
-def opened(files: SimFiles, has_peers: HasPeers = OTHERS) -> LogStore:
-    return LogStore.open(files, ROOT, SystemClock(), SMALL, has_peers=has_peers)
 
 
 def load(files: SimFiles) -> Loaded:
@@ -63,23 +40,6 @@ def load(files: SimFiles) -> Loaded:
     loaded = store.load()
     store.close()
     return loaded
-
-
-def disk(records: int = 10, epoch: int = 7) -> SimFiles:
-    """A log with this many records, and a vote in epoch 9."""
-    files = SimFiles()
-    store = opened(files)
-    for record in range(records):
-        store.append_fetched(batch(record, epoch))
-    store.close()
-    files.replace_content(DIRECTORY / QUORUM_STATE, format_state(SavedState(epoch=Epoch(9))))
-    return files
-
-
-def put(files: SimFiles, *ids: OffsetAndEpoch) -> None:
-    """Add snapshots, as an earlier process would have left them."""
-    for position in ids:
-        files.replace_content(DIRECTORY / format_name(position), data_of(position))
 
 
 def names(files: SimFiles) -> list[str]:

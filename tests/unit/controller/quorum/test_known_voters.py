@@ -16,15 +16,17 @@ from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.log.log import Log
 from klamm.common.log.snapshot import format_name
 from tests.sim.disk import SimFiles
-from tests.unit.controller.quorum.test_installs import DIRECTORY, VOTERS, put
-from tests.unit.controller.quorum.test_startup_recovery import (
+from tests.unit.controller.quorum.stores import (
     BOUNDS,
     CEILING,
+    DIRECTORY,
     ROOT,
     SMALL,
     VOTE,
     VOTED,
+    VOTERS,
     batch,
+    put,
     segments,
 )
 

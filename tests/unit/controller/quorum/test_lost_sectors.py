@@ -24,7 +24,7 @@ from klamm.common.log.checkpoint import read_whole
 from klamm.common.log.log import LogConfig
 from klamm.common.log.lost_sectors import SECTOR_BYTES
 from tests.sim.disk import SimFiles
-from tests.unit.controller.quorum.test_startup_recovery import (
+from tests.unit.controller.quorum.stores import (
     BOUNDS,
     CEILING,
     OTHERS,
@@ -35,7 +35,7 @@ from tests.unit.controller.quorum.test_startup_recovery import (
     records,
     segments,
 )
-from tests.unit.controller.recovery.test_generation import node, path
+from tests.unit.controller.recovery.directories import node, path
 
 COUNT = 40
 WHOLE = b"".join(batch(number) for number in range(COUNT))

@@ -10,7 +10,7 @@ from klamm.common.ids import OffsetAndEpoch
 from klamm.common.log import snapshot
 from klamm.common.log.snapshot import SnapshotFiles, format_name
 from tests.deadline import wait_until
-from tests.unit.controller.quorum.test_installs import DIRECTORY, at, data_of, disk, put
+from tests.unit.controller.quorum.stores import DIRECTORY, at, data_of, disk, put
 
 
 class Scrub:

@@ -10,64 +10,45 @@ from random import Random
 
 import pytest
 
-from controller.quorum.disk.bounds import EPOCH_STRIDE, QUORUM_BOUNDS, Bounds
-from controller.quorum.disk.known_voters import HasPeers, no_peers, peers_of
-from controller.quorum.disk.quorum_state import QUORUM_STATE, format_state
+from controller.quorum.disk.bounds import Bounds
+from controller.quorum.disk.known_voters import HasPeers, no_peers
+from controller.quorum.disk.quorum_state import format_state
 from controller.quorum.disk.startup_recovery import (
-    METADATA_LOG,
     NEW_DISK,
     RecoveredDisk,
     mark_new_disk,
     open_disk,
 )
 from controller.raft.state import SavedState
-from controller.raft.voters import ReplicaKey
 from klamm.common.errors import StartError, StorageError
-from klamm.common.ids import Epoch, NodeId, Offset
+from klamm.common.ids import Epoch, Offset
 from klamm.common.log.checksummed_text import encode_json
-from klamm.common.log.log import Log, LogConfig
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
+from klamm.common.log.log import Log
 from tests.sim.disk import PowerCutError, SimFiles
+from tests.unit.controller.quorum.stores import (
+    BOUNDS,
+    CEILING,
+    DIRECTORY,
+    OTHERS,
+    ROOT,
+    SMALL,
+    VOTE,
+    VOTED,
+    batch,
+    records,
+    segments,
+)
 
-ROOT = Path("/metadata")
-DIRECTORY = ROOT / METADATA_LOG
-BOUNDS = ROOT / QUORUM_BOUNDS
-VOTE = DIRECTORY / QUORUM_STATE
-SMALL = LogConfig(segment_bytes=250)
-"""A segment has a few batches."""
-VOTED = SavedState(epoch=Epoch(7), voted_for=ReplicaKey(node_id=NodeId(2)))
-CEILING = Epoch(7 + EPOCH_STRIDE)
 RECORDS = 10
-OTHERS = peers_of(NodeId(1), configured=True)
 
 
 def opened(files: SimFiles, *, has_peers: HasPeers = OTHERS) -> RecoveredDisk:
     return open_disk(files, ROOT, SMALL, has_peers=has_peers)
 
 
-def batch(offset: int, epoch: int = 7) -> bytes:
-    return build_batch(
-        [NewRecord(value=b"record %d" % offset)],
-        base_offset=Offset(offset),
-        leader_epoch=Epoch(epoch),
-        timestamp_ms=1_700_000_000_000,
-        base_sequence=epoch,
-    )
-
-
 def append(log: Log, count: int = 1) -> None:
     for _ in range(count):
         log.append(batch(log.end_offset))
-
-
-def records(log: Log) -> bytes:
-    data = b""
-    at = log.log_start_offset
-    while at < log.end_offset:
-        data += log.read(at, 1)
-        at = Offset(at + 1)
-    return data
 
 
 WHOLE = b"".join(batch(record) for record in range(RECORDS))
@@ -85,10 +66,6 @@ def disk(durable: int = RECORDS) -> SimFiles:
     bounds = Bounds(end_offset=Offset(durable), epoch=Epoch(7), epoch_ceiling=CEILING)
     files.replace_content(BOUNDS, bounds.encode())
     return files
-
-
-def segments(files: SimFiles) -> list[Path]:
-    return [DIRECTORY / name for name in files.list(DIRECTORY) if name.endswith(".log")]
 
 
 def test_an_undamaged_disk_needs_no_recovery() -> None:

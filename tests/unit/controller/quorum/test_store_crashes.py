@@ -16,7 +16,7 @@ from klamm.common.log.log import LogConfig
 from klamm.common.log.records import NewRecord
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.controller.quorum.flushes import flushed
-from tests.unit.controller.quorum.test_startup_recovery import ROOT, VOTE
+from tests.unit.controller.quorum.stores import ROOT, VOTE
 
 OTHERS = peers_of(NodeId(1), configured=True)
 CONFIG = LogConfig(segment_bytes=300)

@@ -22,9 +22,8 @@ from klamm.common.errors import NotControllerError
 from klamm.common.ids import DirectoryId, Epoch, NodeId
 from klamm.v1.quorum_pb2 import ReplicaState
 from tests.deadline import DEADLINE_S
-from tests.unit.controller.quorum.nodes import Member, place
+from tests.unit.controller.quorum.nodes import Member, changes, place
 from tests.unit.controller.quorum.nodes import VoterChanges as Group
-from tests.unit.controller.quorum.test_voters_shell import changes
 
 ONE = NodeId(1)
 TWO = NodeId(2)

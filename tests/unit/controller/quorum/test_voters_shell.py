@@ -2,16 +2,12 @@
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import cast
 
 import pytest
 
-from controller.active.decisions import DecisionLog
 from controller.active.voter_changes import ReplaceVoter
-from controller.active.voter_changes import VoterChanges as Changes
 from controller.quorum.ports import VotersUnchangedError
 from controller.raft.effects import ChangeRefusal
 from controller.raft.voters import (
@@ -23,7 +19,6 @@ from controller.raft.voters import (
     VoterChange,
 )
 from controller.server.grpc_server import GrpcServer
-from klamm.common.clock import SystemClock
 from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
@@ -34,28 +29,12 @@ from klamm.common.errors import (
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
 from klamm.common.metadata.records import Endpoint
 from tests.deadline import DEADLINE_S, wait_until
-from tests.unit.controller.quorum.nodes import Member, VoterChanges, members, place
+from tests.unit.controller.quorum.nodes import Member, VoterChanges, changes, members, place
 
 pytestmark = pytest.mark.slow  # Each test waits for elections between real nodes.
 
 NOT_LONG_MS = 50
 LONG_MS = 30_000
-
-
-class Log:
-    """The part of the decision log that appends records between two decisions."""
-
-    def __init__(self, member: Member) -> None:
-        self.member = member
-
-    async def append_other(
-        self, append: Callable[[], Awaitable[Offset]], timeout_ms: int
-    ) -> Offset:
-        return await append()
-
-
-def changes(member: Member) -> Changes:
-    return Changes(member.node, cast("DecisionLog", Log(member)), SystemClock())
 
 
 async def observer(group: VoterChanges, node_id: int) -> Member:

@@ -4,7 +4,6 @@ If the voters come from the configuration, no record in the log names their disk
 one that was never reached could then elect each other and begin a second history (KAFKA-14077).
 """
 
-from dataclasses import replace
 from uuid import UUID
 
 import pytest
@@ -12,51 +11,17 @@ import pytest
 from controller.raft.effects import SendRequest
 from controller.raft.events import Moment, RequestReceived, ResponseReceived, TimePassed
 from controller.raft.messages import VoteRequest, VoteResponse
-from controller.raft.state import RaftConfig, RaftState, SavedState, restore
+from controller.raft.state import RaftState, SavedState, restore
 from controller.raft.step import step
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.log.epochs import EpochChain
 from tests.unit.controller.raft.voter import answer_of, key
-from tests.unit.controller.raft.world import Disk, RaftWorld, config, heal, shake
+from tests.unit.controller.raft.world import NewDisks, config, heal, shake
 
 ONE = NodeId(1)
 TWO = NodeId(2)
 THREE = NodeId(3)
 EMPTY = EpochChain().end
-
-
-class NewDisks(RaftWorld):
-    """Voters with empty disks, which may not vote yet. Disks may be wiped during a run."""
-
-    doubted = True
-
-    def __init__(self, seed: int, size: int = 3) -> None:
-        self.wiped = dict.fromkeys(range(1, size + 1), 0)
-        super().__init__(seed, size)
-
-    def config(self, node: NodeId) -> RaftConfig:
-        directory_id = DirectoryId(UUID(int=100 * self.wiped[node] + node))
-        return replace(super().config(node), directory_id=directory_id)
-
-    def start(self, node: NodeId) -> None:
-        if self.doubted and self.disks[node] == Disk():
-            self.recovery_reason[node] = "new"
-        super().start(node)
-
-    def wipe(self, node: NodeId) -> None:
-        if node in self.states:
-            self.crash(node)
-        self.disks[node] = Disk()
-        self.wiped[node] += 1
-        self.start(node)
-
-    def isolate(self, node: NodeId) -> None:
-        self.cut = {(node, disk) for disk in self.disks} | {(disk, node) for disk in self.disks}
-
-    def until_all_have_a_vote(self) -> None:
-        while self.recovery_reason:
-            self.run(self.now_ms + 1)
-            assert self.now_ms < 20_000, "the first start failed"
 
 
 class VoteAtOnce(NewDisks):

@@ -13,7 +13,7 @@ from controller.raft import events as ev
 from controller.raft.voters import AddVoter, RemoveVoter, ReplicaKey
 from klamm.common.ids import NodeId
 from tests.unit.controller.raft.conversation import Conversation
-from tests.unit.controller.raft.test_membership_properties import member
+from tests.unit.controller.raft.voter_changes import member_with_disk
 
 PAGE_LINES = 72
 PAGES = Path(__file__).resolve().parents[3] / "golden" / "raft"
@@ -161,7 +161,7 @@ def reads() -> Conversation:
 def voter_added() -> Conversation:
     world = with_quiet_leader(8, size=1, spares=1)
     world.note("2 has followed all along; its vote counts from the record's append")
-    world.change(AddVoter(voter=member(2)))
+    world.change(AddVoter(voter=member_with_disk(2)))
     world.run(world.now_ms + 10)
     world.note("a write takes both of them now")
     world.propose("x")

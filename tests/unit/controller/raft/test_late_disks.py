@@ -24,7 +24,6 @@ from controller.raft.voters import BOOTSTRAP, ReplicaKey, Voter, VoterSet
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset
 from klamm.common.log.epochs import EpochChain
 from tests.sim.planting import Mutant, Patch, planted
-from tests.unit.controller.raft.test_first_start import NewDisks
 from tests.unit.controller.raft.voter import (
     CANDIDATE,
     EPOCH,
@@ -37,7 +36,7 @@ from tests.unit.controller.raft.voter import (
     leader,
     voter,
 )
-from tests.unit.controller.raft.world import heal, voter_set
+from tests.unit.controller.raft.world import NewDisks, heal, voter_set
 
 ONE = NodeId(1)
 TWO = NodeId(2)

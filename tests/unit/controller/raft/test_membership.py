@@ -8,7 +8,6 @@ import pytest
 from controller.raft import membership
 from controller.raft.effects import (
     AcceptChange,
-    AppendVoters,
     ChangeRefusal,
     Commit,
     Effects,
@@ -21,7 +20,6 @@ from controller.raft.events import (
     Moment,
     ResponseReceived,
     TimePassed,
-    VoterChangeRequested,
 )
 from controller.raft.messages import (
     EndQuorumEpochRequest,
@@ -36,11 +34,8 @@ from controller.raft.state import (
     NEVER_MS,
     Follower,
     Leader,
-    Learner,
-    Progress,
     RaftState,
     Resigned,
-    Step,
     quorum_until_ms,
 )
 from controller.raft.step import step
@@ -49,12 +44,10 @@ from controller.raft.voters import (
     RemoveVoter,
     ReplicaKey,
     UpdateVoter,
-    Voter,
     VoterChange,
     VoterSet,
 )
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
-from klamm.common.metadata.records import Endpoint
 from tests.unit.controller.raft.voter import (
     EPOCH,
     FOLLOWER,
@@ -65,73 +58,30 @@ from tests.unit.controller.raft.voter import (
     UNATTACHED,
     ask,
     at,
-    fetch,
     is_granted,
     key,
     leader,
     voter,
 )
+from tests.unit.controller.raft.voter_changes import (
+    ADD_4,
+    KEEPS_UP,
+    appended,
+    change,
+    fetched,
+    leading,
+    member,
+    progress,
+    voters,
+)
 
 FOUR = NodeId(4)
-
-
-def place(port: int) -> Endpoint:
-    return Endpoint(name="CONTROLLER", host="here", port=port)
-
-
-def member(node: int, port: int = 0) -> Voter:
-    return Voter(node_id=NodeId(node), directory_id=key(node).directory_id, endpoint=place(port))
-
-
-def voters(*nodes: int) -> VoterSet:
-    return VoterSet(tuple(member(node) for node in nodes))
-
-
-def progress(node: int, end: int = 6, *, fetched_ms: int = 9_900) -> Progress:
-    return Progress(
-        node_id=NodeId(node),
-        end_offset=Offset(end),
-        fetched_ms=fetched_ms,
-        caught_up_ms=fetched_ms if end >= 6 else -1,
-        begin_ms=10_200,
-    )
-
-
-def leading(
-    *nodes: int, learners: tuple[Progress, ...] = (), silent: tuple[int, ...] = ()
-) -> RaftState:
-    """Voter 1 leads these voters. It has heard from all of them recently, except `silent`, and all
-    records are committed."""
-    state = leader()
-    assert isinstance(state.role, Leader)
-    others = tuple(
-        progress(node, fetched_ms=1_000 if node in silent else 9_900) for node in nodes if node != 1
-    )
-    known = tuple(Learner(key=key(learner.node_id), progress=learner) for learner in learners)
-    return replace(
-        state,
-        voter_history=(*state.voter_history, (Offset(1), voters(*nodes))),
-        role=replace(state.role, progress=others, learners=known),
-    )
-
-
-def change(state: RaftState, what: VoterChange) -> Step:
-    return step(state, VoterChangeRequested(9, what), NOW)
-
-
-def appended(effects: Effects) -> VoterSet:
-    (append,) = [effect for effect in effects if isinstance(effect, AppendVoters)]
-    return append.voters
 
 
 def refusal(effects: Effects) -> ChangeRefusal:
     (refused,) = effects
     assert isinstance(refused, RefuseChange)
     return refused.why
-
-
-def fetched(state: RaftState, node: int, end: int, epoch: int = EPOCH) -> Step:
-    return ask(state, node, fetch(at(end, epoch), high_watermark=state.high_watermark))
 
 
 def test_a_caught_up_learner_becomes_a_voter() -> None:
@@ -147,10 +97,6 @@ def test_a_caught_up_learner_becomes_a_voter() -> None:
     state, effects = fetched(state, 4, 7)
     assert Commit(Offset(7)) in effects
     assert state.voters_committed
-
-
-ADD_4 = AddVoter(voter=member(4))
-KEEPS_UP = (progress(4),)
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,6 @@
 """Consecutive sets of voters share a majority. tests/sim/quorum changes voters under faults."""
 
 from itertools import combinations, pairwise
-from uuid import UUID
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,25 +10,12 @@ from controller.raft.voters import (
     AddVoter,
     RemoveVoter,
     ReplicaKey,
-    Voter,
     VoterSet,
     share_majority,
 )
-from klamm.common.ids import DirectoryId, NodeId
-from klamm.common.metadata.records import Endpoint
+from klamm.common.ids import NodeId
+from tests.unit.controller.raft.voter_changes import member_with_disk
 from tests.unit.controller.raft.world import RaftWorld
-
-
-def disk(number: int) -> DirectoryId:
-    return DirectoryId(UUID(int=number))
-
-
-def member(node: int, directory: int | None = None) -> Voter:
-    return Voter(
-        node_id=NodeId(node),
-        directory_id=disk(node if directory is None else directory),
-        endpoint=Endpoint(name="CONTROLLER", host="here", port=node),
-    )
 
 
 def check(world: RaftWorld) -> None:
@@ -45,12 +31,12 @@ def check(world: RaftWorld) -> None:
 def test_sets_that_differ_by_one_voter_have_overlapping_majorities(
     nodes: set[int], other: int
 ) -> None:
-    one = VoterSet(tuple(map(member, sorted(nodes))))
+    one = VoterSet(tuple(map(member_with_disk, sorted(nodes))))
     if other in nodes:
         if len(nodes) > 1:
             assert share_majority(one, one.without_voter(NodeId(other)))
     else:
-        assert share_majority(one, one.with_voter(member(other)))
+        assert share_majority(one, one.with_voter(member_with_disk(other)))
 
 
 @given(
@@ -66,7 +52,7 @@ def test_overlapping_majorities_are_recognised(one: dict[int, int], two: dict[in
         ]
 
     def voters(nodes: dict[int, int]) -> VoterSet:
-        return VoterSet(tuple(member(node, nodes[node]) for node in sorted(nodes)))
+        return VoterSet(tuple(member_with_disk(node, nodes[node]) for node in sorted(nodes)))
 
     by_hand = all(a & b for a in majorities(one) for b in majorities(two))
     assert share_majority(voters(one), voters(two)) is by_hand
@@ -74,8 +60,8 @@ def test_overlapping_majorities_are_recognised(one: dict[int, int], two: dict[in
 
 def test_replacing_a_disk_in_one_step_would_leave_disjoint_majorities() -> None:
     """Therefore a disk is replaced by a removal and an addition."""
-    old = VoterSet(tuple(map(member, (1, 2, 3))))
-    new = VoterSet((member(1), member(2), member(3, 33)))
+    old = VoterSet(tuple(map(member_with_disk, (1, 2, 3))))
+    new = VoterSet((member_with_disk(1), member_with_disk(2), member_with_disk(3, 33)))
     assert not share_majority(old, new)
     assert share_majority(old, old.without_voter(NodeId(3)))
     assert share_majority(old.without_voter(NodeId(3)), new)
@@ -85,7 +71,7 @@ def test_one_voter_becomes_five_and_one_again() -> None:
     world = RaftWorld(1, 1, spares=4)
     world.run(300)
     for node in (2, 3, 4, 5):
-        assert isinstance(world.change(AddVoter(voter=member(node))), AcceptChange)
+        assert isinstance(world.change(AddVoter(voter=member_with_disk(node))), AcceptChange)
         world.propose(node)
         world.run(world.now_ms + 100)
     for node in (1, 2, 3, 4):

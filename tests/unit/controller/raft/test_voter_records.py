@@ -24,17 +24,6 @@ from controller.raft.voters import (
     VoterSet,
 )
 from klamm.common.ids import NO_NODE, Offset
-from tests.unit.controller.raft.test_membership import (
-    ADD_4,
-    KEEPS_UP,
-    appended,
-    change,
-    fetched,
-    leading,
-    member,
-    place,
-    voters,
-)
 from tests.unit.controller.raft.voter import (
     CANDIDATE,
     EPOCH,
@@ -44,6 +33,17 @@ from tests.unit.controller.raft.voter import (
     TWO,
     key,
     voter,
+)
+from tests.unit.controller.raft.voter_changes import (
+    ADD_4,
+    KEEPS_UP,
+    appended,
+    change,
+    fetched,
+    leading,
+    member,
+    place,
+    voters,
 )
 
 

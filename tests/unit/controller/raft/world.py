@@ -430,3 +430,37 @@ def heal(world: RaftWorld) -> None:
     for node in world.disks:
         if node not in world.states:
             world.start(node)
+
+
+class NewDisks(RaftWorld):
+    """Voters with empty disks, which may not vote yet. Disks may be wiped during a run."""
+
+    doubted = True
+
+    def __init__(self, seed: int, size: int = 3) -> None:
+        self.wiped = dict.fromkeys(range(1, size + 1), 0)
+        super().__init__(seed, size)
+
+    def config(self, node: NodeId) -> RaftConfig:
+        directory_id = DirectoryId(UUID(int=100 * self.wiped[node] + node))
+        return replace(super().config(node), directory_id=directory_id)
+
+    def start(self, node: NodeId) -> None:
+        if self.doubted and self.disks[node] == Disk():
+            self.recovery_reason[node] = "new"
+        super().start(node)
+
+    def wipe(self, node: NodeId) -> None:
+        if node in self.states:
+            self.crash(node)
+        self.disks[node] = Disk()
+        self.wiped[node] += 1
+        self.start(node)
+
+    def isolate(self, node: NodeId) -> None:
+        self.cut = {(node, disk) for disk in self.disks} | {(disk, node) for disk in self.disks}
+
+    def until_all_have_a_vote(self) -> None:
+        while self.recovery_reason:
+            self.run(self.now_ms + 1)
+            assert self.now_ms < 20_000, "the first start failed"

@@ -3,11 +3,10 @@ again."""
 
 from dataclasses import replace
 from random import Random
-from uuid import UUID
 
 import pytest
 
-from controller.recovery.epoch_bump import OFFSETS_PER_EPOCH, bump_epochs, epoch_jump
+from controller.recovery.epoch_bump import bump_epochs, epoch_jump
 from klamm.common.ids import EPOCH_JUMP, Epoch, Offset, OffsetAndEpoch
 from klamm.common.metadata.image import (
     EMPTY,
@@ -16,15 +15,8 @@ from klamm.common.metadata.image import (
     TopicsImage,
 )
 from klamm.common.persistent_map import Map
+from tests.unit.controller.recovery.directories import HISTORY, OFFSET_JUMP, bumped
 from tests.unit.klamm.common.metadata.histories import history
-
-HISTORY = UUID(int=77)
-OFFSET_JUMP = EPOCH_JUMP * OFFSETS_PER_EPOCH
-"""The smallest one: that of a clock before 2026, such as `FakeClock`."""
-
-
-def bumped(image: MetadataImage) -> MetadataImage:
-    return bump_epochs(image, EPOCH_JUMP, HISTORY)
 
 
 def expected_after(image: MetadataImage) -> MetadataImage:

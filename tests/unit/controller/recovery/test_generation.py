@@ -1,102 +1,32 @@
 """The log of one survivor begins a new generation, completely or not at all."""
 
 from dataclasses import replace
-from pathlib import Path
 from random import Random
-from uuid import UUID
 
 import pytest
 
-from controller.quorum.control_records import snapshot_pieces
 from controller.quorum.disk.bounds import QUORUM_BOUNDS, read_bounds
-from controller.quorum.disk.known_voters import no_peers, peers_of
+from controller.quorum.disk.known_voters import no_peers
 from controller.quorum.disk.startup_recovery import METADATA_LOG
 from controller.quorum.disk.store import LogStore
-from controller.raft.effects import AppendRecords, AppendVoters, SaveQuorumState
-from controller.raft.voters import ReplicaKey, Voter, VoterSet
+from controller.raft.voters import ReplicaKey
 from controller.recovery.compare import common_end, compare
 from controller.recovery.generation import begin_generation
-from controller.recovery.inspection import Survivor, inspect, records_from
-from klamm.common.directory import META_PROPERTIES, MetaProperties
+from controller.recovery.inspection import inspect, records_from
 from klamm.common.errors import StartError
-from klamm.common.ids import EPOCH_JUMP, NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.ids import EPOCH_JUMP, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.log.checkpoint import write_atomically
-from klamm.common.log.files import Files
 from klamm.common.log.log import LogConfig
-from klamm.common.log.records import NewRecord
 from klamm.common.log.snapshot import format_name
-from klamm.common.metadata.codec import to_proto
-from klamm.common.metadata.image import EMPTY
-from klamm.common.metadata.records import NoOpRecord
 from tests.clock import FakeClock
 from tests.sim.disk import PowerCutError, SimFiles
-from tests.unit.controller.quorum.flushes import flushed
-from tests.unit.controller.recovery.test_epoch_bump import OFFSET_JUMP
-
-CLUSTER = "a-cluster"
-NOTHING = to_proto(NoOpRecord()).SerializeToString()
-ROOT = Path("/")
-VOTERS = VoterSet(
-    tuple(
-        Voter(node_id=NodeId(node_id), directory_id=DirectoryId(UUID(int=node_id)))
-        for node_id in (1, 2, 3)
-    )
+from tests.unit.controller.recovery.directories import (
+    OFFSET_JUMP,
+    SNAPSHOT,
+    VOTERS,
+    node,
+    path,
 )
-
-
-def path(node: int, root: Path = ROOT) -> Path:
-    return root / f"node-{node}"
-
-
-async def node(
-    files: Files,
-    id_: int,
-    epochs: tuple[tuple[int, int], ...],
-    cluster: str = CLUSTER,
-    root: Path = ROOT,
-    snapshot: OffsetAndEpoch | None = None,
-) -> Survivor:
-    """A directory whose log begins with Voters or a snapshot, and has this many records of each
-    epoch."""
-    where = path(id_, root)
-    meta = MetaProperties(
-        cluster_id=cluster, node_id=NodeId(id_), directory_id=DirectoryId(UUID(int=id_))
-    )
-    files.make_directory(where)
-    write_atomically(files, where / META_PROPERTIES, meta.encode())
-    if snapshot is not None:
-        await _install(files, where, snapshot)
-    peers = peers_of(NodeId(id_), configured=True)
-    store = LogStore.open(files, where, FakeClock(), LogConfig(), has_peers=peers)
-    first = Epoch(epochs[0][0])
-    await store.save(SaveQuorumState(epoch=first, voted_for=None, leader=NO_NODE))
-    end = Offset(0 if snapshot is None else snapshot.offset)
-    if snapshot is None:
-        store.append_control(AppendVoters(base_offset=end, epoch=first, voters=VOTERS))
-        end = Offset(1)
-    for epoch, count in epochs:
-        saved = SaveQuorumState(epoch=Epoch(epoch), voted_for=None, leader=NO_NODE)
-        await store.save(saved)
-        for _ in range(count):
-            records = (NewRecord(value=NOTHING),)
-            effect = AppendRecords(base_offset=end, epoch=Epoch(epoch), records=records)
-            store.append_records(effect)
-            end = Offset(end + 1)
-    await flushed(store)
-    store.close()
-    return inspect(files, where)
-
-
-async def _install(files: Files, where: Path, end: OffsetAndEpoch) -> None:
-    """A snapshot without a log. The next start begins a log at its end."""
-    store = LogStore.open(files, where, FakeClock(), LogConfig(), has_peers=no_peers)
-    await store.save(SaveQuorumState(epoch=end.epoch, voted_for=None, leader=NO_NODE))
-    part = store.snapshots.create(end)
-    image = replace(EMPTY, provenance=end)
-    for data, _ in snapshot_pieces(image, VOTERS, last_timestamp_ms=0, timestamp_ms=0):
-        part.append(data)
-    part.finish()
-    store.close()
 
 
 async def test_the_best_log_is_chosen_and_the_divergence_of_others_is_shown() -> None:
@@ -128,9 +58,6 @@ async def test_directories_of_different_clusters_are_refused() -> None:
         compare((one, two), 1)
     with pytest.raises(StartError, match="None of the directories belongs to node 7"):
         compare((one, two), 7)
-
-
-SNAPSHOT = OffsetAndEpoch(epoch=Epoch(1), offset=Offset(40))
 
 
 async def test_a_log_that_begins_at_a_snapshot_can_be_chosen() -> None:

@@ -17,7 +17,7 @@ from klamm.common.directory import LOCK, DataDirectory
 from klamm.common.ids import NodeId
 from klamm.common.log.files import SystemFiles
 from klamm.v1 import records_pb2 as pb
-from tests.unit.controller.recovery.test_generation import CLUSTER, SNAPSHOT, node, path
+from tests.unit.controller.recovery.directories import CLUSTER, SNAPSHOT, node, path
 
 Told = pytest.CaptureFixture[str]
 

@@ -8,14 +8,13 @@ from uuid import UUID
 
 import pytest
 
-from controller.quorum.control_records import build_snapshot_footer, build_snapshot_header
 from controller.quorum.disk.installs import voters_of
 from controller.quorum.disk.known_voters import no_peers
 from controller.quorum.disk.startup_recovery import METADATA_LOG, RESTORING
 from controller.quorum.disk.store import LogStore
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from controller.recovery.restore import restore
-from klamm.common.directory import META_PROPERTIES, MetaProperties
+from klamm.common.directory import META_PROPERTIES
 from klamm.common.errors import StartError
 from klamm.common.ids import (
     EPOCH_JUMP,
@@ -29,46 +28,15 @@ from klamm.common.ids import (
 from klamm.common.log.checkpoint import write_atomically
 from klamm.common.log.log import LogConfig
 from klamm.common.log.record_batch import iter_batches
-from klamm.common.log.snapshot import format_name
-from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.common.metadata.records import ConfigRecord, ResourceType
-from klamm.common.metadata.snapshot_batches import SnapshotReader, image_batches
+from klamm.common.metadata.snapshot_batches import SnapshotReader
 from tests.clock import FakeClock
 from tests.sim.disk import PowerCutError, SimFiles
-from tests.unit.controller.recovery.test_epoch_bump import OFFSET_JUMP, bumped
+from tests.unit.controller.recovery.directories import ID, NEW, OFFSET_JUMP, SOURCE, bumped, prepare
+from tests.unit.klamm.common.metadata.files import backup_of
 from tests.unit.klamm.common.metadata.histories import history
-from tests.unit.klamm.common.metadata.test_backup_file import backup_of
 
-ID = OffsetAndEpoch(epoch=Epoch(7), offset=Offset(40))
 NEW_ID = OffsetAndEpoch(epoch=ID.epoch, offset=Offset(ID.offset + OFFSET_JUMP))
-SOURCE = Path("/backup") / format_name(ID)
-NEW = Path("/new")
-
-
-def prepare() -> tuple[SimFiles, bytes]:
-    """A snapshot with some state, and a formatted directory."""
-    files = SimFiles()
-    delta = MetadataDelta(EMPTY)
-    for at in range(30):
-        record = ConfigRecord(
-            resource_type=ResourceType.BROKER, resource_name="1", key=f"k{at}", value="v"
-        )
-        delta.replay(record, Offset(at))
-    image = delta.apply(ID)
-    voters = VoterSet((Voter(node_id=NodeId(1)), Voter(node_id=NodeId(2))))
-    data = build_snapshot_header(voters, epoch=ID.epoch, last_timestamp_ms=5, timestamp_ms=6)
-    end = 2
-    for piece, behind in image_batches(image, base_offset=Offset(2), timestamp_ms=6):
-        data = data + piece
-        end = behind
-    data += build_snapshot_footer(Offset(end), epoch=ID.epoch, timestamp_ms=6)
-    files.make_directory(SOURCE.parent)
-    write_atomically(files, SOURCE, data)
-    meta = MetaProperties(cluster_id="c", node_id=NodeId(9), directory_id=DirectoryId(UUID(int=9)))
-    files.make_directory(NEW)
-    write_atomically(files, NEW / META_PROPERTIES, meta.encode())
-    return files, data
 
 
 async def test_the_restored_state_is_the_same_with_one_voter() -> None:

@@ -6,10 +6,15 @@ from contextlib import asynccontextmanager
 from uuid import UUID
 
 import grpc.aio
+import pytest
 
 from controller.active.decisions import DecisionLog
 from controller.server.grpc_server import GrpcServer
+from klamm.common.errors import KlammError
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
+from klamm.common.metadata.codec import encode
 from klamm.common.metadata.image import (
     BrokerImage,
     MetadataImage,
@@ -17,8 +22,16 @@ from klamm.common.metadata.image import (
     TopicImage,
     TopicsImage,
 )
+from klamm.common.metadata.records import Cause, TopicRecord
 from klamm.common.persistent_map import Map
 from klamm.common.rpc.channel import open_channel
+from klamm.common.rpc.status import from_call
+from klamm.v1 import metadata_pb2 as pb
+from klamm.v1 import records_pb2
+
+LOCAL = pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL)
+
+CAUSE = Cause(principal="User:alice", request="CreateTopics")
 
 
 class FakeMetadata(DecisionLog):
@@ -98,3 +111,48 @@ async def serving(
     finally:
         await channel.close()
         await server.stop(grace_ms=0)
+
+
+async def refused(call: object) -> KlammError:
+    with pytest.raises(grpc.aio.AioRpcError) as caught:
+        await call  # type: ignore[misc]
+    return from_call(caught.value)
+
+
+def a_batch(base: int, *names: str, control: bool = False) -> bytes:
+    headers = (("principal", b"User:a"), ("request", b"CreateTopics"), ("request-id", b"7"))
+    values = [
+        records_pb2.MetadataRecord(topic=records_pb2.TopicRecord(name=name)) for name in names
+    ]
+    records = [
+        NewRecord(value=value.SerializeToString(), headers=headers if first == 0 else ())
+        for first, value in enumerate(values)
+    ]
+    if control:
+        change = records_pb2.LeaderChangeRecord(leader_id=2)
+        voters = records_pb2.VotersRecord(voters=[records_pb2.Voter(voter_id=7)])
+        records = [
+            NewRecord(key=b"\0\0\0\2", value=change.SerializeToString()),
+            NewRecord(key=b"\0\0\0\6", value=voters.SerializeToString()),
+        ]
+    return build_batch(
+        records, base_offset=Offset(base), leader_epoch=Epoch(4), timestamp_ms=99, control=control
+    )
+
+
+def decision(*numbers: int) -> tuple[NewRecord, ...]:
+    """The records of a decision that creates these topics."""
+    records = [
+        TopicRecord(topic_id=TopicId(UUID(int=number + 1)), name=f"t{number}") for number in numbers
+    ]
+    return encode(tuple(records), CAUSE)
+
+
+def batch_of(base: int, *decisions: tuple[NewRecord, ...]) -> bytes:
+    records = [record for records in decisions for record in records]
+    return build_batch(records, base_offset=Offset(base), leader_epoch=Epoch(1), timestamp_ms=1)
+
+
+def created(base: int, *numbers: int) -> bytes:
+    """A batch with one decision, which creates these topics."""
+    return batch_of(base, decision(*numbers))

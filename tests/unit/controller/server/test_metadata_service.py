@@ -13,24 +13,26 @@ from controller.server.metadata_service import NAME, MetadataService
 from klamm.common.clock import SystemClock
 from klamm.common.config.topic import TopicConfig
 from klamm.common.config.topic_keys import TOPIC_KEYS
-from klamm.common.errors import KlammError, UnreachableError
-from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
+from klamm.common.errors import UnreachableError
+from klamm.common.ids import Offset
 from klamm.common.metadata.records import ResourceType
 from klamm.common.persistent_map import Map
 from klamm.common.rpc.status import BadRequestError, CompactedError, from_call
 from klamm.v1 import metadata_pb2 as pb
-from klamm.v1 import records_pb2
 from klamm.v1.metadata_pb2_grpc import (
     MetadataServiceStub,
     add_MetadataServiceServicer_to_server,
 )
 from tests.deadline import DEADLINE_S
 from tests.unit.controller.fake_quorum import FakeQuorum
-from tests.unit.controller.server.fakes import FakeMetadata, an_image, serving
-
-LOCAL = pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL)
+from tests.unit.controller.server.fakes import (
+    LOCAL,
+    FakeMetadata,
+    a_batch,
+    an_image,
+    refused,
+    serving,
+)
 
 
 class ServedMetadata:
@@ -50,12 +52,6 @@ async def world() -> AsyncIterator[ServedMetadata]:
         NAME, lambda server: add_MetadataServiceServicer_to_server(service, server)
     ) as channel:
         yield ServedMetadata(channel, quorum, data)
-
-
-async def refused(call: object) -> KlammError:
-    with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await call  # type: ignore[misc]
-    return from_call(caught.value)
 
 
 async def test_responses_have_the_offset_and_the_responding_controller(
@@ -259,27 +255,6 @@ async def test_find_controller_names_no_leader_that_a_majority_does_not_confirm(
 
 
 # ── Watch ─────────────────────────────────────────────────────────────────────────────────────────
-
-
-def a_batch(base: int, *names: str, control: bool = False) -> bytes:
-    headers = (("principal", b"User:a"), ("request", b"CreateTopics"), ("request-id", b"7"))
-    values = [
-        records_pb2.MetadataRecord(topic=records_pb2.TopicRecord(name=name)) for name in names
-    ]
-    records = [
-        NewRecord(value=value.SerializeToString(), headers=headers if first == 0 else ())
-        for first, value in enumerate(values)
-    ]
-    if control:
-        change = records_pb2.LeaderChangeRecord(leader_id=2)
-        voters = records_pb2.VotersRecord(voters=[records_pb2.Voter(voter_id=7)])
-        records = [
-            NewRecord(key=b"\0\0\0\2", value=change.SerializeToString()),
-            NewRecord(key=b"\0\0\0\6", value=voters.SerializeToString()),
-        ]
-    return build_batch(
-        records, base_offset=Offset(base), leader_epoch=Epoch(4), timestamp_ms=99, control=control
-    )
 
 
 @pytest.mark.parametrize(

@@ -13,9 +13,7 @@ from klamm.common.rpc.status import BadRequestError, CompactedError
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub, add_MetadataServiceServicer_to_server
 from tests.unit.controller.fake_quorum import FakeQuorum
-from tests.unit.controller.server.fakes import FakeMetadata, an_image, serving
-from tests.unit.controller.server.test_metadata_service import refused
-from tests.unit.controller.server.test_past_images import created
+from tests.unit.controller.server.fakes import FakeMetadata, an_image, created, refused, serving
 
 
 class Controller:

@@ -2,7 +2,6 @@
 
 import asyncio
 from pathlib import Path
-from uuid import UUID
 
 import pytest
 
@@ -10,42 +9,18 @@ from controller.quorum.control_records import snapshot_pieces
 from controller.raft.state import HeldSnapshot
 from controller.server.past_images import KEPT_IMAGES_MAX, PastImages
 from klamm.common.errors import UnreachableError
-from klamm.common.ids import Epoch, Offset, TopicId
+from klamm.common.ids import Offset
 from klamm.common.log.files import SystemFiles
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
 from klamm.common.log.snapshot import SnapshotFiles
-from klamm.common.metadata.codec import encode
 from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.common.metadata.records import Cause, TopicRecord
 from klamm.common.rpc.status import CompactedError
 from tests.deadline import wait_until
 from tests.unit.controller.fake_quorum import FakeQuorum
+from tests.unit.controller.server.fakes import batch_of, created, decision
 
 
 class TrimmedQuorum(FakeQuorum):
     snapshot_files = SnapshotFiles(SystemFiles(), Path())
-
-
-CAUSE = Cause(principal="User:alice", request="CreateTopics")
-
-
-def decision(*numbers: int) -> tuple[NewRecord, ...]:
-    """The records of a decision that creates these topics."""
-    records = [
-        TopicRecord(topic_id=TopicId(UUID(int=number + 1)), name=f"t{number}") for number in numbers
-    ]
-    return encode(tuple(records), CAUSE)
-
-
-def batch_of(base: int, *decisions: tuple[NewRecord, ...]) -> bytes:
-    records = [record for records in decisions for record in records]
-    return build_batch(records, base_offset=Offset(base), leader_epoch=Epoch(1), timestamp_ms=1)
-
-
-def created(base: int, *numbers: int) -> bytes:
-    """A batch with one decision, which creates these topics."""
-    return batch_of(base, decision(*numbers))
 
 
 def names(image: MetadataImage) -> list[str]:

@@ -15,8 +15,7 @@ from klamm.v1 import metadata_pb2 as pb
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub, add_MetadataServiceServicer_to_server
 from tests.clock import use_up_a_turn
 from tests.unit.controller.fake_quorum import FakeQuorum
-from tests.unit.controller.server.fakes import FakeMetadata, an_image, serving
-from tests.unit.controller.server.test_metadata_service import LOCAL, a_batch
+from tests.unit.controller.server.fakes import LOCAL, FakeMetadata, a_batch, an_image, serving
 
 CALLS = 10
 DESCRIBE = pb.DescribeTopicsRequest(consistency=LOCAL)

@@ -1,53 +1,28 @@
 """The metadata log in words: each decision, what led to it, and what it has changed."""
 
-from collections.abc import Iterator
-from itertools import count
-
 import pytest
 
-from klamm.admin_client.history import LINES_MAX, Decision, History
+from klamm.admin_client.history import LINES_MAX, History
 from klamm.common.errors import ApiError
 from klamm.common.ids import Offset
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2 as records
+from tests.unit.klamm.admin_client.events import (
+    ID,
+    broker,
+    changed,
+    created,
+    log,
+    record,
+    started,
+    told,
+)
 
-ID = bytes(range(16))
 AUDIT = bytes(reversed(range(16)))
 
 
 def nodes(*ids: int) -> records.BrokerList:
     return records.BrokerList(broker_ids=ids)
-
-
-def record(**one: object) -> records.MetadataRecord:
-    return records.MetadataRecord(**one)  # type: ignore[arg-type]
-
-
-def created(name: str, topic_id: bytes, *leaders: int) -> list[records.MetadataRecord]:
-    partitions = [
-        records.NewPartition(partition=number, leader=leader, isr=[1, 2, 3], replicas=[leader])
-        for number, leader in enumerate(leaders)
-    ]
-    return [
-        record(topic=records.TopicRecord(topic_id=topic_id, name=name)),
-        record(partition=records.PartitionRecord(topic_id=topic_id, partitions=partitions)),
-    ]
-
-
-def changed(*changes: records.PartitionChange, topic: bytes = ID) -> records.MetadataRecord:
-    return record(partition_change=records.PartitionChangeRecord(topic_id=topic, changes=changes))
-
-
-def broker(node_id: int, **change: bool) -> records.MetadataRecord:
-    return record(
-        broker_registration_change=records.BrokerRegistrationChangeRecord(
-            broker_id=node_id, **change
-        )
-    )
-
-
-def started(node_id: int) -> records.MetadataRecord:
-    return record(register_broker=records.RegisterBrokerRecord(broker_id=node_id))
 
 
 def config(key: str, value: str | None, **of: object) -> records.MetadataRecord:
@@ -56,26 +31,6 @@ def config(key: str, value: str | None, **of: object) -> records.MetadataRecord:
     if value is not None:
         made.value = value
     return record(config=made)
-
-
-def log(
-    *decisions: tuple[str, str, list[records.MetadataRecord]], begin: int = 0
-) -> Iterator[pb.WatchEvent]:
-    """The events of decisions, each with its principal, its request and its records."""
-    offsets = count(begin)
-    for principal, request, written in decisions:
-        for number, record in enumerate(written):
-            offset = next(offsets)
-            event = pb.WatchEvent(offset=offset, timestamp_ms=1_000 * offset, record=record)
-            if number == 0:
-                event.principal = principal
-                event.request = request
-            yield event
-
-
-def told(history: History, *decisions: tuple[str, str, list[records.MetadataRecord]]) -> Decision:
-    """The last of these decisions."""
-    return list(history.decisions(log(*decisions)))[-1]
 
 
 ORDERS = ("User:alice", "CreateTopics", created("orders", ID, 2, 1))

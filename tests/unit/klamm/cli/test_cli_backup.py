@@ -18,8 +18,8 @@ from klamm.common.log.files import SystemFile, SystemFiles
 from klamm.common.metadata.backup import read
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.klamm.cli.fake_controllers import FakeControllers
+from tests.unit.klamm.common.metadata.files import backup_of
 from tests.unit.klamm.common.metadata.histories import history
-from tests.unit.klamm.common.metadata.test_backup_file import backup_of
 
 HERE = ("--controller", "c1:9093")
 IMAGE = history(random.Random(4), 120)[1]

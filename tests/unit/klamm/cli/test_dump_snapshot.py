@@ -9,8 +9,8 @@ from typer.testing import CliRunner
 from klamm.cli.app import app
 from klamm.common.log.snapshot import format_name
 from klamm.common.metadata.snapshot import records
+from tests.unit.klamm.common.metadata.files import snapshot_of
 from tests.unit.klamm.common.metadata.histories import history
-from tests.unit.klamm.common.metadata.test_metadata_snapshot import snapshot_of
 
 
 def test_all_records_header_and_footer_are_shown(tmp_path: Path) -> None:

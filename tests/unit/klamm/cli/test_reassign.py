@@ -16,8 +16,7 @@ from klamm.common.ids import NodeId
 from klamm.common.metadata.image import PartitionImage
 from klamm.common.metadata.records import PartitionChange, PartitionChangeRecord
 from tests.deadline import wait_until
-from tests.unit.broker.api.one_broker import ME, OneBroker
-from tests.unit.broker.api.test_reassignments_admin import create, nodes
+from tests.unit.broker.api.one_broker import ME, OneBroker, nodes, write_topic
 
 Command = Callable[[str], Awaitable[tuple[int, str, str]]]
 
@@ -35,7 +34,7 @@ async def broker(tmp_path: Path) -> AsyncIterator[OneBroker]:
             one.register(node_id, ("PLAINTEXT", 9092))
         for name in ("orders", "pay"):
             rows = (PartitionImage(number, nodes(1, 2), nodes(1, 2), ME) for number in (0, 1))
-            create(one, name, *rows)
+            write_topic(one, name, *rows)
         yield one
 
 

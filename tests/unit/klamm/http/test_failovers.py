@@ -8,7 +8,7 @@ from klamm.http import failovers
 from klamm.http.failovers import GAP_MS, STEPS_MAX, WAITING_GAP_MS, Kind, Lane, Mark
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2 as records
-from tests.unit.klamm.admin_client.test_history import ID, broker, changed, created, started, told
+from tests.unit.klamm.admin_client.events import ID, broker, changed, created, started, told
 
 
 def leaders(leader: int, *partitions: int) -> records.MetadataRecord:

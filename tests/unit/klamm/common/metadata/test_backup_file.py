@@ -5,37 +5,16 @@ from pathlib import Path
 
 import pytest
 
-from controller.quorum.control_records import snapshot_pieces
-from controller.raft.voters import Voter, VoterSet
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.log.snapshot import CorruptSnapshotError, format_name
 from klamm.common.metadata.backup import Backup, Origin, read
 from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.v1 import records_pb2 as pb
 from tests.sim.disk import SimFiles
+from tests.unit.klamm.common.metadata.files import backup_of
 from tests.unit.klamm.common.metadata.histories import history
 
 FOLDER = Path("/backups")
 PATH = FOLDER / "monday.klamm"
-VOTERS = VoterSet((Voter(node_id=NodeId(1)), Voter(node_id=NodeId(2))))
-
-
-def backup_of(
-    image: MetadataImage,
-    *,
-    named: bool = True,
-    cluster_id: str = "orders",
-    voters: VoterSet = VOTERS,
-    **other: int,
-) -> bytes:
-    """The content of a backup. With `other`, its header has another value."""
-    end = image.provenance
-    said = {"end_offset": end.offset, "epoch": end.epoch, **other}
-    origin = pb.BackupOrigin(cluster_id=cluster_id, taken_timestamp_ms=9, taken_by=2, **said)
-    pieces = snapshot_pieces(
-        image, voters, last_timestamp_ms=5, timestamp_ms=9, backup=origin if named else None
-    )
-    return b"".join(data for data, _ in pieces)
 
 
 def read_bytes(data: bytes, path: Path = PATH) -> Backup:

@@ -5,9 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from controller.quorum.control_records import build_snapshot_footer, build_snapshot_header
-from controller.raft.voters import Voter, VoterSet
-from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.common.log.record_batch import build_batch, iter_batches
 from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.snapshot import CorruptSnapshotError
@@ -17,23 +15,11 @@ from klamm.common.metadata.image import EMPTY, MetadataImage
 from klamm.common.metadata.loader import MetadataLoader
 from klamm.common.metadata.records import Cause, MetadataRecord
 from klamm.common.metadata.snapshot import difference, records
-from klamm.common.metadata.snapshot_batches import SnapshotReader, image_batches, last_timestamp_ms
+from klamm.common.metadata.snapshot_batches import SnapshotReader, last_timestamp_ms
+from tests.unit.klamm.common.metadata.files import snapshot_of
 from tests.unit.klamm.common.metadata.histories import history
 
 SEEDS = range(10)
-VOTERS = VoterSet((Voter(node_id=NodeId(1), directory_id=None, endpoint=None),))
-
-
-def snapshot_of(image: MetadataImage) -> bytes:
-    """The content of a snapshot, from header to footer."""
-    epoch = image.provenance.epoch
-    parts = [build_snapshot_header(VOTERS, epoch=epoch, last_timestamp_ms=77, timestamp_ms=2)]
-    end = Offset(2)
-    for data, at in image_batches(image, base_offset=Offset(2), timestamp_ms=2):
-        parts.append(data)
-        end = at
-    parts.append(build_snapshot_footer(end, epoch=epoch, timestamp_ms=2))
-    return b"".join(parts)
 
 
 def batches_of(data: bytes) -> Iterator[memoryview]:

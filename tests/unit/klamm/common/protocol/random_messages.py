@@ -16,7 +16,7 @@ import pytest
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.codec import REQUEST, RESPONSE, message_layout
 from klamm.common.protocol.layout import DefaultFactory, FieldLayout, StructLayout
-from klamm.common.protocol.schema import ZERO_UUID, Kind
+from klamm.common.protocol.schema import ZERO_UUID, Kind, Outgoing
 
 NOT_IN_KAFKA_PYTHON = frozenset(
     {
@@ -152,3 +152,7 @@ def random_integer(field: FieldLayout, random: Random) -> int:
         return random.choice((0, 1, 9092, 0xFFFF))
     top = 1 << (bits - 1)
     return random.choice((-top, -1, 0, 1, top - 1, random.randrange(-top, top)))
+
+
+def joined(buffers: Iterable[Outgoing]) -> bytes:
+    return b"".join(map(bytes, buffers))

@@ -1,7 +1,5 @@
 """Headers of requests and responses, compared with kafka-python, and those of unknown versions."""
 
-from collections.abc import Iterable
-
 import pytest
 from kafka.protocol.api_header import RequestHeader as TheirRequestHeader
 from kafka.protocol.api_header import ResponseHeader as TheirResponseHeader
@@ -15,17 +13,13 @@ from klamm.common.protocol.header import (
     request_frame,
     response_frame,
 )
-from klamm.common.protocol.schema import Outgoing
+from tests.unit.klamm.common.protocol.random_messages import joined
 
 BODY = b"body"
 
 
 def versions(api_key: ApiKey) -> range:
     return api_key.versions
-
-
-def joined(buffers: Iterable[Outgoing]) -> bytes:
-    return b"".join(map(bytes, buffers))
 
 
 @pytest.mark.parametrize("api_key", list(ApiKey))

@@ -29,7 +29,7 @@ from klamm.common.protocol.messages.produce import (
 )
 from klamm.common.protocol.schema import RecordsOut
 from klamm.common.protocol.writer import RECORDS_COPIED_MAX
-from tests.unit.klamm.common.protocol.test_kafka_header import joined
+from tests.unit.klamm.common.protocol.random_messages import joined
 
 LARGE = bytes(range(256)) * 64
 SMALL = b"r" * RECORDS_COPIED_MAX

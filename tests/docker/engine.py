@@ -1,0 +1,54 @@
+"""Runs `docker` and Compose, and the projects in the directory `switched`."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+
+PROJECT = "klammswitched"
+
+
+def has_engine() -> bool:
+    if shutil.which("docker") is None:
+        return False
+    return not subprocess.run(["docker", "info"], capture_output=True, check=False).returncode
+
+
+def compose_command() -> list[str] | None:
+    """Compose 1.29 or v2; None without it or without an engine."""
+    if not has_engine():
+        return None
+    if shutil.which("docker-compose") is not None:
+        return ["docker-compose"]
+    plugin = subprocess.run(["docker", "compose", "version"], capture_output=True, check=False)
+    return ["docker", "compose"] if plugin.returncode == 0 else None
+
+
+def docker(*arguments: str, timeout_s: float = 600) -> str:
+    done = subprocess.run(
+        ["docker", *arguments], capture_output=True, text=True, timeout=timeout_s, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def health(node: str) -> str:
+    return docker("inspect", "-f", "{{.State.Health.Status}}", node).strip()
+
+
+class Project:
+    def __init__(self, compose: list[str], name: str) -> None:
+        file = Path(__file__).with_name("switched") / f"{name}.yml"
+        self._command = [*compose, "-p", PROJECT, "-f", str(file)]
+
+    def run(self, *arguments: str) -> None:
+        done = subprocess.run(
+            [*self._command, *arguments], capture_output=True, text=True, timeout=300, check=False
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+
+
+def container(service: str) -> str:
+    labels = (f"project={PROJECT}", f"service={service}")
+    return docker("ps", "-aq", *(f"-flabel=com.docker.compose.{it}" for it in labels)).strip()

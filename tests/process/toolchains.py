@@ -1,0 +1,54 @@
+"""Runs programs in other languages: Kafka's Java tools, and the projects in `examples`."""
+
+import os
+import shutil
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from tests.deadline import PROCESSES_S
+
+JARS = Path("build/kafka-jars")
+needs_java = pytest.mark.skipif(
+    shutil.which("java") is None or not JARS.exists(), reason="needs Java and `make kafka-jars`"
+)
+
+EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
+TIMEOUT_S = 800
+
+
+def kafka_tool(name: str, *options: str) -> str:
+    """The output of one of Kafka's tools."""
+    java = "java", "-XX:TieredStopAtLevel=1", "-cp", f"{JARS}/*"  # The option shortens its start.
+    command = [*java, f"org.apache.kafka.tools.{name}", *options]
+    return subprocess.run(
+        command, capture_output=True, text=True, timeout=PROCESSES_S, check=True
+    ).stdout
+
+
+def fetched(example: str, fetch: str, directory: Path) -> Path:
+    """A copy of an example with its client library."""
+    tool = fetch.split()[0]
+    if shutil.which(tool) is None:
+        pytest.skip(f"needs {tool}")
+    project = shutil.copytree(EXAMPLES / example, directory / "project")
+    done = run(project, fetch.split())
+    if done.returncode:
+        pytest.skip(f"`{fetch}` cannot fetch the client: {done.stdout[-300:]}{done.stderr[-300:]}")
+    return project
+
+
+def run(
+    project: Path, command: Sequence[str], **variables: str
+) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        command,
+        cwd=project,
+        env={**os.environ, **variables},
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+        check=False,
+    )
