@@ -5,6 +5,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from coverage import Coverage
+
 Patch = tuple[Any, str, Any]
 """An object, the name of one of its attributes, and the attribute's value while the bug is
 planted."""
@@ -26,7 +28,13 @@ class Mutant:
 @contextmanager
 def planted(mutant: Mutant) -> Iterator[None]:
     """Apply the patches of a planted bug, and undo them at the end."""
-    patches = mutant.patches()
+    with _without_coverage(), patched(mutant.patches()):
+        yield
+
+
+@contextmanager
+def patched(patches: list[Patch]) -> Iterator[None]:
+    """Apply patches, and undo them at the end."""
     before = [(owner, name, getattr(owner, name)) for owner, name, _ in patches]
     for owner, name, value in patches:
         setattr(owner, name, value)
@@ -35,3 +43,17 @@ def planted(mutant: Mutant) -> Iterator[None]:
     finally:
         for owner, name, value in reversed(before):
             setattr(owner, name, value)
+
+
+@contextmanager
+def _without_coverage() -> Iterator[None]:
+    """Pause `make coverage`: a planted bug leads into error paths that no test of the real code
+    enters."""
+    measurement = Coverage.current()
+    if measurement is not None:
+        measurement.stop()
+    try:
+        yield
+    finally:
+        if measurement is not None:
+            measurement.start()

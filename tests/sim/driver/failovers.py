@@ -26,7 +26,7 @@ from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import Cause
 from tests.sim.chance import exponential
 from tests.sim.driver.world import DriverWorld
-from tests.sim.planting import Mutant, Patch, planted
+from tests.sim.planting import Mutant, Patch, patched
 
 if TYPE_CHECKING:
     from tests.sim.driver.states import States
@@ -43,7 +43,7 @@ PEACE_S = 20.0
 
 def small_parts() -> AbstractContextManager[None]:
     limits: list[Patch] = [(failover, "CHANGES_MAX", 2), (failover, "PARTITION_COST", 1 / 8)]
-    return planted(Mutant("small parts", "not a bug", lambda: limits))
+    return patched(limits)
 
 
 class Brokers:

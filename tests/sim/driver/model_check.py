@@ -11,7 +11,7 @@ from controller.raft.events import Event, Moment
 from controller.raft.state import RaftState
 from controller.raft.voters import ReplicaKey
 from tests.sim.model.monitor import Monitor
-from tests.sim.planting import Mutant, planted
+from tests.sim.planting import patched
 
 
 class ModelCheck:
@@ -49,6 +49,5 @@ def with_model_check(model_check: Callable[[], ModelCheck]) -> Iterator[None]:
         honest_stepped(self, before, after)
         model_check().monitor(self.state).finished()
 
-    patches = [(driver, "step", step), (QuorumDriver, "_after_step", stepped)]
-    with planted(Mutant("checked by the model", "nothing", lambda: list(patches))):
+    with patched([(driver, "step", step), (QuorumDriver, "_after_step", stepped)]):
         yield

@@ -17,7 +17,7 @@ from controller.raft import step
 from tests.sim import mutants
 from tests.sim.model.monitor import NotAllowedError
 from tests.sim.mutants import Simulator
-from tests.sim.planting import Mutant, Patch, planted
+from tests.sim.planting import Patch, patched
 from tests.sim.quorum.invariants import Invariants
 
 JUDGES = "model"
@@ -50,7 +50,7 @@ def without_other_checks() -> list[Patch]:
 def _run(simulator: Simulator) -> Callable[[int, str], object]:
     def run(seed: int, profile: str) -> None:
         try:
-            with planted(Mutant("silent", "nothing", without_other_checks)):
+            with patched(without_other_checks()):
                 simulator.run(seed, profile)
         except AssertionError as error:
             if isinstance(error.__cause__, NotAllowedError):
