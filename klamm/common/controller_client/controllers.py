@@ -10,7 +10,11 @@ ignored.
 
 Controllers may be replaced while a client runs. Long-running clients therefore refresh their list
 of addresses now and then (`keep_refreshing`). A connection is replaced when its host name has a new
-IP address, and when another node responds on it.
+IP address, when another node responds on it, and when it breaks after certificates were renewed.
+
+Only `close` closes a channel, because that raises CancelledError in the tasks that wait for its
+calls, and would end a broker. One that is replaced or dropped closes itself when its last user has
+let go of it.
 """
 
 import asyncio
@@ -95,7 +99,6 @@ class Controllers:
         self._following: dict[str, asyncio.Task[None]] = {}
         """For each address with a host name, the task that waits for a new IP address."""
         self._checks: set[asyncio.Task[None]] = set()
-        self._closing: set[asyncio.Task[None]] = set()
         self._leader: Leader | None = None
         self._by_id: dict[NodeId, str] = {}
         self._changed = asyncio.Event()
@@ -125,13 +128,11 @@ class Controllers:
         return tuple(self._nodes)
 
     def node(self, address: str) -> Node:
-        node = self._nodes[address]
-        if self.transport.is_outdated(node.channel):
-            self._close(node)
-            node = self._nodes[address] = self._new_node(address)
+        if self.transport.is_outdated(self._nodes[address].channel):
+            self._reconnect(address)
         if address not in self._following and names.is_name(host := parse_address(address)[0]):
             self._following[address] = asyncio.create_task(self._follow(address, host))
-        return node
+        return self._nodes[address]
 
     async def _follow(self, address: str, host: str) -> None:
         while True:
@@ -146,8 +147,6 @@ class Controllers:
             self._reconnect(address)
 
     def _reconnect(self, address: str) -> None:
-        # The former channel closes itself when its last user has let go of it. Closing it here
-        # would raise CancelledError in the tasks that wait for its calls.
         self._nodes[address] = self._new_node(address)
 
     def any(self) -> Node:
@@ -320,7 +319,7 @@ class Controllers:
     async def close(self) -> None:
         for check in (*self._checks, *self._following.values(), *filter(None, [self._search])):
             check.cancel()
-        await asyncio.gather(*self._closing, *(node.close() for node in self._nodes.values()))
+        await asyncio.gather(*(node.close() for node in self._nodes.values()))
 
     async def _run_search(self) -> Leader:
         while True:
@@ -434,12 +433,6 @@ class Controllers:
             self._following.pop(node.address).cancel()
         self._no_leader_reasons.pop(node.address, None)
         self.mark_reachable(node.address)
-        self._close(node)
 
     def _new_node(self, address: str) -> Node:
         return Node(address, self.transport.open_channel(address))
-
-    def _close(self, node: Node) -> None:
-        closing = asyncio.create_task(node.close(), name=f"close {node.address}")
-        self._closing.add(closing)
-        closing.add_done_callback(self._closing.discard)

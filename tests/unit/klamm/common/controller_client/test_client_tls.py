@@ -1,17 +1,21 @@
 """A client that has other certificates than its controllers, or none."""
 
+import asyncio
+
 import grpc.aio
 import pytest
 
 from controller.server.grpc_server import GrpcServer
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.controller_client.client import ControllerClient
+from klamm.common.controller_client.controllers import NODES_MAX
 from klamm.common.errors import HandshakeError
+from klamm.common.ids import NodeId
 from klamm.common.rpc.transport import Transport
 from klamm.local_cluster.processes.certificate_authority import Authority
 from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.metadata_pb2 import DescribeClusterRequest
-from tests.deadline import DEADLINE_MS
+from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.klamm.common.controller_client.fakes import three_controllers
 
 
@@ -72,4 +76,38 @@ async def test_outdated_channels_are_replaced() -> None:
         )
         await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
         assert len(transport.opened) == 6
+        await client.close()
+
+
+class RenewedLater(Transport):
+    """A transport with a channel that breaks after a renewal, when the test says so."""
+
+    outdated: grpc.aio.Channel | None = None
+
+    def is_outdated(self, opened: grpc.aio.Channel) -> bool:
+        return opened is self.outdated
+
+
+@pytest.mark.parametrize("fate", ["replaced", "dropped"])
+async def test_a_call_outlives_its_connection_without_being_cancelled(fate: str) -> None:
+    """A broker once ended with CancelledError when it lost its controller after a renewal."""
+    async with three_controllers() as (quorum, controllers):
+        quorum.elect(2)
+        leader = controllers[2]
+        leader.hang.clear()
+        transport = RenewedLater()
+        client = ControllerClient([controllers[1].address], transport=transport)
+        change = asyncio.create_task(client.create_topics(CreateTopicsRequest(), DEADLINE_MS))
+        await wait_until(lambda: "CreateTopics" in leader.calls)
+        if fate == "replaced":
+            transport.outdated = client.controllers.node(leader.address).channel
+            assert client.controllers.node(leader.address).channel is not transport.outdated
+            transport.outdated = None
+        else:
+            client.controllers.leader = None
+            for port in range(1, NODES_MAX + 1):
+                client.controllers._add(f"127.0.0.1:{port}", NodeId(100 + port))
+            assert leader.address not in client.controllers.addresses
+        leader.hang.set()
+        assert (await change).committed_offset == 7
         await client.close()
