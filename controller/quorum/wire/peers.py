@@ -14,9 +14,9 @@ Long because all three kinds of call share the connection to a peer, and its add
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar
 
 import grpc
 import grpc.aio
@@ -75,6 +75,7 @@ _WRONG_PEER = {
     Refusal.DUPLICATE_VOTER: "another voter is using this node's id",
 }
 
+Message = TypeVar("Message")
 Post = Callable[[Event], None]
 Connect = Callable[[str], grpc.aio.Channel]
 OnEndpoint = Callable[[NodeId, Endpoint], None]
@@ -220,20 +221,15 @@ class GrpcPeers:
         if peer is None:
             return None
         request = pb.ReadIndexRequest(caller=self._caller(leader))
-        try:
-            return await peer.stub.ReadIndex(request, timeout=timeout_s)
-        except grpc.aio.AioRpcError:
-            return None
+        return await _unless_failed(peer.stub.ReadIndex(request, timeout=timeout_s))
 
     async def describe(self, leader: NodeId, timeout_s: float) -> pb.DescribeQuorumResponse | None:
         """Request the description of the quorum from the leader; None if that fails."""
         peer = self._peers.get(leader)
         if peer is None:
             return None
-        try:
-            return await peer.stub.DescribeQuorum(pb.DescribeQuorumRequest(), timeout=timeout_s)
-        except grpc.aio.AioRpcError:
-            return None
+        request = pb.DescribeQuorumRequest()
+        return await _unless_failed(peer.stub.DescribeQuorum(request, timeout=timeout_s))
 
     async def close(self) -> None:
         """Close all streams and connections. Peers notice that at once."""
@@ -305,6 +301,20 @@ class GrpcPeers:
         self._tasks.pop(task, None)
         if not task.cancelled() and (error := task.exception()) is not None:
             raise error
+
+
+async def _unless_failed(call: Awaitable[Message]) -> Message | None:
+    """The response to a call of a task that outlives the connection; None if the call fails."""
+    try:
+        return await call
+    except grpc.aio.AioRpcError:
+        return None
+    except asyncio.CancelledError:
+        # grpcio also raises this if the channel is closed, as when the connection is replaced.
+        task = asyncio.current_task()
+        if task is not None and task.cancelling():
+            raise
+        return None
 
 
 def _count_and_decode(answer: WireResponse) -> Response:
