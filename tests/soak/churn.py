@@ -1,0 +1,160 @@
+"""Topics, groups, producers and ACLs that come and go. A node must forget each of them."""
+
+import itertools
+import time
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import closing, suppress
+from typing import Any
+
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, ShareConsumer
+from confluent_kafka.admin import (
+    AclBinding,
+    AclBindingFilter,
+    AclOperation,
+    AclPermissionType,
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    ResourcePatternType,
+    ResourceType,
+)
+from confluent_kafka.cimpl import NewTopic
+from tenacity import Retrying, retry_if_exception_type, stop_after_delay, wait_fixed
+
+from tests.process.workload import Settings
+from tests.soak import records
+from tests.soak.settings import STALL_S
+from tests.soak.workers import TICK_S, Client, records_in
+from tests.soak.writers import ATTEMPT_S
+
+ROUND_S = 4.0
+"""A round begins this long after the beginning of the last one, or later."""
+RETRY_S = STALL_S - ATTEMPT_S
+"""Less than `STALL_S`, so that the run fails with the error of a request, if there is one."""
+RECORDS = 20
+RECORD_BYTES = 25_000
+"""Large enough that the disk grows noticeably if the files of deleted topics stay."""
+
+ALREADY_DONE = {
+    KafkaError.TOPIC_ALREADY_EXISTS,
+    KafkaError.UNKNOWN_TOPIC_OR_PART,
+    KafkaError.GROUP_ID_NOT_FOUND,
+}
+"""Errors which mean that an earlier attempt has succeeded."""
+
+
+class Churn(Client):
+    """In each round, a new producer writes to a new topic, and a new group reads it. Then the topic
+    is deleted. Some groups are deleted too; the others must expire, as must the producers."""
+
+    name = "topics and groups that come and go"
+    unit = "rounds"
+
+    def __init__(self, clients: Settings) -> None:
+        super().__init__()
+        self._clients = clients
+        self._admin = AdminClient({**clients, "socket.timeout.ms": int(ATTEMPT_S * 1_000)})
+        self._rounds = 0
+        self._protocols = itertools.cycle(("classic", "consumer", "share", "classic", "consumer"))
+
+    def counts(self) -> Sequence[int]:
+        return (self._rounds,)
+
+    def step(self) -> None:
+        began_s = time.monotonic()
+        name = f"passing-{self._rounds}"
+        protocol = next(self._protocols)
+        is_even = self._rounds % 2 == 0
+        acl = (
+            *(ResourceType.TOPIC, name, ResourcePatternType.LITERAL),
+            *(f"User:{name}", "*", AclOperation.READ, AclPermissionType.ALLOW),
+        )
+        _repeat(lambda: self._admin.create_topics([NewTopic(name, 2, 3)], operation_timeout=5))
+        _repeat(lambda: self._admin.create_acls([AclBinding(*acl)]))
+        if self._write(name, is_transactional=self._rounds % 3 == 0):
+            if protocol == "share":
+                self._read_shared(name)
+            else:
+                self._read(name, protocol)
+        if protocol == "share" or is_even:  # A share group does not expire.
+            _repeat(lambda: self._admin.delete_consumer_groups([name]))
+        _repeat(lambda: self._admin.delete_acls([AclBindingFilter(*acl)]))
+        _repeat(lambda: self._admin.delete_topics([name], operation_timeout=5))
+        self._rounds += 1
+        self.stopping.wait(began_s + ROUND_S - time.monotonic())
+
+    def close(self) -> None:
+        """Each round closes its clients."""
+
+    def _write(self, name: str, *, is_transactional: bool) -> bool:
+        """Returns whether all records were written. A fault may prevent that."""
+        settings = {"transactional.id": name} if is_transactional else {"enable.idempotence": True}
+        producer = Producer({**self._clients, **settings})
+        errors: list[KafkaError | None] = []
+        with suppress(KafkaException):
+            if is_transactional:
+                producer.init_transactions(ATTEMPT_S)
+                producer.begin_transaction()
+            for number in range(RECORDS):
+                value = records.value_of(number, RECORD_BYTES)
+                producer.produce(name, value, on_delivery=lambda error, _: errors.append(error))
+            producer.flush(ATTEMPT_S)
+            if is_transactional:
+                producer.commit_transaction(ATTEMPT_S)
+            return errors == [None] * RECORDS
+        return False
+
+    def _read(self, name: str, protocol: str) -> None:
+        settings = {"group.id": name, "group.protocol": protocol, "auto.offset.reset": "earliest"}
+        with closing(Consumer({**self._clients, **settings})) as consumer:  # Closing commits.
+            consumer.subscribe([name])
+            _read_all(name, lambda: consumer.consume(RECORDS, TICK_S))
+
+    def _read_shared(self, name: str) -> None:
+        self._set_offset_reset(name, AlterConfigOpType.SET)
+        with ShareConsumer({**self._clients, "group.id": name}) as consumer:
+            consumer.subscribe([name])
+            _read_all(name, lambda: list(consumer.poll(TICK_S)))
+        self._set_offset_reset(name, AlterConfigOpType.DELETE)
+
+    def _set_offset_reset(self, group: str, operation: AlterConfigOpType) -> None:
+        entry = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=operation)
+        resource = ConfigResource(ResourceType.GROUP, group, incremental_configs=[entry])
+        _repeat(lambda: self._admin.incremental_alter_configs([resource]))
+
+
+def _read_all(topic: str, poll: Callable[[], Sequence[Any]]) -> None:
+    """Poll until each record has come."""
+    unread = set(range(RECORDS))
+    deadline_s = time.monotonic() + STALL_S
+    while unread:
+        assert time.monotonic() < deadline_s, f"{topic}: {sorted(unread)} are lost"
+        with suppress(KafkaException):
+            for message in records_in(poll()):
+                unread.discard(records.number_in(message.value(), RECORD_BYTES, topic))
+
+
+def _repeat(request: Callable[[], Mapping[Any, Future[Any]]]) -> None:
+    """Send a request of the admin client until it has succeeded.
+
+    Raises:
+        KafkaException: It still fails after `RETRY_S`.
+    """
+    retrying = Retrying(
+        retry=retry_if_exception_type(KafkaException),
+        stop=stop_after_delay(RETRY_S),
+        wait=wait_fixed(TICK_S),
+        reraise=True,
+    )
+    retrying(_send, request)
+
+
+def _send(request: Callable[[], Mapping[Any, Future[Any]]]) -> None:
+    try:
+        for future in request().values():
+            future.result(STALL_S)
+    except KafkaException as error:
+        if error.args[0].code() not in ALREADY_DONE:
+            raise

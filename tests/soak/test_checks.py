@@ -1,0 +1,110 @@
+"""The checks of a soak run fail when they should, and only then."""
+
+import random
+from collections.abc import Callable, Iterable
+
+import pytest
+
+from tests.soak import records, resources
+from tests.soak.records import WrongRecordsError
+
+HOURS_S = 7_200.0
+
+
+def table_of(numbers: Iterable[int]) -> dict[bytes, int]:
+    """What a reader of these records of a compacted partition ends up with."""
+    table: dict[bytes, int] = {}
+    for number in numbers:
+        if records.is_tombstone(number):
+            table.pop(records.key_of(number), None)
+        else:
+            table[records.key_of(number)] = number
+    return table
+
+
+def test_a_changed_or_missing_value_is_noticed() -> None:
+    value = records.value_of(7, 100)
+    assert records.number_in(value, 100, "t-0") == 7
+    for wrong in (value[:-1], value[:-1] + bytes([value[-1] ^ 1]), b"", None):
+        with pytest.raises(WrongRecordsError, match="t-0: no such value"):
+            records.number_in(wrong, 100, "t-0")
+
+
+@pytest.mark.parametrize(("offset", "what"), [(6, "lost"), (8, "doubled")])
+def test_a_record_at_another_offset_is_noticed(offset: int, what: str) -> None:
+    records.check_offset(7, 7, "t-0")
+    with pytest.raises(WrongRecordsError, match=what):
+        records.check_offset(7, offset, "t-0")
+
+
+def test_a_group_may_read_again_but_must_not_skip() -> None:
+    sequence = records.Sequence("t-0")
+    for number in (0, 1, 2, 1, 2, 3):
+        sequence.read(number)
+    with pytest.raises(WrongRecordsError, match="4 to 5 are lost"):
+        sequence.read(6)
+
+
+@pytest.mark.parametrize(("number", "what"), [(0, "doubled"), (2, "lost")])
+def test_the_output_of_transactions_has_each_record_once(number: int, what: str) -> None:
+    sequence = records.Sequence("t-0")
+    sequence.read_once(0)
+    with pytest.raises(WrongRecordsError, match=what):
+        sequence.read_once(number)
+
+
+@pytest.mark.parametrize("end", [0, 1, 9, 10, 2_008, 2_009, 2_010, 2_501, 9_999])
+def test_a_whole_compacted_partition_passes(end: int) -> None:
+    records.check_table(table_of(range(end)), end, "t-0")
+
+
+@pytest.mark.parametrize(
+    "missing",
+    [9_990, 9_998, 3_009],
+    ids=["the latest value of a key", "the only value of a key", "an old tombstone"],
+)
+def test_a_record_that_compaction_must_keep_is_missed(missing: int) -> None:
+    table = table_of(number for number in range(10_000) if number != missing)
+    with pytest.raises(WrongRecordsError, match=records.key_of(missing).decode()):
+        records.check_table(table, 10_000, "t-0")
+
+
+@pytest.mark.parametrize("number", [0, 2])
+def test_a_shared_record_comes_again_only_if_its_acceptance_was_not_confirmed(number: int) -> None:
+    shares = records.Shares("t-0")
+    shares.accepted(number, is_confirmed=False)
+    shares.delivered(number)
+    shares.accepted(number, is_confirmed=True)
+    with pytest.raises(WrongRecordsError, match="came again"):
+        shares.delivered(number)
+
+
+def test_the_progress_of_a_share_group_stops_at_a_lost_record() -> None:
+    shares = records.Shares("t-0")
+    for number in (1, 0, 3, 4):
+        shares.accepted(number, is_confirmed=True)
+    assert shares.count == 2
+
+
+@pytest.mark.parametrize(
+    ("megabytes_at", "is_leak"),
+    [
+        pytest.param(lambda _: 80, False, id="steady"),
+        pytest.param(lambda at_s: 80 + min(at_s, 1_400) / 20, False, id="warms up"),
+        pytest.param(lambda at_s: 80 + 40 * (at_s > 4_000), False, id="one step"),
+        pytest.param(lambda at_s: 80 + at_s % 300 / 5, False, id="restarts"),
+        pytest.param(lambda at_s: 80 + at_s / 600, True, id="6 MB an hour"),
+        pytest.param(lambda at_s: 80 + at_s % 300 / 5 + at_s / 100, True, id="under restarts"),
+    ],
+)
+def test_only_lasting_growth_is_a_leak(
+    megabytes_at: Callable[[float], float], is_leak: bool
+) -> None:
+    rng = random.Random(1)
+    series = [(at_s, megabytes_at(at_s) + rng.uniform(-1, 1)) for at_s in range(0, 7_200, 5)]
+    medians = resources.levels(series, HOURS_S)
+    assert resources.keeps_growing(resources.MEMORY, medians) == is_leak
+
+
+def test_a_short_run_is_not_judged() -> None:
+    assert resources.levels([(at_s, at_s) for at_s in range(400)], 400) == []
