@@ -6,14 +6,14 @@ python -m tests.sim.mutants             search a seed for each bug, and write it
 python -m tests.sim.mutants NAME ...    only for these bugs
 
 To add a planted bug, add a `Mutant` to the list of its simulator and run this command. `make
-report` writes a table of all planted bugs.
+seeds` replaces all stale seeds, and `make report` writes a table of all planted bugs.
 """
 
 import argparse
 import json
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -109,24 +109,30 @@ def write(found: dict[str, int | None], judges: str = ALL_JUDGES) -> None:
     RECORD.write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
-def measure(registry: tuple[tuple[Simulator, Mutant], ...], judges: str) -> int:
-    """Implements the command: search a seed for the bugs named on the command line, or for all, and
-    write the results."""
+def measure(
+    registry: tuple[tuple[Simulator, Mutant], ...], judges: str, default: Collection[str]
+) -> list[str]:
+    """Implements the command: search a seed for the bugs named on the command line, or else for
+    those in `default`, and write the results. Returns the names of the bugs that no seed finds."""
     logging.disable()
     parser = argparse.ArgumentParser(description="Find a seed that finds each bug.")
-    parser.add_argument("name", nargs="*", help="of planted bugs (default: all)")
+    parser.add_argument("name", nargs="*", help="of planted bugs")
     names = parser.parse_args().name
     known = {mutant.name for _, mutant in registry}
     if unknown := [name for name in names if name not in known]:
         parser.error(f"no planted bug is called {unknown[0]!r}")
     before = recorded(judges)
+    survivors = []
     for simulator, mutant in registry:
-        if not names or mutant.name in names:
+        if mutant.name in (names or default):
             seed = catching_seed(simulator, mutant, before.get(mutant.name))
             print(mutant.name, simulator.name, seed, sep=" · ", flush=True)
             write({mutant.name: seed}, judges)
-    return 0
+            if seed is None:
+                survivors.append(mutant.name)
+    return survivors
 
 
 if __name__ == "__main__":
-    sys.exit(measure(REGISTRY, ALL_JUDGES))
+    if missed := measure(REGISTRY, ALL_JUDGES, {mutant.name for _, mutant in REGISTRY}):
+        sys.exit(f"No seed finds these bugs: {', '.join(missed)}")

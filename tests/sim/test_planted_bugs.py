@@ -1,14 +1,16 @@
-"""Each planted bug is found: by the model alone if it can, and otherwise by all checks together."""
+"""Each planted bug is found: by the model alone if it can, and otherwise by all checks together.
+
+The seed that found it last is tried first. A stale seed only costs time, until `make seeds` is run.
+"""
 
 import logging
-import warnings
 
 import pytest
 
 from controller.raft import step
 from tests.sim.brokers import replication_mutants, storage_mutants
 from tests.sim.model import alone
-from tests.sim.mutants import QUORUM, RECORD, REGISTRY, Simulator, catching_seed, recorded
+from tests.sim.mutants import QUORUM, REGISTRY, Simulator, catching_seed, recorded
 from tests.sim.planting import Mutant, Patch
 
 pytestmark = pytest.mark.slow
@@ -49,9 +51,6 @@ def test_planted_bug_is_found(simulator: Simulator, mutant: Mutant) -> None:
     assert seed is not None, (
         f"{mutant.name} ({mutant.description}) survived {simulator.seeds_max} seeds"
     )
-    if seed != likely:
-        what = f"seed {likely} no longer finds {mutant.name!r}, which makes this test slow"
-        warnings.warn(f"{what}. Change it to {seed} in {RECORD}", stacklevel=1)
 
 
 def test_the_model_alone_finds_enough_bugs() -> None:

@@ -1,13 +1,12 @@
 """Finds out which planted bugs the model finds without any other checks.
 
-python -m tests.sim.model.alone             search a seed for each bug, and write it to seeds.json
-python -m tests.sim.model.alone NAME ...    only for these bugs
+python -m tests.sim.model.alone             replace the model's stale seeds in seeds.json
+python -m tests.sim.model.alone NAME ...    search a seed for these bugs, also if they have none
 
 In the simulator of the core, all other checks are turned off. In the simulator of the I/O code,
 the first failed check ends the run, and it counts only if it was the model's.
 """
 
-import sys
 from collections.abc import Callable
 from dataclasses import replace
 from functools import wraps
@@ -68,4 +67,4 @@ REGISTRY = tuple((alone(simulator), mutant) for simulator, mutant in mutants.REG
 
 
 if __name__ == "__main__":
-    sys.exit(mutants.measure(REGISTRY, JUDGES))
+    mutants.measure(REGISTRY, JUDGES, mutants.recorded(JUDGES))
