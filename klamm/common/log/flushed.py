@@ -13,7 +13,7 @@ from klamm.common.log.files import Files
 from klamm.common.log.log_config import LogConfig
 from klamm.common.log.open_segments import OpenSegments
 from klamm.common.log.recovery import Recovered, Recovery
-from klamm.common.log.segment import Segment, log_path
+from klamm.common.log.segment import Segment, base_offset_of, log_path
 
 
 class FlushedSegment(NamedTuple):
@@ -39,8 +39,8 @@ class FlushedLog(NamedTuple):
 def describe(
     files: Files, directory: Path, segments: Iterable[Segment], epochs: EpochChain
 ) -> FlushedLog | None:
-    """The state of a log that is flushed. None: a file is missing, or another process has changed
-    it.
+    """The state of a log that is flushed. None: a file is missing, another process has changed it,
+    or a segment that has left the log still has its file, which `reopen` would not notice.
 
     Raises:
         OSError.
@@ -53,6 +53,8 @@ def describe(
             return None
         states.append(FlushedSegment(segment.base_offset, *state, segment.known_timestamp_ms))
     if found is None:
+        return None
+    if sum(base_offset_of(name) is not None for name in files.list(directory)) != len(states):
         return None
     return FlushedLog(found[1], tuple(states), epochs.entries, epochs.end_offset)
 

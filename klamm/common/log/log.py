@@ -165,8 +165,7 @@ class Log:
         return log
 
     def flushed(self) -> FlushedLog | None:
-        """The argument for `reopen`, if everything is flushed now. None: a file is missing, or
-        another process has changed it.
+        """The argument for `reopen`, if everything is flushed now. None: see `describe`.
 
         Raises:
             OSError.
@@ -477,6 +476,7 @@ class Log:
                 self._checkpoint.note_log_start(self.log_start_offset)
             with self._failure.attempting("sync", NO_DESCRIPTOR):
                 self._checkpoint.sync()
+                self._segments.remove_replaced()  # Compaction may have lacked a descriptor.
             self._checkpoint.recovery_point = max(self._checkpoint.recovery_point, end)
         return end
 
@@ -488,6 +488,12 @@ class Log:
         Returns:
             The new end offset. It is less than `offset` if that is within a batch, which is deleted
             as a whole.
+
+        Raises:
+            CorruptLogError: The log is damaged. It is unchanged, or truncated if `truncations` has
+                changed.
+            NoSpaceError: The disk is full, or too many files are open; the log is unchanged.
+            StorageError: The disk failed.
         """
         self._check()
         if offset >= self.end_offset:
@@ -505,8 +511,10 @@ class Log:
             self.before_truncation(Truncation(kept_up_to=offset, end_offset=offset))
             self._segments.remove_replaced()
             self._segments.remove_after(segment)
-            segment.truncate(position, offset)
-            self._on_truncated(self.epochs.truncate(offset))
+            try:
+                segment.truncate(position, offset)
+            finally:
+                self._on_truncated(self.epochs.truncate(offset))
         return offset
 
     def truncate_fully_and_start_at(self, offset: Offset, epoch: Epoch = NO_EPOCH) -> None:
@@ -522,12 +530,12 @@ class Log:
         with self._disk, self._failure.writing("truncate"):
             self.before_truncation(Truncation(kept_up_to=LOG_START, end_offset=offset))
             self._segments.remove_replaced()
-            self._segments.remove_after(None)
+            self._segments.remove_all()
             if self._checkpoint is not None:  # First, or recovery would miss earlier segments.
                 with unless_disk_is_full():
                     self._checkpoint.note_log_start(offset)
                 self._checkpoint.sync()
-            self._segments.begin(offset, self.config.index_interval_bytes)
+            self._segments.begin_anew(offset, self.config.index_interval_bytes)
             self.files.sync_directory(self.directory)
             self._missing_from = None
             self._on_truncated(EpochChain().begin_at(OffsetAndEpoch(epoch=epoch, offset=offset)))

@@ -431,9 +431,12 @@ class Segment:
 
     def truncate(self, position: int, to: Offset) -> None:
         """Truncate the file at `position`, where the batch with offset `to` begins. Durable
-        afterwards."""
+        afterwards.
+
+        Raises:
+            CorruptLogError: The file was truncated, but what remains is damaged.
+        """
         is_index_right = self._is_time_index_right_at(to)
-        offset_index, time_index = self._indexes or self._load_indexes()
         self._file.truncate(position)
         self._file.sync()
         self._memo.clear()
@@ -441,15 +444,16 @@ class Segment:
         self.verified.cut(position)
         self.end_offset = to
         try:
-            offset_index.truncate(position)
-            time_index.truncate(to)
+            if is_index_right:
+                self._offset_index.truncate(position)
+                self._time_index.truncate(to)
         except CorruptIndexError:
             is_index_right = False
         if not is_index_right:
             self.rebuild_indexes()
             return
         # The time index has the largest timestamp up to the last entry of the offset index.
-        self._youngest = time_index.last() or TimeEntry(NO_TIMESTAMP, self.base_offset)
+        self._youngest = self._time_index.last() or TimeEntry(NO_TIMESTAMP, self.base_offset)
         for _, header in self._walk_from(OffsetIndex.last):
             if header.max_timestamp_ms > self._youngest.timestamp_ms:
                 self._youngest = TimeEntry(header.max_timestamp_ms, header.last_offset)
@@ -758,6 +762,9 @@ class Segment:
                 self._youngest = youngest
         except CorruptIndexError:
             self.rebuild_indexes()
+        except OSError:
+            self._indexes = None  # Otherwise the segment would seem to have no timestamps.
+            raise
         assert self._indexes is not None
         entry = self._indexes[0].last()
         self._bytes_since_entry = self.size_bytes - (0 if entry is None else entry.position)

@@ -74,17 +74,29 @@ class Segments:
         for segment in self._all[:-1]:
             segment.seal()
 
-    def remove_after(self, segment: Segment | None) -> None:
-        """Delete the segments after this one; all, if it is None."""
-        first = 0 if segment is None else self._all.index(segment) + 1
-        for newer in reversed(self._all[first:]):
-            newer.remove()
-        if self._all[first:]:
-            self._files.sync_directory(self._directory)
+    def remove_after(self, segment: Segment) -> None:
+        """Delete the segments after this one, which becomes the active one."""
+        first = self._all.index(segment) + 1
+        self._remove_files(self._all[first:])
         del self._all[first:], self._bases[first:]
-        if segment is not None:
-            segment.unseal()
-            self.active = segment
+        segment.unseal()
+        self.active = segment
+
+    def remove_all(self) -> None:
+        """Delete the files of all segments, before `begin_anew`. Until then the segments stay in
+        the list: a log that fails in between is still asked for its offsets."""
+        self._remove_files(self._all)
+
+    def begin_anew(self, base_offset: Offset, index_interval_bytes: int) -> None:
+        """Create the only segment, after `remove_all`."""
+        self.begin(base_offset, index_interval_bytes)
+        del self._all[:-1], self._bases[:-1]
+
+    def _remove_files(self, segments: Sequence[Segment]) -> None:
+        for segment in reversed(segments):
+            segment.remove()
+        if segments:
+            self._files.sync_directory(self._directory)
 
     def before(self, offset: Offset) -> tuple[Segment, ...]:
         """Segments whose records are all before `offset`, except for the active one."""

@@ -1,12 +1,14 @@
 """Readers of a partition's log step over damaged batches, and get everything else."""
 
+from contextlib import suppress
+
 import pytest
 
 from klamm.common.errors import CorruptLogError, LostRecordsError
 from klamm.common.ids import LOG_START, Epoch, Offset
 from klamm.common.log.damaged_batch import is_lost, lost_batch, missing_batch
 from klamm.common.log.log import Log
-from klamm.common.log.record_batch import HEADER_BYTES, peek_header
+from klamm.common.log.record_batch import HEADER_BYTES, MAGIC_AT, peek_header
 from klamm.common.log.segment import log_path
 from tests.sim.disk import SimFiles
 from tests.unit.klamm.common.log.logs import DIRECTORY, batch, everything, fill, open_log
@@ -143,3 +145,27 @@ def test_a_lost_batch_stays_lost_without_being_damage() -> None:
             log.read(Offset(3), 1)
         assert log.skip_damage(Offset(2)) == 5
         assert around_damage(log) == before + behind
+
+
+@pytest.mark.parametrize("offset", [3, 5, 8])
+@pytest.mark.parametrize("has_indexes", [True, False])
+def test_a_truncation_that_meets_damage_is_complete_or_changes_nothing(
+    offset: int, has_indexes: bool
+) -> None:
+    """Once, the log kept its end offset although its files were cut, and appends left a gap."""
+    files = SimFiles()
+    whole = open_log(files)
+    batches = fill(whole, [1] * 12)
+    whole.close()
+    assert whole.active_segment.base_offset == 8
+    for index in range(offset):
+        damaged = files.clone()
+        log = open_log(damaged, clean_shutdown=True)
+        damaged.damage(PATH, index * len(batches[0]) + MAGIC_AT, 0x40)
+        if not has_indexes:
+            damaged.remove(PATH.with_suffix(".timeindex"))
+        with suppress(CorruptLogError):
+            log.truncate_to(Offset(offset))
+        assert log.end_offset in (offset, 12)
+        expected = batches[: log.end_offset] + fill(log, [1])
+        assert around_damage(log) == expected, index

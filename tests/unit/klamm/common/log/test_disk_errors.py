@@ -4,6 +4,7 @@ lost."""
 import errno
 import threading
 from collections.abc import Callable
+from itertools import count
 from pathlib import Path
 from random import Random
 
@@ -17,11 +18,13 @@ from klamm.common.log.record_batch import iter_batches
 from tests.sim.disk import PowerCutError, SimFile, SimFiles
 from tests.unit.klamm.common.log.logs import (
     DIRECTORY,
+    NOW_MS,
     REFUSE,
     SMALL,
     batch,
     everything,
     fill,
+    offset_for_timestamp,
     open_log,
 )
 
@@ -150,6 +153,26 @@ def test_the_log_can_be_used_after_a_failed_read() -> None:
     with pytest.raises(StorageError, match="cannot read"):
         log.read(LOG_START, 100)
     assert everything(log) == [batch(0), batch(1)]
+
+
+@pytest.mark.parametrize(("operation", "code"), [("open", errno.EMFILE), ("read", errno.EIO)])
+def test_a_search_by_time_is_right_after_a_failed_one(operation: str, code: int) -> None:
+    """It loads the indexes. Once, a segment then seemed to have no timestamps, and was skipped."""
+    whole = SimFiles()
+    log = open_log(whole)
+    fill(log, [1] * 12)
+    log.close()
+    expected = offset_for_timestamp(open_log(whole.clone()), NOW_MS + 5)
+    for after in count():
+        files = whole.clone()
+        log = open_log(files, clean_shutdown=True)
+        files.fail(operation, code, after=after)
+        try:
+            offset_for_timestamp(log, NOW_MS + 5)
+            break
+        except StorageError:
+            assert offset_for_timestamp(log, NOW_MS + 5) == expected, after
+    assert after > 1
 
 
 def test_an_append_to_a_full_disk_is_refused_as_a_whole() -> None:
