@@ -270,16 +270,23 @@ class PartitionLog:
         raise StorageError."""
         self._preparing = offset
         self._prepared = None
-        return self._replay_up_to(offset)
+        return self._replay_up_to(offset, self.log.truncations)
 
-    def _replay_up_to(self, offset: Offset) -> Iterator[None]:
-        truncations = self.log.truncations
+    def _replay_up_to(self, offset: Offset, truncations: int) -> Iterator[None]:
+        """Between two pieces, the log may be truncated or deleted, or another offset needed."""
+
+        def is_needed() -> bool:
+            is_unchanged = not self.log.is_closed and self.log.truncations == truncations
+            return is_unchanged and self._preparing == offset
+
+        if not is_needed():
+            return
         made, start = self.producers.before(offset, self.log)
         now_ms = self._clock.monotonic_ms()
         try:
             for _ in made.replay_in_pieces(self.log, start, now_ms, up_to=offset):
                 yield
-                if (self._preparing, self.log.truncations) != (offset, truncations):
+                if not is_needed():
                     return
         except BaseException:
             self._preparing = None
@@ -290,16 +297,23 @@ class PartitionLog:
         """Truncate the log, and the state that is derived from it.
 
         Raises:
-            StorageError.
+            NoSpaceError: Nothing has changed.
+            CorruptLogError: The log is damaged. It and the state are both truncated, or neither is.
+            StorageError: The disk failed.
         """
+        # First, because it may fail, and the partition must not go on with a part of the state.
+        producers = self._prepared if self._preparing == offset else None
+        if producers is None:
+            producers = self.producers.truncated(offset, self.log, self._clock.monotonic_ms())
         _log.info("log truncated", partition=self._name, end_offset=self.log.end_offset, to=offset)
-        self.log.truncate_to(offset)
-        self.retention.on_truncated()
-        if self._prepared is not None and self._preparing == offset:
-            self.producers = self._prepared
-        else:
-            self.producers.on_truncated(self.log, self._clock.monotonic_ms())
-        self._preparing = self._prepared = None
+        truncations = self.log.truncations
+        try:
+            self.log.truncate_to(offset)
+        finally:
+            if self.log.truncations != truncations:
+                self.retention.on_truncated()
+                self.producers = producers
+                self._preparing = self._prepared = None
 
     def start_at(self, offset: Offset) -> None:
         """Delete everything, and begin at `offset`.

@@ -37,13 +37,12 @@ from broker.replica.producer_state import (
     ended,
     expired,
 )
-from klamm.common.errors import CorruptLogError, StorageError
+from klamm.common.errors import CorruptLogError
 from klamm.common.ids import LOG_START, Offset
 from klamm.common.log.checksummed_text import decode_json, encode_json
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import BatchHeader, iter_batches
-from klamm.common.log.records import CorruptBatchError
 
 SAVE_INTERVAL_BATCHES = 512
 """Number of producers' batches between two saved tables."""
@@ -181,12 +180,19 @@ class ProducerStateManager:
             del self._saved_tables[:-SAVED_TABLES_MAX]
         self._since_saved += 1
 
-    def on_truncated(self, log: Log, now_ms: int) -> None:
-        """The log was truncated: go back to the state at its new end."""
-        has_state = self.has_state
-        start = self._go_back(log.end_offset, log)
-        if has_state:  # Otherwise a log without such producers would be read from its start.
-            self.replay(log, start, now_ms)
+    def truncated(self, offset: Offset, log: Log, now_ms: int) -> "ProducerStateManager":
+        """The state that the log will have once it is truncated to `offset`. This one is not
+        changed.
+
+        Raises:
+            StorageError: As `replay`.
+        """
+        if not self.has_state:  # Otherwise a log without producers would be read from its start.
+            return ProducerStateManager()
+        made, start = self.before(offset, log)
+        for _ in made.replay_in_pieces(log, start, now_ms, REPLAY_READ_BYTES, up_to=offset):
+            pass
+        return made
 
     def before(self, offset: Offset, log: Log) -> "tuple[ProducerStateManager, Offset]":
         """The last state that was saved before `offset`, and the offset from which the log must be
@@ -235,7 +241,7 @@ class ProducerStateManager:
         """Update the state with all batches from `start` to the end of the log.
 
         Raises:
-            StorageError: They cannot be read, or their offsets do not ascend.
+            StorageError: They cannot be read.
         """
         for _ in self.replay_in_pieces(log, start, now_ms, REPLAY_READ_BYTES):
             pass
@@ -254,15 +260,15 @@ class ProducerStateManager:
         at = start
         if start < log.log_start_offset and self._is_open_before(start):
             start = self._begin_again()
-        while (at := max(at, log.log_start_offset)) < (end := up_to or log.end_offset):
+        while (at := max(at, log.log_start_offset)) < (log.end_offset if up_to is None else up_to):
             before = at
             try:
-                batches = _batches(log, at, end, piece_bytes)
+                data = log.read_verified(at, piece_bytes, up_to)
             except CorruptLogError:
                 at = log.skip_damage(at)
                 yield
                 continue
-            for header, batch in batches:
+            for header, batch in iter_batches(data):
                 if header.is_purged and self._is_open_before(start):
                     at = start = self._begin_again()
                     before = NO_OFFSET
@@ -401,24 +407,3 @@ def incoming(header: BatchHeader) -> Incoming:
         is_transactional=header.is_transactional,
         timestamp_ms=header.max_timestamp_ms,
     )
-
-
-def _batches(
-    log: Log, at: Offset, end: Offset, max_bytes: int
-) -> list[tuple[BatchHeader, memoryview]]:
-    """The next batches from `at` on.
-
-    Raises:
-        CorruptLogError, StorageError.
-    """
-    data = log.read_verified(at, max_bytes, end)
-    batches: list[tuple[BatchHeader, memoryview]] = []
-    try:
-        for header, batch in iter_batches(data):
-            if header.next_offset <= at:
-                raise CorruptBatchError(f"unexpected batch ending at offset {header.next_offset}")
-            batches.append((header, batch))
-            at = header.next_offset
-    except CorruptBatchError as error:
-        raise StorageError(f"{log.directory} is damaged after offset {at}: {error}") from error
-    return batches

@@ -1,7 +1,8 @@
 """The producer state of a large log is computed in pieces, so that other clients are served."""
 
+import errno
 from collections.abc import Iterator
-from pathlib import Path
+from itertools import islice
 
 import pytest
 
@@ -11,8 +12,9 @@ from broker.replica.partition import Partition
 from broker.replica.producer_state_manager import PIECE_BYTES, ProducerStateManager
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset, OffsetAndEpoch
+from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
-from tests.unit.broker.replica.brokers import restarted
+from tests.unit.broker.replica.disks import DATA, replicas_on, start
 
 
 def send(held: Partition, producer_id: int, sequence: int) -> None:
@@ -31,27 +33,83 @@ def check_state(held: Partition, *producers: int) -> None:
         assert held.producers.table[producer].batches == fresh.table[producer].batches
 
 
-async def test_before_a_truncation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a restart, only the state at the end of the log is known."""
+class Follower:
+    """A follower with a batch of each of four producers, after a restart: only the state at the end
+    of its log is known. Its leader lacks the last batch."""
+
+    def __init__(self, files: SimFiles, replicas: Replicas) -> None:
+        self.files = files
+        self.replicas = replicas
+        self.partition = replicas.partition()
+        self.work = list[Iterator[None]]()
+        self.partition._context.in_pieces = self.work.append
+
+    def diverge(self, offset: int = 3) -> ErrorCode:
+        position = self.partition.fetch_position()
+        assert position is not None
+        diverging = OffsetAndEpoch(epoch=position.last_fetched_epoch, offset=Offset(offset))
+        answer = FetchAnswer(position=position, diverging=diverging)
+        return self.partition.on_fetch_answered(answer, b"")
+
+
+@pytest.fixture
+async def follower(monkeypatch: pytest.MonkeyPatch) -> Follower:
     monkeypatch.setattr(producer_state_manager, "NEAR_RECORDS", 1)
-    before = Replicas(tmp_path)
+    files = SimFiles()
+    before = replicas_on(DATA, files)
     before.publish(partition_image(replicas=(ME, TWO)))
     for producer_id in (1, 2, 3, 4):
         send(before.partition(), producer_id, 0)
-    again = await restarted(before)
+    await before.manager.stop()
+    again = await start(files)
     again.publish(partition_image(replicas=(ME, TWO), leader=TWO, leader_epoch=2))
-    held = again.partition()
-    work = list[Iterator[None]]()
-    held._context.in_pieces = work.append
-    position = held.fetch_position()
-    assert position is not None
-    diverging = OffsetAndEpoch(epoch=position.last_fetched_epoch, offset=Offset(3))
-    answer = FetchAnswer(position=position, diverging=diverging)
+    return Follower(files, again)
+
+
+async def test_before_a_truncation(follower: Follower) -> None:
     for _ in range(2):
-        assert held.on_fetch_answered(answer, b"") is ErrorCode.REPLICA_NOT_AVAILABLE
-        assert held.log.end_offset == 4
-    (steps,) = work
+        assert follower.diverge() is ErrorCode.REPLICA_NOT_AVAILABLE
+        assert follower.partition.log.end_offset == 4
+    (steps,) = follower.work
     assert len(list(steps)) == 3
-    assert held.on_fetch_answered(answer, b"") is ErrorCode.NONE
-    assert held.log.end_offset == 3
-    check_state(held, 1, 2, 3)
+    assert follower.diverge() is ErrorCode.NONE
+    assert follower.partition.log.end_offset == 3
+    check_state(follower.partition, 1, 2, 3)
+
+
+@pytest.mark.parametrize("pieces", [0, 1])
+async def test_a_replay_ends_when_its_topic_is_deleted(follower: Follower, pieces: int) -> None:
+    """Once, it ended the broker."""
+    follower.diverge()
+    (steps,) = follower.work
+    assert len(list(islice(steps, pieces))) == pieces
+    follower.replicas.remove()
+    assert list(steps) == []
+
+
+@pytest.mark.parametrize("pieces", [0, 1])
+async def test_a_replay_for_another_offset_is_not_used(follower: Follower, pieces: int) -> None:
+    follower.diverge(3)
+    assert len(list(islice(follower.work[0], pieces))) == pieces
+    follower.diverge(2)
+    for steps in reversed(follower.work):
+        list(steps)
+    assert follower.diverge(2) is ErrorCode.NONE
+    check_state(follower.partition, 1, 2)
+
+
+async def test_a_replay_without_a_free_descriptor_is_repeated(follower: Follower) -> None:
+    follower.files.fail("open", errno.EMFILE)
+    for _ in range(2):
+        assert follower.diverge() is ErrorCode.REPLICA_NOT_AVAILABLE
+        list(follower.work.pop())
+    assert follower.diverge() is ErrorCode.NONE
+    check_state(follower.partition, 1, 2, 3)
+
+
+async def test_a_replay_that_cannot_read_the_log_truncates_nothing(follower: Follower) -> None:
+    follower.diverge()
+    follower.files.fail("read", path=".log")
+    list(follower.work.pop())
+    assert follower.partition.offline is not None
+    assert follower.partition.log.end_offset == 4

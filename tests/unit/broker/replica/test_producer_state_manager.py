@@ -53,8 +53,9 @@ def test_the_state_equals_one_rebuilt_from_the_log(
             if kind == "append":
                 append(log, memory, value, number)
             else:
-                log.truncate_to(Offset(max(0, log.end_offset - value)))
-                memory.on_truncated(log, NOW_MS)
+                end = Offset(max(0, log.end_offset - value))
+                memory = memory.truncated(end, log, NOW_MS)
+                log.truncate_to(end)
             fresh = ProducerStateManager()
             fresh.replay(log, Offset(0), NOW_MS)
             assert memory.table == fresh.table

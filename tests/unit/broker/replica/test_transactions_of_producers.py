@@ -26,7 +26,7 @@ from broker.replica.producer_state_manager import ProducerStateManager
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.log import Log
-from klamm.common.log.record_batch import build_batch, iter_batches
+from klamm.common.log.record_batch import build_batch, empty_batch, iter_batches
 from klamm.common.log.records import NewRecord
 from tests.sim.disk import SimFiles
 
@@ -162,8 +162,9 @@ class ProducerLog:
         self.memory.take(header, batch, NOW_MS)
 
     def cut(self, count: int) -> None:
-        self.log.truncate_to(Offset(max(0, self.log.end_offset - count)))
-        self.memory.on_truncated(self.log, NOW_MS)
+        end = Offset(max(0, self.log.end_offset - count))
+        self.memory = self.memory.truncated(end, self.log, NOW_MS)
+        self.log.truncate_to(end)
 
 
 STEPS = st.lists(
@@ -253,3 +254,41 @@ def test_transactions_before_the_log_start_are_forgotten() -> None:
         world.end(1, is_commit=False)
     world.memory.expire(NOW_MS, 1_000, Offset(4))
     assert [transaction.first_offset for transaction in world.memory.aborted] == [4]
+
+
+def test_a_truncation_does_not_reopen_a_transaction_of_an_expired_producer() -> None:
+    """Once, the state went back to a table that was saved during the transaction. Consumers with
+    read_committed then waited for its end for ever."""
+    world = ProducerLog()
+    world.write(1)
+    world.memory.begin_at(world.log.end_offset)
+    world.end(1, is_commit=True)
+    world.memory.on_high_watermark(world.log.end_offset)
+    world.memory.expire(NOW_MS + 2, expiration_ms=1, log_start_offset=Offset(0))
+    assert not world.memory.has_state
+    world.log.append(empty_batch(Offset(2), Offset(2), Epoch(1)))
+    world.cut(1)
+    assert world.memory.first_unstable is None
+
+
+@pytest.mark.parametrize("is_purged", [False, True], ids=["retention", "compaction"])
+def test_a_snapshot_does_not_reopen_a_transaction_whose_marker_is_gone(is_purged: bool) -> None:
+    """The snapshot is from before the marker. The state of later producers must be complete."""
+    world = ProducerLog()
+    world.write(1)
+    snapshot = world.memory.snapshot(world.log.epochs)
+    restored = ProducerStateManager()
+    start = restored.restore(snapshot, world.log.epochs, NOW_MS)
+    assert restored.first_unstable == 0
+
+    later = ProducerLog()
+    if is_purged:
+        later.log.append(empty_batch(Offset(0), Offset(1), Epoch(1), is_purged=True))
+    else:
+        later.log.truncate_fully_and_start_at(Offset(2))
+    later.write(2)
+    later.end(2, is_commit=False)
+    later.write(3)
+    restored.replay(later.log, start, NOW_MS)
+    assert restored.table == later.memory.table
+    assert (restored.aborted, restored.first_unstable) == (later.memory.aborted, 4)
