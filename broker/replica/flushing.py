@@ -20,16 +20,20 @@ class Flushing:
         self._since_ms = 0
 
     def on_appended(self, records: int, now_ms: int, config: TopicConfig) -> NoSpaceError | None:
-        """Flush if `flush.messages` is reached, before the records are acknowledged.
+        """Count records that were appended. Returns and raises as `flush_if_due`."""
+        if not self._records:
+            self._since_ms = now_ms
+        self._records += records
+        return self.flush_if_due(config)
+
+    def flush_if_due(self, config: TopicConfig) -> NoSpaceError | None:
+        """Flush if `flush.messages` is reached, before records are acknowledged.
 
         Returns the error if the flush has to be repeated.
 
         Raises:
             StorageError: The disk failed.
         """
-        if not self._records:
-            self._since_ms = now_ms
-        self._records += records
         if self._records >= config.flush_messages:
             try:
                 self._log.flush()

@@ -15,12 +15,13 @@ from broker.replica import maintenance
 from broker.replica.checkpoints import offsets_of
 from broker.replica.context import NO_ROOM_MS, FetchRow
 from broker.replica.follower import FetchAnswer
-from broker.replica.storage import HIGH_WATERMARKS, PARTITION_METADATA
+from broker.replica.storage import HIGH_WATERMARKS, PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from klamm.common.errors import DISK_FULL, TOO_MANY_OPEN_FILES, ApiError, ErrorCode, StartError
 from klamm.common.ids import Epoch, Offset, TopicPartition
 from klamm.common.log.checkpoint import CLEAN_SHUTDOWN, write_offsets
 from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.common.log.record_batch import assign_offsets
+from klamm.common.turns import Turns
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image
@@ -144,6 +145,49 @@ def test_records_that_cannot_be_flushed_are_not_acknowledged(
     files.heal()
     assert leads.append_as_leader(batch(b"second"), needs_in_sync=False).base_offset == 1
     assert leads.log._segments.durable_end == 2
+
+
+def test_a_duplicate_is_not_acknowledged_before_it_is_flushed(
+    replicas: Replicas, files: SimFiles
+) -> None:
+    """With `flush.messages`. The producer repeats a batch that is in the log, but was refused."""
+    replicas.publish(partition_image(replicas=(ME,)), configs={"flush.messages": "1"})
+    producer = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0}
+    files.fail("sync_directory", errno.EMFILE, once=False)
+    for _ in range(2):
+        with pytest.raises(ApiError, match="too many open files"):
+            append(replicas, b"precious", **producer)
+    files.heal()
+    append(replicas, b"precious", **producer)
+    assert sum(data.count(b"precious") for data in files.durable().values()) == 1
+
+
+async def test_the_last_segment_expires_when_there_is_space_for_a_new_one(
+    replicas: Replicas, files: SimFiles
+) -> None:
+    replicas.publish(partition_image(replicas=(ME,)))
+    append(replicas, b"1", b"2")
+    leads = replicas.partition()
+    leads.delete_before(Offset(2))
+    files.fail("append", errno.ENOSPC, once=False)
+    await maintenance._expire(leads)
+    assert (leads.offline, leads.log_start_offset, leads.log.log_start_offset) == (None, 2, 0)
+    files.heal()
+    await maintenance._expire(leads)
+    assert (leads.log.log_start_offset, leads.log.end_offset) == (2, 2)
+
+
+async def test_a_producer_snapshot_without_space_leaves_the_partition_online(
+    replicas: Replicas, files: SimFiles
+) -> None:
+    replicas.publish(partition_image(replicas=(ME,)))
+    append(replicas, b"1")
+    leads = replicas.partition()
+    storage = replicas.manager._storage
+    files.fail("append", errno.ENOSPC, path=PRODUCERS_SNAPSHOT)
+    for recovery_point in (0, 1):
+        await maintenance._checkpoint_each(iter([leads]), Turns(), storage)
+        assert (leads.offline, storage.recovery_point(leads.name)) == (None, recovery_point)
 
 
 async def test_a_failed_flush_in_the_background_is_repeated(
