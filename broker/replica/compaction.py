@@ -148,13 +148,15 @@ class Compaction:
         """Compact the partition, if it is worth it. Errors are logged, and the next round tries
         again. `again`: include what was compacted before."""
         async with self._compacting:
+            if not partition.usable:  # It may have been deleted during the wait.
+                return
             with upkeep.guarded(partition, "compaction"):
                 await self._compact_if_dirty(partition, again=again)
 
     async def _compact_if_dirty(self, partition: Partition, *, again: bool) -> None:
         log = partition.log
         try:
-            if partition.usable and partition.config.max_compaction_lag_ms < LONG_MAX:
+            if partition.config.max_compaction_lag_ms < LONG_MAX:
                 with upkeep.changing_log():
                     partition.storage.roll_if_open_for(partition.config.max_compaction_lag_ms)
             if not log.closed_segments(partition.last_stable_offset):

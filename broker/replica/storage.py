@@ -176,6 +176,8 @@ class PartitionStorage:
         self._revoked: list[tuple[TopicPartition, DirectoryFiles]] = []
         """Those of renamed directories, while a call may be under way."""
         self._unsynced: list[Path] = []
+        self._has_sync_failed = False
+        """Whether the last attempt to sync them has failed."""
         self._marks: dict[TopicPartition, _Marks] = {}
         self._next_checkpoint = 1
         self._written_checkpoint = 0
@@ -518,12 +520,16 @@ class PartitionStorage:
                     self._files.sync_directory(self._directory)
             except OSError:
                 self._unsynced += new  # For the next attempt: there may be too many open files.
+                self._has_sync_failed = True
                 raise
+            self._has_sync_failed = False
 
     def _sync_new(self, path: Path) -> None:
         try:
             if (file := self._files.open_existing(path / PARTITION_METADATA)) is not None:
                 with closing(file):
+                    if self._has_sync_failed:  # The kernel may have dropped the unwritten pages.
+                        file.rewrite(0, file.size)
                     file.sync()
                 self._files.sync_directory(path)
         except FileNotFoundError:
