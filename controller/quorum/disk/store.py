@@ -85,6 +85,8 @@ class LogStore:
         self._clock = clock
         self._replace = partial(wrap(_replace), executor=FSYNC_THREADS)
         self._tail = Tail()
+        self._is_installing = False
+        """Stays True after a failure: the next start may then replace the log by a shorter one."""
 
     @classmethod
     def open(
@@ -231,11 +233,13 @@ class LogStore:
         After a crash in between, the next start completes the installation if the snapshot has its
         name already.
         """
+        self._is_installing = True
         await self._writing(self._bounds.lower_end(snapshot_id.offset))
         with _disk("install", snapshot_id):
             self._installs.finish(snapshot_id)
             self._log.truncate_fully_and_start_at(snapshot_id.offset, snapshot_id.epoch)
             self._delete_before(snapshot_id)
+        self._is_installing = False
         self._bounds.on_reached(snapshot_id.offset, self._epoch)
         self._tail.clear()
 
@@ -301,7 +305,7 @@ class LogStore:
         with _disk("remove", "downloads"):
             self._installs.close()
         self._log.close()
-        if self._log.has_failed:
+        if self._log.has_failed or self._is_installing:
             return
         bounds = self._bounds.bounds
         try:

@@ -1,29 +1,31 @@
 """The applier delivers committed records to the state machine, on leaders and followers."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 import pytest
 
 from controller.quorum.applier import Applier
-from controller.raft.effects import Claim, Commit, Renounce
-from klamm.common.errors import CommitUnknownError
-from klamm.common.ids import Epoch, Offset
+from controller.raft.effects import Claim, Commit, LoadSnapshot, Renounce
+from klamm.common import node
+from klamm.common.errors import CommitUnknownError, StorageError
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import NewRecord
 from tests.deadline import DEADLINE_S
 from tests.unit.controller.quorum.nodes import Machine
+from tests.unit.controller.quorum.stores import at, data_of
 
 BATCHES = [
     build_batch(
-        [NewRecord(value=b"%d" % at)],
-        base_offset=Offset(at),
+        [NewRecord(value=b"%d" % offset)],
+        base_offset=Offset(offset),
         leader_epoch=Epoch(1),
         timestamp_ms=1,
         base_sequence=1,
     )
-    for at in range(4)
+    for offset in range(4)
 ]
 
 
@@ -133,3 +135,56 @@ async def test_a_wait_for_a_commit_times_out_with_an_unknown_outcome() -> None:
         applier.deliver_pending()
         with pytest.raises(CommitUnknownError, match="within 1 ms; it may still be"):
             await applier.wait(Epoch(2), Offset(2), 1)
+
+
+# ── snapshots ────────────────────────────────────────────────────────────────────────────────
+
+
+def applier_of(snapshots: dict[OffsetAndEpoch, bytes]) -> Applier:
+    def read_chunk(snapshot_id: OffsetAndEpoch, position: int, max_bytes: int) -> bytes:
+        return snapshots.get(snapshot_id, b"")[position : position + max_bytes]
+
+    return Applier(read, read_chunk, Offset(0))
+
+
+@pytest.mark.parametrize("turns", range(5))
+async def test_a_snapshot_that_is_replaced_while_it_is_loaded_leaves_no_trace(
+    turns: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The installation of the second one deletes the first one. Batches exceed a piece here."""
+    monkeypatch.setattr("controller.quorum.applier.APPLY_BYTES", 70)
+    snapshots = {at(1): data_of(at(1))}
+    applier = applier_of(snapshots)
+    machine = Machine()
+    applier.add(LoadSnapshot(at(1)))
+    applier.add(Commit(Offset(2)))
+    running = asyncio.create_task(applier.run(machine))
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    snapshots.clear()
+    snapshots[at(3)] = data_of(at(3))
+    applier.add(LoadSnapshot(at(3)))
+    applier.add(Commit(Offset(4)))
+    applier.deliver_pending()
+    await machine.until(lambda: machine.end == 4)
+    assert machine.values == [b"value 0", b"value 1", b"value 2", b"3"]
+    await node.end([running])
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        pytest.param(lambda data: b"", id="missing"),
+        pytest.param(lambda data: data[:-1], id="cut short"),
+        pytest.param(lambda data: data.replace(b"value 1", b"value 7"), id="damaged"),
+    ],
+)
+async def test_a_snapshot_that_was_damaged_after_its_check_stops_the_node(
+    change: Callable[[bytes], bytes],
+) -> None:
+    applier = applier_of({at(3): change(data_of(at(3)))})
+    machine = Machine()
+    applier.add(LoadSnapshot(at(3)))
+    with pytest.raises(StorageError, match="at byte"):
+        await asyncio.wait_for(applier.run(machine), DEADLINE_S)
+    assert (machine.values, applier.applied) == ([], 0)

@@ -5,7 +5,10 @@ snapshot   has a value for each record before its end
 """
 
 import asyncio
+import errno
+from contextlib import suppress
 from dataclasses import replace
+from itertools import count
 from random import Random
 
 import pytest
@@ -15,12 +18,12 @@ from controller.quorum.disk.known_voters import no_peers
 from controller.quorum.disk.store import Loaded, LogStore
 from controller.raft.effects import AppendChunk, AppendControl
 from controller.raft.voters import VoterSet
-from klamm.common.errors import StartError
+from klamm.common.errors import StartError, StorageError
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles, format_name, parse_name
 from tests.deadline import DEADLINE_S
-from tests.sim.disk import PowerCutError, SimFiles
+from tests.sim.disk import OPERATIONS, PowerCutError, SimFiles
 from tests.unit.controller.quorum.flushes import flushed
 from tests.unit.controller.quorum.stores import (
     DIRECTORY,
@@ -107,6 +110,41 @@ async def test_a_crash_during_an_install_leaves_the_old_or_the_new_state(
     store.close()
     found = load(files)
     assert (found.log.start, held(found)) == (snapshot_id, [snapshot_id])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
+@pytest.mark.parametrize("operation", [name for name in OPERATIONS if name != "rewrite"])
+async def test_a_disk_error_during_an_install_leaves_the_old_or_the_new_state(
+    operation: str, code: int
+) -> None:
+    """The node stops, and is started again. What it finds then must survive a power failure."""
+    before = disk()
+    put(before, at(3))
+    old = load(before)
+    for after in count():
+        files = before.clone()
+        store = opened(files)
+        files.fail(operation, code, after=after)
+        with suppress(StorageError):
+            store.append_chunk(AppendChunk(snapshot_id=WITHIN, position=0, data=data_of(WITHIN)))
+            if await store.verify(WITHIN) is not None:
+                await store.install(WITHIN)
+        with suppress(StorageError):
+            store.close()
+        has_failed = not files._faults
+        files.heal()
+        files.kill()
+        found = opened(files).load()
+        assert found.recovery_reason is None, (after, found.recovery_reason)
+        new = (EpochChain().begin_at(WITHIN), [WITHIN])
+        assert (found.log, held(found)) in (new, (old.log, held(old))), after
+        assert found.saved == old.saved, after
+        files.crash(Random(after))
+        assert load(files) == found, after
+        if not has_failed:
+            assert held(found) == [WITHIN]
+            break
 
 
 async def test_the_log_continues_after_an_installed_snapshot() -> None:
