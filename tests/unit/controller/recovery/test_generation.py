@@ -1,14 +1,17 @@
 """The log of one survivor begins a new generation, completely or not at all."""
 
+from contextlib import suppress
 from dataclasses import replace
+from itertools import count
 from random import Random
 
 import pytest
 
-from controller.quorum.disk.bounds import QUORUM_BOUNDS, read_bounds
+from controller.quorum.disk.bounds import QUORUM_BOUNDS, Bounds, read_bounds
 from controller.quorum.disk.known_voters import no_peers
 from controller.quorum.disk.startup_recovery import METADATA_LOG
 from controller.quorum.disk.store import LogStore
+from controller.raft.effects import AppendVoters
 from controller.raft.voters import ReplicaKey
 from controller.recovery.compare import common_end, compare
 from controller.recovery.generation import begin_generation
@@ -17,6 +20,7 @@ from klamm.common.errors import StartError
 from klamm.common.ids import EPOCH_JUMP, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.log.checkpoint import write_atomically
 from klamm.common.log.log import LogConfig
+from klamm.common.log.segment import log_path
 from klamm.common.log.snapshot import format_name
 from tests.clock import FakeClock
 from tests.sim.disk import PowerCutError, SimFiles
@@ -212,3 +216,68 @@ async def test_a_crash_leaves_the_old_or_the_new_generation() -> None:
         node_id=NodeId(1), directory_id=VOTERS.voters[0].directory_id
     )
     assert set(gone) == {1, 2}
+
+
+@pytest.mark.parametrize("operation", ["append", "sync", "rename", "sync_directory"])
+async def test_a_recovery_can_be_repeated_after_a_disk_error(operation: str) -> None:
+    for after in count():
+        files = SimFiles()
+        compared = compare((await node(files, 3, ((1, 4), (2, 2))),), None)
+        files.fail(operation, after=after)
+        with suppress(StartError):
+            await begin_generation(files, compared, FakeClock(), "somebody")
+        has_failed = not files._faults
+        files.heal()
+        files.crash(Random(after))
+        survivor = inspect(files, path(3))
+        assert survivor.intact, after
+        if survivor.end_offset == 7:
+            assert has_failed
+            await begin_generation(files, compare((survivor,), None), FakeClock(), "somebody")
+        loaded = LogStore.open(files, path(3), FakeClock(), LogConfig(), has_peers=no_peers).load()
+        assert loaded.log.start_offset == 7 + OFFSET_JUMP, after
+        assert loaded.voters[-1][1] == compared.new_voters, after
+        if not has_failed:
+            break
+
+
+@pytest.mark.parametrize(
+    "bounds",
+    [Bounds(recovery_reason="the disk is new").encode(), b"damaged"],
+    ids=["it did not vote", "damaged bounds"],
+)
+async def test_a_survivor_without_a_vote_is_no_part_of_a_majority_but_can_be_chosen(
+    bounds: bytes,
+) -> None:
+    """It gets its vote back: as the only voter, it could never fetch what it may lack."""
+    files = SimFiles()
+    other = await node(files, 1, ((1, 3),))
+    assert compare((other, await node(files, 2, ((1, 5),))), None).has_majority
+    write_atomically(files, path(2) / QUORUM_BOUNDS, bounds)
+    compared = compare((other, inspect(files, path(2))), None)
+    assert (compared.chosen.path, compared.has_majority) == (path(2), False)
+    await begin_generation(files, compared, FakeClock(), "somebody")
+    loaded = LogStore.open(files, path(2), FakeClock(), LogConfig(), has_peers=no_peers).load()
+    assert (loaded.recovery_reason, loaded.log.start_offset) == (None, 6 + OFFSET_JUMP)
+
+
+async def test_records_behind_a_missing_segment_do_not_count() -> None:
+    files = SimFiles()
+    last = (await node(files, 1, ((1, 5),))).batches[-2:]
+    data = files.content(last[0].segment)
+    files.replace_content(last[0].segment, data[: last[0].position])
+    files.replace_content(log_path(last[0].segment.parent, Offset(5)), data[last[1].position :])
+    after = inspect(files, path(1))
+    assert (after.end_offset, after.intact) == (4, False)
+
+
+async def test_a_log_that_has_grown_since_the_comparison_is_not_replaced() -> None:
+    """The operator has agreed to another one."""
+    files = SimFiles()
+    compared = compare((await node(files, 1, ((1, 5),)),), None)
+    store = LogStore.open(files, path(1), FakeClock(), LogConfig(), has_peers=no_peers)
+    store.append_control(AppendVoters(base_offset=Offset(6), epoch=Epoch(1), voters=VOTERS))
+    store.close()
+    with pytest.raises(StartError, match="now ends at 7"):
+        await begin_generation(files, compared, FakeClock(), "somebody")
+    assert inspect(files, path(1)).end_offset == 7

@@ -1,7 +1,9 @@
 """`klamm metadata restore` writes a backup or a snapshot to a new directory."""
 
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import count
 from pathlib import Path
 from random import Random
 from uuid import UUID
@@ -99,6 +101,30 @@ async def test_a_crash_leaves_nothing_or_the_complete_state() -> None:
         store.close()
     assert finished > 20
     assert halves > 10
+
+
+@pytest.mark.parametrize("operation", ["append", "sync", "rename", "remove", "sync_directory"])
+async def test_a_restore_can_be_repeated_after_a_disk_error(operation: str) -> None:
+    """The error comes in the second attempt, which also has to delete the files of the first."""
+    interrupted, _ = prepare()
+    interrupted.fail("rename", path=".part")
+    with pytest.raises(StartError, match="could not be restored"):
+        await restore(interrupted, SOURCE, NEW, FakeClock())
+    for after in count():
+        files = interrupted.clone()
+        files.fail(operation, after=after)
+        with suppress(StartError):
+            await restore(files, SOURCE, NEW, FakeClock())
+        has_failed = not files._faults
+        files.heal()
+        files.crash(Random(after))
+        if files.exists(NEW / RESTORING):
+            assert has_failed
+            await restore(files, SOURCE, NEW, FakeClock())
+        store = LogStore.open(files, NEW, FakeClock(), LogConfig(), has_peers=no_peers)
+        assert store.load().log.end_offset == NEW_ID.offset, after
+        if not has_failed:
+            break
 
 
 BACKUP = Path("/backup/monday")
