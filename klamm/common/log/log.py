@@ -9,8 +9,8 @@
 `Segments` has the files, `SegmentReader` reads them, and `Log` keeps offsets, epochs and files in
 agreement.
 
-A log belongs to one thread or event loop. Only `flush` and `checkpoint` may be called in another
-thread during appends and reads; a truncation waits for them.
+A log belongs to one thread or event loop. Only `flush`, `checkpoint` and the deletion of files may
+be called in another thread during appends and reads; a truncation waits for them.
 
 After a failed write or sync, all calls raise StorageError until the log is opened again, because
 the contents of the disk are unknown. See `failure`.
@@ -548,17 +548,15 @@ class Log:
 
     def delete_before(self, offset: Offset) -> None:
         """Delete the segments whose records are all before `offset`, except for the active one."""
-        expired = self.detach_before(offset)
-        with self._disk, self._failure.writing("remove segments of"):
-            for segment in expired:
-                segment.remove()
+        self.detach_before(offset)
+        with self._disk:
+            self.remove_detached()
 
     def detach_before(self, offset: Offset) -> tuple[Segment, ...]:
-        """As `delete_before`, but only removes the segments from the log. The caller deletes their
-        files, in any thread.
+        """As `delete_before`, but only removes the segments from the log. Returns them.
 
-        The oldest has to be deleted first, so that a crash leaves the newer ones. Until then,
-        `flush` includes them: recovery would cut the log at the end of one that is incomplete.
+        Afterwards, `remove_detached` has to be called. Until then, `flush` includes them: recovery
+        would cut the log at the end of one that is incomplete.
         """
         self._check()
         expired = self._segments.before(offset)
@@ -570,6 +568,16 @@ class Log:
                 self.epochs = self.epochs.start_at(OffsetAndEpoch(epoch=epoch, offset=start))
                 self._changes += 1
         return expired
+
+    def remove_detached(self) -> None:
+        """Delete the files of the segments that `detach_before` has returned, unless a truncation
+        has done that. May be called in another thread.
+
+        Raises:
+            StorageError: The disk failed.
+        """
+        with self._failure.writing("remove segments of"):
+            self._segments.remove_detached()
 
     # Compaction.
 

@@ -8,6 +8,7 @@ expired ones from the beginning. Methods raise OSError. The log decides what fol
 holds a lock while files are synced or removed.
 """
 
+import threading
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -33,7 +34,9 @@ class Segments:
         self._replaced: list[Segment] = []
         """Compacted segments whose files still exist; see `replace`."""
         self._detached: list[Segment] = []
-        """Expired segments that were not synced, and whose files may still exist."""
+        """Expired segments whose files still exist, the oldest first."""
+        self._removing = threading.Lock()
+        """Held while these are deleted. The log's own lock would hold up its flushes meanwhile."""
         self.seal_closed()
         self.active.unload_indexes()
 
@@ -85,6 +88,7 @@ class Segments:
     def remove_all(self) -> None:
         """Delete the files of all segments, before `begin_anew`. Until then the segments stay in
         the list: a log that fails in between is still asked for its offsets."""
+        self.remove_detached()  # A new segment may get one of their names.
         self._remove_files(self._all)
 
     def begin_anew(self, base_offset: Offset, index_interval_bytes: int) -> None:
@@ -103,9 +107,17 @@ class Segments:
         return tuple(self._all[: max(0, bisect_right(self._bases, offset) - 1)])
 
     def detach(self, expired: Sequence[Segment]) -> None:
-        """Take the oldest segments out of the log. The caller deletes their files."""
+        """Take the oldest segments out of the log. Their files stay until `remove_detached`."""
         del self._all[: len(expired)], self._bases[: len(expired)]
-        self._detached += [segment for segment in expired if segment.end_offset > self.durable_end]
+        self._detached += expired
+
+    def remove_detached(self) -> None:
+        """Delete the files of detached segments, the oldest first, so that a crash leaves the newer
+        ones. May be called in any thread."""
+        with self._removing:
+            while self._detached:
+                self._detached[0].remove()
+                del self._detached[0]
 
     def replace(self, old: Sequence[Segment], new: Segment) -> bool:
         """Replace consecutive segments by a durable one with the same offsets, and keep the files
@@ -149,10 +161,9 @@ class Segments:
             except OSError:
                 self._names_unsynced = True
                 raise
-        for segment in self._detached:
-            if not segment.is_closed:
+        for segment in tuple(self._detached):
+            if segment.end_offset > self.durable_end and not segment.is_closed:
                 segment.sync()
-        self._detached.clear()
         for segment in self:
             if segment.end_offset > self.durable_end or segment.end_unsynced:
                 segment.sync()

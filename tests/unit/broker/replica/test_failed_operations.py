@@ -21,17 +21,17 @@ from broker.replica.directory_state import State
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, last_end
-from broker.replica.storage import PARTITION_METADATA
+from broker.replica.storage import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from klamm.common import node
 from klamm.common.errors import ErrorCode, StartError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.record_batch import build_batch, iter_batches, read_records
+from klamm.common.log.record_batch import assign_offsets, build_batch, iter_batches, read_records
 from klamm.common.log.records import NewRecord
-from klamm.common.log.segment import Segment
+from klamm.common.log.segment import Segment, log_path
 from tests.deadline import wait_until
 from tests.sim.disk import OPERATIONS, SimFiles
 from tests.sim.planting import patched
-from tests.unit.broker.api.worlds import ME, TOPIC, TOPIC_ID, TWO, Replicas, partition_image
+from tests.unit.broker.api.worlds import ME, TOPIC, TOPIC_ID, TWO, Replicas, batch, partition_image
 from tests.unit.broker.replica.brokers import OTHER_ID
 from tests.unit.broker.replica.disks import DATA
 
@@ -76,7 +76,7 @@ class Broker:
         partition = self.partition
         for number, outcome in enumerate(TRANSACTIONS):
             producer_id = number % 2
-            batch = build_batch(
+            records = build_batch(
                 [NewRecord(key=b"key", value=b"value")],
                 base_offset=Offset(0),
                 leader_epoch=Epoch(-1),
@@ -87,7 +87,7 @@ class Broker:
                 base_sequence=number // 2,
             )
             verified_at = last_end(partition.producers.table, producer_id)
-            partition.append_as_leader(memoryview(bytearray(batch)), False, verified_at)
+            partition.append_as_leader(memoryview(bytearray(records)), False, verified_at)
             partition.end_transaction(Marker(producer_id, 0, outcome == "C", 0))
 
     async def go_on(self) -> None:
@@ -112,10 +112,10 @@ class Broker:
         offsets: list[int] = []
         at = partition.log_start_offset
         while at < partition.log.end_offset:
-            for header, batch in iter_batches(partition.log.read_verified(at, 1_000)):
+            for header, data in iter_batches(partition.log.read_verified(at, 1_000)):
                 at = header.next_offset
                 if not header.is_control and not is_aborted(header):
-                    offsets += (record.offset for record in read_records(batch))
+                    offsets += (record.offset for record in read_records(data))
         return offsets
 
     def sequences(self) -> dict[int, int]:
@@ -161,11 +161,10 @@ async def expire(broker: Broker) -> None:
     await maintenance._expire(broker.partition)
 
 
-async def compact_and_expire(broker: Broker) -> None:
-    await compact(broker)
-    broker.partition.delete_before(Offset(12))
-    await broker.replicas.manager.save_log_starts()
+async def maintenance_round(broker: Broker) -> None:
+    """Retention, although nothing has expired, and the verification of checksums."""
     await maintenance._expire(broker.partition)
+    broker.partition.verify_from(Offset(4), 1)
 
 
 async def recreate(broker: Broker) -> None:
@@ -332,6 +331,22 @@ async def test_segments_that_were_left_at_a_shutdown_expire_after_it() -> None:
     assert not broker.unused_segments()
 
 
+async def test_expired_segments_do_not_take_the_files_of_a_new_log_with_them() -> None:
+    """After an unclean election, a follower begins at offset 0 again, while a thread has yet to
+    delete its former segment with that name."""
+    broker = Broker()
+    await broker.fill()
+    partition = broker.partition
+    partition.delete_before(Offset(8))
+    expired = partition.expire()
+    partition.storage.start_at(Offset(0))
+    records = batch(b"new")
+    partition.storage.append(records, assign_offsets(records, Offset(0), Epoch(1)))
+    maintenance._remove(partition, expired)
+    await broker.restart()
+    assert (broker.committed(), broker.partition.log.end_offset) == ([0], 1)
+
+
 async def test_segments_that_expire_during_their_compaction_stay_deleted() -> None:
     broker = Broker()
     await broker.fill()
@@ -384,3 +399,57 @@ async def test_a_directory_that_cannot_be_removed_is_removed_by_the_next_start()
     await broker.restart()
     assert broker.committed() == []
     assert {path.parent.name for path in broker.files.snapshot()} == {DATA.name, "orders-0"}
+
+
+# ── damage ───────────────────────────────────────────────────────────────────────────────────
+
+
+def overwrite_segment(files: SimFiles, base_offset: int) -> None:
+    """Fill a segment with garbage, so that nobody can tell where its batches end. The file keeps
+    its size and its time."""
+    path = log_path(DATA / "orders-0", Offset(base_offset))
+    rng = Random(0)
+    for position in range(len(files.content(path))):
+        files.damage(path, position, rng.randint(1, 255))
+
+
+@pytest.mark.parametrize("is_snapshot_lost", [False, True])
+@pytest.mark.parametrize("work", [compact, maintenance_round])
+async def test_work_that_meets_an_unreadable_segment_deletes_no_other_records(
+    stopped: SimFiles, work: Callable[[Broker], Awaitable[None]], is_snapshot_lost: bool
+) -> None:
+    """This replica is the only one."""
+    overwrite_segment(stopped, 4)
+    if is_snapshot_lost:
+        stopped.remove(DATA / "orders-0" / PRODUCERS_SNAPSHOT)
+    broker = Broker(stopped)
+    await broker.start()
+    await work(broker)
+    log = broker.partition.log
+    assert (broker.partition.offline, log.log_start_offset, log.end_offset) == (None, 0, 16)
+    assert log.damaged_from is not None
+    assert read_records(log.read_verified(Offset(8), 1))[0].value == b"value"
+
+
+@EACH_FAULT
+async def test_a_damaged_follower_that_cannot_cut_its_log_stays_reported(
+    stopped: SimFiles, operation: str, code: int
+) -> None:
+    """It must not count as complete before it has fetched the damaged segment again."""
+    overwrite_segment(stopped, 4)
+    for after in count():
+        broker = Broker(deepcopy(stopped))
+        await broker.start()
+        partition = broker.partition
+        partition.verify_from(Offset(4), 1)
+        broker.files.fail(operation, code, after=after)
+        broker.replicas.publish(FOLLOWS)
+        has_failed = not broker.files._faults
+        broker.files.heal()
+        broker.replicas.losses.reported.clear()
+        partition.on_time_passed(broker.replicas.clock.now_ms)
+        if partition.offline is None and not broker.replicas.losses.reported:
+            assert (broker.committed(), broker.sequences()) == ([0], {0: 0, 1: 0}), after
+        if not has_failed:
+            assert (partition.log.end_offset, partition.log.damaged_from) == (4, None)
+            break
