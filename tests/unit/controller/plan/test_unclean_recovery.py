@@ -238,6 +238,27 @@ def test_the_recovery_runs_again_for_a_late_replica_with_more(
     assert (world.leader, world.is_unclean) == (leader, is_unclean)
 
 
+@pytest.mark.parametrize("why", ["no replica", "it has lost records"])
+def test_a_broker_that_is_no_witness_cannot_depose_the_leader(why: str) -> None:
+    world = Cluster((1, 2) if why == "no replica" else (1, 2, 3))
+    if why == "it has lost records":
+        world.report(3, LostReplica(TOPIC, 0))
+    before = partition(world.view)
+    world.accuse(3, last_epoch=before.leader_epoch)
+    assert partition(world.view) == before
+    world.accuse(2, last_epoch=before.leader_epoch)
+    assert world.leader == 2
+
+
+def test_the_end_of_a_log_that_is_no_replica_does_not_count() -> None:
+    """A broker may still have the log of a partition that was moved away."""
+    world = blackout((1, 2))
+    before = partition(world.view)
+    world.register(3)
+    world.report(3, ends=(world.end(3, (0, 99), committed=99),))
+    assert partition(world.view) == before
+
+
 def test_beside_an_old_broker_the_last_known_leader_leads() -> None:
     world = blackout()
     world.register(2, is_old=True)

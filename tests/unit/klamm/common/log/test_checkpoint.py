@@ -105,3 +105,15 @@ def test_a_crash_leaves_the_old_or_the_new_file(seed: int) -> None:
     checkpoint.write_atomically(disk, PATH, b"newer")
     disk.crash(rng)
     assert checkpoint.read_whole(disk, PATH) == b"newer"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [b"1\n1\na 0 7\n", b"0\n", b"0\n2\na 0 7\n", b"0\n1\na 7\n", b"0\n1\na 0 -7\n"],
+    ids=["later version", "no count", "wrong count", "missing column", "negative offset"],
+)
+def test_an_invalid_file_with_the_right_checksum_is_refused(text: bytes) -> None:
+    disk = files()
+    disk.replace_content(PATH, encode_lines(text))
+    with pytest.raises(CorruptCheckpointError):
+        checkpoint.read_offsets(disk, PATH)

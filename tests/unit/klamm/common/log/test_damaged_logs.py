@@ -1,12 +1,17 @@
 """Readers of a partition's log step over damaged batches, and get everything else."""
 
+import errno
+import os
 from contextlib import suppress
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from klamm.common.errors import CorruptLogError, LostRecordsError
 from klamm.common.ids import LOG_START, Epoch, Offset
 from klamm.common.log.damaged_batch import is_lost, lost_batch, missing_batch
+from klamm.common.log.files import FileSlice, SystemFiles
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import HEADER_BYTES, MAGIC_AT, peek_header
 from klamm.common.log.segment import log_path
@@ -169,3 +174,35 @@ def test_a_truncation_that_meets_damage_is_complete_or_changes_nothing(
         assert log.end_offset in (offset, 12)
         expected = batches[: log.end_offset] + fill(log, [1])
         assert around_damage(log) == expected, index
+
+
+def test_a_log_with_too_many_damaged_batches_is_cut_and_reports_the_loss(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("klamm.common.log.recovery.DAMAGED_MAX", 2)
+    files = SimFiles()
+    batches = fill(open_log(files), [1] * 7)
+    for index in (1, 3, 5):
+        files.damage(PATH, (index + 1) * len(batches[0]) - 1, 1)
+    log = open_log(files, known_durable=ALL)
+    assert around_damage(log) == batches[0:5:2]
+    assert log.recovery.lost_something
+
+
+@pytest.mark.parametrize("call", ["sendfile", "pread"])
+def test_batches_that_could_not_be_sent_are_verified_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
+) -> None:
+    """A slice is read while it is sent, when only the connection can be closed. The next fetch must
+    find the damage, or it would fail in the same way for ever."""
+    log = Log.open(SystemFiles(), tmp_path)
+    (data,) = fill(log, [1])
+    records = log.slice(LOG_START, 1, bytes_min=1)
+    assert isinstance(records, FileSlice)
+    log_path(tmp_path, LOG_START).write_bytes(data[:-1] + b"?")
+    monkeypatch.setattr(os, call, Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+    with pytest.raises(OSError, match="Input/output"):
+        records.send(socket=-1) if call == "sendfile" else records.read(1)
+    monkeypatch.undo()
+    with pytest.raises(CorruptLogError):
+        log.slice(LOG_START, 1, bytes_min=1)
