@@ -87,9 +87,10 @@ class KafkaLink(asyncio.BufferedProtocol):
 
     def follow(self, host: str) -> None:
         """Close the connection as soon as `host` resolves without its IP address."""
-        assert self._transport is not None
+        if self._transport is None or self._transport.is_closing():
+            return
         peer = self._transport.get_extra_info("peername")
-        if peer and names.is_name(host) and not self._transport.is_closing():
+        if peer and names.is_name(host):
             self._following = asyncio.create_task(names.wait_moved(host, peer[0]))
             self._following.add_done_callback(lambda _: self.close())
 
@@ -199,6 +200,9 @@ class KafkaLink(asyncio.BufferedProtocol):
         self._fail(ConnectionResetError("the broker closed the connection"))
         if self._following is not None:
             self._following.cancel()
+        # A TLS transport still refers to this object. In a reference cycle, its large buffers would
+        # wait for a full garbage collection, which may take hours.
+        self._transport = None
 
     def _begin_frame(self, size: int) -> None:
         self._filled = 0
