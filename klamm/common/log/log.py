@@ -71,10 +71,11 @@ class Log:
         self.recovery = recovered.report
         """What recovery has done."""
         self.files = files
-        self._segments = Segments(files, directory, recovered.segments)
+        segments = Segments(files, directory, recovered.segments)
+        self._segments = segments
         self.epochs = recovered.epochs
         """The start offsets of leader epochs, and the end offset."""
-        self._failure = Failure(lambda: self._segments.active.path)
+        self._failure = Failure(lambda: segments.active.path)  # No reference cycle with `self`.
         self._closed = False
         self._disk = threading.Lock()
         """Held while files are synced, closed or removed, but not by `append` and `read`."""

@@ -1,5 +1,6 @@
 """Appends and reads, over several segments and after reopening."""
 
+import weakref
 from pathlib import Path
 from typing import Any
 
@@ -261,3 +262,13 @@ def test_reads_return_complete_consecutive_batches(
             ]
             assert len(data) <= max_bytes or len(headers) == 1
             assert headers[-1].last_offset < up_to
+
+
+def test_a_closed_log_is_freed_without_the_garbage_collector() -> None:
+    """Its indexes are large, but few objects, so the collector would come late."""
+    log = open_log(SimFiles())
+    fill(log, [1, 2, 3])
+    log.close()
+    reference = weakref.ref(log)
+    del log
+    assert reference() is None
