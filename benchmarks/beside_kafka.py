@@ -1,6 +1,6 @@
 """The README's table: Klamm beside Apache Kafka, in one run, the same way on both sides.
 
-    make compare                                            about twenty minutes
+    make compare                                            about 25 minutes
     python -m benchmarks.beside_kafka --partitions 500 --imitated 5000 --brokers 20 --repeats 1
 
 Prints the table for the README, and then the detailed tables of docs/explanation/performance.md,
@@ -9,6 +9,8 @@ in Markdown. Progress goes to stderr. The parts run one after the other, for one
 small       start, memory and failovers of three controllers and three brokers (`small_cluster.py`)
 real        the same nodes with 10,000 partitions (`many_partitions.py`)
 imitated    the controllers alone, with a million partitions on imitated brokers (`scale.py`)
+
+The small part runs Kafka twice: with its default timeouts, and with lowered ones ("tuned").
 
 If a part fails, the others still run, and the exit status is 1. Ctrl-C prints what has been
 measured so far. Needs Linux and 16 GB of memory; for Kafka, Java and `make kafka-jars`.
@@ -58,24 +60,28 @@ class Part:
     """What a reader of the README must know about these rows."""
     kafka_heap_gb: int
     measure: Callable[[systems.System, Results], None]
+    tuned_rows: Sequence[Row] = ()
+    """The rows for which the README also shows Kafka with lowered timeouts."""
+
+    def chosen(self, only: str | None) -> list[systems.System]:
+        """The systems that run this part, given the option --only."""
+        chosen = systems.chosen(only, self.kafka_heap_gb)
+        if self.tuned_rows and only != "klamm":
+            chosen.append(systems.with_lowered_timeouts(systems.kafka(self.kafka_heap_gb)))
+        return chosen
 
 
 def small_part(repeats: int) -> Part:
-    summary = (
-        small_cluster.START,
-        small_cluster.MEMORY,
-        small_cluster.BROKER_KILLED,
-        small_cluster.MACHINE_LOST,
-        small_cluster.CONTROLLER_KILLED,
-    )
+    summary = (small_cluster.START, small_cluster.MEMORY, *small_cluster.FAILOVERS)
     return Part(
         title="3 controllers and 3 brokers",
         rows=small_cluster.ROWS,
         summary={row: row.what for row in summary},
         note="A lost machine means that a broker and the active controller go silent together. "
-        "Kafka's failover times come from its default timeouts, which can be lowered.",
+        "The tuned Kafka has timeouts that are about as short as Klamm's.",
         kafka_heap_gb=systems.DEFAULT_KAFKA_HEAP_GB,
         measure=lambda system, results: small_cluster.measure(system, repeats, results),
+        tuned_rows=small_cluster.FAILOVERS,
     )
 
 
@@ -127,26 +133,29 @@ def imitated_part(partitions: int, brokers: int) -> Part:
 
 
 Measured = list[tuple[Part, list[Results]]]
-"""Parts, each with the results of all systems."""
+"""Parts, each with the results of its systems. The first part has all systems."""
 
 
 def summarize(measured: Measured) -> tuple[list[Row], list[Results]]:
     """The rows and columns of the README's table."""
     rows = []
-    summaries = [Results(results.system) for results in measured[0][1]]
+    summaries = {results.system: Results(results.system) for results in measured[0][1]}
     for part, columns in measured:
+        figures = {results.system: results.figures for results in columns}
         for detailed_row, text in part.summary.items():
             row = detailed_row._replace(what=text)
             rows.append(row)
-            for summary, results in zip(summaries, columns, strict=True):
-                if detailed_row in results.figures:
-                    summary.figures[row] = results.figures[detailed_row]
-    return rows, summaries
+            for title, summary in summaries.items():
+                if title.endswith(systems.TUNED) and detailed_row not in part.tuned_rows:
+                    summary.left_out.add(row)
+                elif detailed_row in figures[title]:
+                    summary.figures[row] = figures[title][detailed_row]
+    return rows, list(summaries.values())
 
 
 def show_markdown(measured: Measured, errors: list[str]) -> None:
     setting = (
-        "Three controllers and three brokers with default settings, "
+        "Three controllers and three brokers with default settings unless tuned, "
         f"all on one machine with {os.cpu_count()} cores."
     )
     notes = [setting, *(part.note for part, _ in measured if part.note), COLD_NOTE]
@@ -199,7 +208,7 @@ def main() -> int:
     began_s = time.monotonic()
     try:
         for part in (parts[name] for name in parts if name in options.parts):
-            chosen = systems.chosen(options.only, part.kafka_heap_gb)
+            chosen = part.chosen(options.only)
             columns = [Results(systems.title(system)) for system in chosen]
             measured.append((part, columns))
             for system, results in zip(chosen, columns, strict=True):

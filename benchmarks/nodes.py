@@ -1,9 +1,11 @@
 """Three controllers and three brokers of Klamm or of Apache Kafka, each a process of its own.
 
 Both systems get the same properties, which name only roles, ports and directories. All other
-settings are the defaults. For the benchmarks that take the address of a running cluster, this
-starts one, prints its address, and deletes it after Ctrl-C. Its new groups do not wait for more
-members, or `groups.py` would only measure that delay:
+settings are the defaults, except for a system's own `timeouts`.
+
+For the benchmarks that take the address of a running cluster, this starts one, prints its address,
+and deletes it after Ctrl-C. Its new groups do not wait for more members, or `groups.py` would only
+measure that delay:
 
     python -m benchmarks.nodes klamm
     python -m benchmarks.nodes kafka
@@ -95,7 +97,7 @@ class Nodes:
                 port=self.ports[node],
                 directory=home,
             )
-            (home / "server.properties").write_text(properties)
+            (home / "server.properties").write_text(properties + self.system.timeouts)
         self._format(*NODES)
 
     def replace_disk(self, node: int) -> None:

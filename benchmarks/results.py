@@ -47,6 +47,14 @@ class Results:
     errors: list[str] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
     """Sentences with figures that the other system has no counterpart for."""
+    left_out: set[Row] = field(default_factory=set)
+    """Rows that are not meant to have a figure of this system."""
+
+    def cell(self, row: Row) -> str:
+        """The text for a table."""
+        if row in self.figures:
+            return row.cell(self.figures[row])
+        return "" if row in self.left_out else MISSING
 
     def note(self, row: Row, value: float) -> None:
         self.figures[row] = value
@@ -82,10 +90,7 @@ def markdown(title: str, rows: Iterable[Row], columns: Sequence[Results]) -> str
     """A table with a column for each system, and their remarks."""
     lines = []
     for row in rows:
-        cells = (
-            row.cell(column.figures[row]) if row in column.figures else MISSING
-            for column in columns
-        )
+        cells = (column.cell(row) for column in columns)
         lines.append([f"{row.what} {COLD}" if row.is_cold else row.what, *cells])
     table = markdown_table([title, *(column.system for column in columns)], lines)
     return "\n\n".join([table, *(remark for column in columns for remark in column.remarks)])

@@ -1,8 +1,8 @@
 """The start, the memory and the failovers of a small cluster, for `beside_kafka.py`.
 
-Three controllers and three brokers with default settings (`nodes.py`), and one topic. All requests
-go through a broker, as those of an application do. The client sends nothing to a node that has
-failed, so the times include none of its own timeouts.
+Three controllers and three brokers (`nodes.py`), and one topic. All requests go through a broker,
+as those of an application do. The client sends nothing to a node that has failed, so the times
+include none of its own timeouts.
 """
 
 import asyncio
@@ -30,15 +30,8 @@ CONTROLLER_MEMORY = Row("Memory of the largest controller", Unit.MEGABYTES, is_c
 BROKER_KILLED = Row("A broker is killed, until writes resume")
 MACHINE_LOST = Row("A machine is lost, until writes resume")
 CONTROLLER_KILLED = Row("The active controller is killed, until a topic is created")
-ROWS = (
-    START,
-    MEMORY,
-    BROKER_MEMORY,
-    CONTROLLER_MEMORY,
-    BROKER_KILLED,
-    MACHINE_LOST,
-    CONTROLLER_KILLED,
-)
+FAILOVERS = (BROKER_KILLED, MACHINE_LOST, CONTROLLER_KILLED)
+ROWS = (START, MEMORY, BROKER_MEMORY, CONTROLLER_MEMORY, *FAILOVERS)
 
 
 class Run:

@@ -9,7 +9,7 @@ import shutil
 import signal
 import sys
 import urllib.request
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
@@ -19,6 +19,21 @@ CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
 SCRAPE_TIMEOUT_S = 60
 DEFAULT_KAFKA_HEAP_GB = 1
 """As in Kafka's own script, kafka-server-start.sh."""
+LOWERED_TIMEOUTS = """
+broker.session.timeout.ms=800
+broker.heartbeat.interval.ms=150
+initial.broker.registration.timeout.ms=300000
+controller.quorum.fetch.timeout.ms=600
+controller.quorum.request.timeout.ms=600
+metadata.max.idle.interval.ms=200
+controller.quorum.election.timeout.ms=300
+controller.quorum.election.backoff.max.ms=100
+replica.fetch.backoff.ms=20
+"""
+"""With these, Kafka gives up on a silent node about as soon as Klamm does. README.md in this
+directory explains each."""
+TUNED = ", tuned"
+"""Ends the title of a Kafka with these timeouts."""
 
 
 @dataclass(frozen=True)
@@ -32,6 +47,8 @@ class System:
     """`kafka-server-start`."""
     fencing: re.Pattern[str]
     """Finds the ids, separated by commas, of brokers that a controller's log calls lost."""
+    timeouts: str = ""
+    """Properties for all nodes, one per line, that replace the default timeouts."""
 
 
 KLAMM = System(
@@ -75,6 +92,11 @@ def kafka(heap_gb: int, *, logs_fencings: bool = True) -> System:
     )
 
 
+def with_lowered_timeouts(system: System) -> System:
+    """The same Kafka, configured for fast failovers."""
+    return replace(system, timeouts=LOWERED_TIMEOUTS)
+
+
 def chosen(only: str | None, kafka_heap_gb: int) -> list[System]:
     """The systems that the option --only leaves: "klamm", "kafka", or None for both."""
     both = (KLAMM, kafka(kafka_heap_gb))
@@ -82,11 +104,13 @@ def chosen(only: str | None, kafka_heap_gb: int) -> list[System]:
 
 
 def title(system: System) -> str:
-    """The heading of a system's column: "Klamm", or "Apache Kafka 4.4.0"."""
+    """The heading of a system's column: "Klamm", "Apache Kafka 4.4.0", or for lowered timeouts
+    "Apache Kafka 4.4.0, tuned"."""
     if system is KLAMM:
         return system.name
     (jar,) = JARS.glob("kafka-clients-*.jar")
-    return f"Apache Kafka {jar.stem.removeprefix('kafka-clients-')}"
+    name = f"Apache Kafka {jar.stem.removeprefix('kafka-clients-')}"
+    return name + TUNED if system.timeouts else name
 
 
 def prepare(
