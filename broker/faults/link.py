@@ -88,6 +88,7 @@ class FaultLink:
         except OSError:
             pass
         finally:
+            self._writer.close()
             self._apply(SetFaults())
             for decision in self._decisions.values():
                 if not decision.done():
