@@ -1,10 +1,35 @@
 """What holds for all unit tests."""
 
+import gc
+import warnings
+from collections.abc import Iterator
+from unittest.mock import patch
+
 import pytest
 
 from klamm.common.rpc import channel
 from klamm.common.security import handshake
 from tests.deadline import DEADLINE_MS, DEADLINE_S
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Make warnings errors, also those about unraisable exceptions, unclosed resources and
+    coroutines that are never awaited. The filters in pyproject.toml and in marks take precedence.
+
+    pytest calls this hook only for the tests in this directory.
+    """
+    filters = ("error", *item.config.getini("filterwarnings"))
+    item.add_marker(pytest.mark.filterwarnings(*filters), append=False)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def keeps_leaks_within_the_file() -> Iterator[None]:
+    """A leak is reported when the garbage collector finds it, which may be many tests later. So
+    collect after each file, and silently before it: tests in other directories may leak."""
+    with warnings.catch_warnings(action="ignore"), patch("sys.unraisablehook", lambda _: None):
+        gc.collect()
+    yield
+    gc.collect()
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
-from typing import Any, NoReturn
+from typing import Any, ClassVar, NoReturn
 from uuid import UUID, uuid4
 
 from broker.advanced_clock import AdvancedClock
@@ -292,12 +292,24 @@ class OneBroker:
 
 
 class RawClient:
-    """A connection that sends and receives frames."""
+    """A connection that sends and receives frames. It ends with the test at the latest."""
+
+    _closers: ClassVar[set[asyncio.Task[Any]]] = set()
+    """An event loop has only weak references to its tasks."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
         self.writer = writer
         self._correlation_id = 0
+        # At the end of a test, its event loop cancels all tasks.
+        closer = asyncio.create_task(asyncio.Event().wait())
+        closer.add_done_callback(self._abort)
+        self._closers.add(closer)
+
+    def _abort(self, closer: asyncio.Task[Any]) -> None:
+        self._closers.discard(closer)
+        if not self.writer.is_closing():
+            self.writer.transport.abort()
 
     @staticmethod
     async def connect(port: int) -> "RawClient":

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 
 import pytest
@@ -39,7 +39,7 @@ async def listening(answer: Answer) -> AsyncIterator[int]:
     """A server that responds to frames. Returns its port."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with suppress(asyncio.IncompleteReadError, ConnectionError):
+        with closing(writer), suppress(asyncio.IncompleteReadError, ConnectionError):
             while True:
                 size = int.from_bytes(await reader.readexactly(4))
                 request = header.read_request_header(memoryview(await reader.readexactly(size)))
@@ -47,7 +47,6 @@ async def listening(answer: Answer) -> AsyncIterator[int]:
                 if not frame:
                     break
                 writer.write(frame)
-        writer.close()
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     try:

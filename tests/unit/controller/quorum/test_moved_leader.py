@@ -1,6 +1,7 @@
 """A controller with an empty disk finds a leader that is not at its configured address."""
 
 import asyncio
+import socket
 from uuid import UUID
 
 from controller.quorum.wire.peers import GrpcPeers
@@ -14,15 +15,16 @@ LEADER = NodeId(2)
 
 
 async def test_the_address_that_another_controller_sends_is_tried() -> None:
-    connected = asyncio.Event()
-    server = await asyncio.start_server(lambda *_: connected.set(), "127.0.0.1", 0)
-    port = server.sockets[0].getsockname()[1]
+    server = socket.create_server(("127.0.0.1", 0))
+    server.setblocking(False)
+    port = server.getsockname()[1]
     me = ReplicaKey(node_id=NodeId(1), directory_id=DirectoryId(UUID(int=1)))
     configured = VoterSet((Voter(node_id=LEADER, endpoint=NOBODY),))
     peers = GrpcPeers(me=me, cluster_id="c", request_timeout_ms=1_000, configured=configured)
     peers.use(configured)
     peers.add_endpoint(LEADER, Endpoint(name="CONTROLLER", host="127.0.0.1", port=port))
     async with asyncio.timeout(DEADLINE_S):
-        await connected.wait()
+        connection, _ = await asyncio.get_running_loop().sock_accept(server)
     await peers.close()
+    connection.close()
     server.close()

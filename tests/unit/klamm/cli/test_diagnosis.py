@@ -4,6 +4,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -250,8 +251,10 @@ async def test_the_addresses_of_brokers_and_controllers_are_distinguished() -> N
 
     async def controller(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"\0\0\0\4\0\0\0\0\0")
-        if not (await reader.read(24)).startswith(b"PRI"):
-            writer.close()
+        with closing(writer):
+            if (await reader.read(24)).startswith(b"PRI"):
+                with suppress(ConnectionError):
+                    await reader.read()
 
     server = await asyncio.start_server(controller, "127.0.0.1", 0)
     address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"

@@ -1,6 +1,7 @@
 """Commands to the supervisor, and what they do if it was killed."""
 
 import asyncio
+import fcntl
 import json
 from collections.abc import AsyncIterator
 from functools import partial
@@ -156,9 +157,7 @@ async def test_without_a_supervisor_nodes_are_stopped_by_signals(
 ) -> None:
     cluster = LocalCluster.open(directory, controllers=1, brokers=2, base_port=0, command=fake)
     await cluster.start()
-    import os
-
-    os.close(cluster._lock)
+    fcntl.flock(cluster._lock, fcntl.LOCK_UN)  # As the kernel does for a killed owner.
     await asyncio.to_thread(lifecycle.change_node, directory, "kill", "broker-1")
     await cluster.node("broker-1")._ended()
     with pytest.raises(CommandError, match="Unknown node broker-7"):
@@ -169,6 +168,7 @@ async def test_without_a_supervisor_nodes_are_stopped_by_signals(
     # Another process may notice the end of the nodes before this one's event loop does.
     await asyncio.gather(*(node._ended() for node in cluster.nodes.values()))
     assert not any(node.running for node in cluster.nodes.values())
+    await cluster.close()
 
 
 async def test_a_stop_during_the_start(directory: Path, fake: NodeCommand) -> None:

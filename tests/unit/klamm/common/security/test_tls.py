@@ -55,11 +55,15 @@ async def shown(server: ssl.SSLContext, authority: Authority) -> str:
     """Returns the subject of the server's certificate."""
     client = ssl.create_default_context(cadata=authority.pem.certificate.decode())
     client.verify_flags |= ssl.VERIFY_X509_STRICT  # The default since Python 3.13.
-    async with await asyncio.start_server(lambda *_: None, "127.0.0.1", 0, ssl=server) as listening:
+    accepted: asyncio.Queue[asyncio.StreamWriter] = asyncio.Queue()
+    async with await asyncio.start_server(
+        lambda _, writer: accepted.put_nowait(writer), "127.0.0.1", 0, ssl=server
+    ) as listening:
         port = listening.sockets[0].getsockname()[1]
         _, writer = await asyncio.open_connection("localhost", port, ssl=client)
         der = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
-        writer.close()
+        for end in (await accepted.get(), writer):
+            end.transport.abort()  # A clean end of TLS would outlast the test.
     return x509.load_der_x509_certificate(der).subject.rfc4514_string()
 
 

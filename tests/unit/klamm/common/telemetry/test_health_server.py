@@ -140,11 +140,13 @@ def test_a_request_when_the_node_ends_leaves_no_traceback(
         )
         server = HealthServer(pages)
         port = await server.start("127.0.0.1", 0)
-        _, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(b"GET /readyz")
+        client.connect(("127.0.0.1", port))
+        client.sendall(b"GET /readyz")
         await wait_until(lambda: server._open != 0)
+        await server.close()
 
-    asyncio.run(main())
+    with socket.socket() as client:
+        asyncio.run(main())
     assert [record for record in caplog.records if record.levelname == "ERROR"] == []
 
 

@@ -69,6 +69,7 @@ async def test_a_fault_is_in_force_when_all_brokers_say_so(service: FaultService
     assert not adding.done()
     two.close()  # It is killed.
     assert (await adding).fault == LOST
+    one.close()
 
 
 async def test_who_does_not_respond_is_named(
@@ -103,9 +104,12 @@ async def test_time_is_added_when_all_brokers_have_done_what_is_due(
     await one.send(Done(second.number))
     await advancing
     assert [await hung.receive(), await hung.receive()] == [first, second]
-    again = await (await FakeBroker.connect(service, "broker-1")).receive()
+    restarted = await FakeBroker.connect(service, "broker-1")
+    again = await restarted.receive()
     # It has restarted, so the sum counts.
     assert (again.by_ms, again.stored, again.clients) == (None, second.stored, second.clients)
+    for broker in (one, hung, restarted):
+        broker.close()
 
 
 async def test_there_are_limits(service: FaultService, tmp_path: Path) -> None:

@@ -1,5 +1,7 @@
 """LocalCluster with fake nodes: processes, signals and files are real."""
 
+import asyncio
+import fcntl
 import json
 import os
 import sys
@@ -229,10 +231,10 @@ async def test_running_nodes_of_a_killed_supervisor_are_reported(
 ) -> None:
     cluster = LocalCluster.open(directory, controllers=1, brokers=1, base_port=0, command=fake)
     await cluster.start()
-    os.close(cluster._lock)  # As the kernel does for a killed owner.
+    fcntl.flock(cluster._lock, fcntl.LOCK_UN)  # As the kernel does for a killed owner.
     with pytest.raises(StartError, match=r"still running: controller-1 \(pid \d+\), broker-1"):
         LocalCluster.open(directory, command=fake)
-    await cluster.stop()
+    await cluster.close()
 
 
 async def test_if_a_node_does_not_start_its_reason_is_shown_and_all_are_stopped(
@@ -260,8 +262,6 @@ def test_a_missing_program_is_reported(directory: Path) -> None:
         async with cluster:
             await cluster.start()
 
-    import asyncio
-
     with pytest.raises(StartError, match="Cannot start controller-1: No such file"):
         asyncio.run(start())
 
@@ -274,14 +274,14 @@ def test_a_missing_program_is_reported(directory: Path) -> None:
         ({"overrides": {"num.partitions": "x", "nonsense": "1"}}, "2 problems"),
     ],
 )
-def test_options_that_differ_from_the_existing_cluster_are_refused(
+async def test_options_that_differ_from_the_existing_cluster_are_refused(
     directory: Path, asked: dict[str, Any], sentence: str
 ) -> None:
     with pytest.raises(StartError, match=sentence):
         LocalCluster.open(directory, base_port=0, **asked)
     assert not (directory / "layout.json").exists()
     # The failed attempts have left nothing that prevents a start.
-    LocalCluster.open(directory, base_port=0)
+    await LocalCluster.open(directory, base_port=0).close()
 
 
 def test_which_directories_are_refused(tmp_path: Path) -> None:
