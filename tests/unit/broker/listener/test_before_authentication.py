@@ -7,6 +7,7 @@ import struct
 import tracemalloc
 from asyncio.sslproto import SSLProtocol
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
@@ -128,14 +129,18 @@ async def test_unauthenticated_clients_do_not_use_the_quota_of_others(tmp_path: 
 
 
 async def test_only_one_password_can_be_tried_on_a_connection(port: int) -> None:
-    """Requests after the first attempt are not handled."""
+    """The second attempt gets an error. If the broker is so slow that it leaves that request for a
+    later turn, it closes the connection instead."""
     client = await RawClient.connect(port)
     await client.ask(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism="PLAIN"))
     for password in (b"wrong", b"secret"):
         message = SaslAuthenticateRequest(auth_bytes=b"\0alice\0" + password)
         client.writer.write(client.frame(ApiKey.SASL_AUTHENTICATE, 2, message))
-    codes = [struct.unpack_from(">h", await client.receive(), 5)[0] for _ in range(2)]
-    assert codes == [58, 34]
+    codes = []
+    with suppress(asyncio.IncompleteReadError):
+        for _ in range(2):
+            codes.append(struct.unpack_from(">h", await client.receive(), 5)[0])
+    assert codes in ([58, 34], [58])
     assert await client.reader.read() == b""
 
 

@@ -54,15 +54,16 @@ async def test_connections_over_the_limit_are_closed(
 
 
 async def test_many_refused_connections_are_logged_in_one_line(
-    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
+    monkeypatch.setattr(listeners, "REFUSAL_LOG_INTERVAL_MS", 3_600_000)
     async with listening({COORDINATOR: DelayedHandler().handle}, max_connections="0") as it:
         for _ in range(50):
             assert await (await connect(it)).is_closed()
         lines = [
             record for record in caplog.records if record.getMessage() == "connections refused"
         ]
-        assert 1 <= len(lines) <= 2
+        assert len(lines) == 1
 
 
 @pytest.mark.parametrize(
