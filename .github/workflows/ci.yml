@@ -29,6 +29,8 @@ jobs:
       matrix:
         os: [ubuntu-latest, macos-latest]
         python: ["3.11", "3.15"]  # The oldest and the newest that Klamm supports.
+        include:
+          - {os: ubuntu-24.04-arm, python: "3.11"}
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     steps:
