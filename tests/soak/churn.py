@@ -2,12 +2,12 @@
 
 import itertools
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Any
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, ShareConsumer
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, ShareConsumer
 from confluent_kafka.admin import (
     AclBinding,
     AclBindingFilter,
@@ -23,16 +23,17 @@ from confluent_kafka.admin import (
 from confluent_kafka.cimpl import NewTopic
 from tenacity import Retrying, retry_if_exception_type, stop_after_delay, wait_fixed
 
-from tests.process.workload import Settings
+from tests.process.workload import Settings, read_to_the_end
 from tests.soak import records
 from tests.soak.settings import STALL_S
-from tests.soak.workers import TICK_S, Client, records_in
+from tests.soak.workers import TICK_S, Client, is_stuck, records_in
 from tests.soak.writers import ATTEMPT_S
 
 ROUND_S = 4.0
 """A round begins this long after the beginning of the last one, or later."""
 RETRY_S = STALL_S - ATTEMPT_S
 """Less than `STALL_S`, so that the run fails with the error of a request, if there is one."""
+PARTITIONS = 2
 RECORDS = 20
 RECORD_BYTES = 25_000
 """Large enough that the disk grows noticeably if the files of deleted topics stay."""
@@ -71,13 +72,12 @@ class Churn(Client):
             *(ResourceType.TOPIC, name, ResourcePatternType.LITERAL),
             *(f"User:{name}", "*", AclOperation.READ, AclPermissionType.ALLOW),
         )
-        _repeat(lambda: self._admin.create_topics([NewTopic(name, 2, 3)], operation_timeout=5))
+        _repeat(
+            lambda: self._admin.create_topics([NewTopic(name, PARTITIONS, 3)], operation_timeout=5)
+        )
         _repeat(lambda: self._admin.create_acls([AclBinding(*acl)]))
         if self._write(name, is_transactional=self._rounds % 3 == 0):
-            if protocol == "share":
-                self._read_shared(name)
-            else:
-                self._read(name, protocol)
+            self._read(name, protocol)
         if protocol == "share" or is_even:  # A share group does not expire.
             _repeat(lambda: self._admin.delete_consumer_groups([name]))
         _repeat(lambda: self._admin.delete_acls([AclBindingFilter(*acl)]))
@@ -107,17 +107,38 @@ class Churn(Client):
         return False
 
     def _read(self, name: str, protocol: str) -> None:
-        settings = {"group.id": name, "group.protocol": protocol, "auto.offset.reset": "earliest"}
-        with closing(Consumer({**self._clients, **settings})) as consumer:  # Closing commits.
-            consumer.subscribe([name])
-            _read_all(name, lambda: consumer.consume(RECORDS, TICK_S))
+        """Read until each record has come, with another consumer if one is stuck."""
+        unread = set(range(RECORDS))
+        deadline_s = time.monotonic() + RETRY_S
+        while unread and time.monotonic() < deadline_s:
+            with self._member(name, protocol) as poll:
+                messages: Sequence[Message] = ()
+                while unread and time.monotonic() < deadline_s and not is_stuck(messages):
+                    with suppress(KafkaException):
+                        messages = poll()
+                    unread -= _numbers(records_in(messages), name)
+        if unread:
+            lost = unread - _numbers(read_to_the_end(self._clients, name, PARTITIONS), name)
+            raise AssertionError(
+                f"the {protocol} group {name} has not got the records {sorted(unread)}, of which "
+                f"{len(lost)} are not in the topic"
+            )
 
-    def _read_shared(self, name: str) -> None:
-        self._set_offset_reset(name, AlterConfigOpType.SET)
-        with ShareConsumer({**self._clients, "group.id": name}) as consumer:
-            consumer.subscribe([name])
-            _read_all(name, lambda: list(consumer.poll(TICK_S)))
-        self._set_offset_reset(name, AlterConfigOpType.DELETE)
+    @contextmanager
+    def _member(self, name: str, protocol: str) -> Iterator[Callable[[], Sequence[Message]]]:
+        """A member of the group `name`, which reads the topic `name`. Yields its poll."""
+        settings = {**self._clients, "group.id": name}
+        if protocol == "share":
+            self._set_offset_reset(name, AlterConfigOpType.SET)
+            with ShareConsumer(settings) as worker:
+                worker.subscribe([name])
+                yield lambda: list(worker.poll(TICK_S))
+            self._set_offset_reset(name, AlterConfigOpType.DELETE)
+        else:
+            settings |= {"group.protocol": protocol, "auto.offset.reset": "earliest"}
+            with closing(Consumer(settings)) as consumer:  # Closing commits the offsets.
+                consumer.subscribe([name])
+                yield lambda: consumer.consume(RECORDS, TICK_S)
 
     def _set_offset_reset(self, group: str, operation: AlterConfigOpType) -> None:
         entry = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=operation)
@@ -125,15 +146,8 @@ class Churn(Client):
         _repeat(lambda: self._admin.incremental_alter_configs([resource]))
 
 
-def _read_all(topic: str, poll: Callable[[], Sequence[Any]]) -> None:
-    """Poll until each record has come."""
-    unread = set(range(RECORDS))
-    deadline_s = time.monotonic() + STALL_S
-    while unread:
-        assert time.monotonic() < deadline_s, f"{topic}: {sorted(unread)} are lost"
-        with suppress(KafkaException):
-            for message in records_in(poll()):
-                unread.discard(records.number_in(message.value(), RECORD_BYTES, topic))
+def _numbers(messages: Sequence[Message], topic: str) -> set[int]:
+    return {records.number_in(message.value(), RECORD_BYTES, topic) for message in messages}
 
 
 def _repeat(request: Callable[[], Mapping[Any, Future[Any]]]) -> None:

@@ -29,7 +29,7 @@ from tests.soak.settings import (
     RETENTION_S,
     Topic,
 )
-from tests.soak.workers import TICK_S, Client, place_of, records_in
+from tests.soak.workers import TICK_S, Client, is_stuck, place_of, records_in
 from tests.soak.writers import ATTEMPT_S, Writer
 
 MEMBERSHIP_S = 60.0
@@ -95,11 +95,12 @@ class Member(Client):
             self._leave_at_s = time.monotonic() + self._rng.uniform(1, 3) * MEMBERSHIP_S
         # Not `consume`, which can return records from before a rebalance after its callbacks.
         message = self._consumer.poll(TICK_S)
-        if message is not None and records_in([message]):
-            self._read(message)
+        messages = [] if message is None else [message]
+        for record in records_in(messages):
+            self._read(record)
         if time.monotonic() >= self._commit_at_s:
             self._commit(self._consumer)
-        if time.monotonic() >= self._leave_at_s:
+        if time.monotonic() >= self._leave_at_s or is_stuck(messages):
             self.close()
 
     def close(self) -> None:

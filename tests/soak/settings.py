@@ -41,6 +41,13 @@ OVERRIDES = {
     "metadata.max.retention.bytes": 128 * KIB,
 }
 
+CLIENT_SETTINGS = {
+    "log_level": 2,  # Faults cause errors all the time.
+    # If a broker does not know a new topic yet, a member of a classic group may get none of its
+    # partitions until the next refresh. By default that is five minutes later.
+    "topic.metadata.refresh.interval.ms": 20_000,
+}
+
 PARTITIONS = 3
 
 

@@ -65,7 +65,7 @@ class Trial:
         for topic in settings.TOPICS:
             cluster.create_topic(topic.name, partitions=PARTITIONS, replicas=3, **topic.config)
         cluster.configure_group(SHARE_GROUP, share_auto_offset_reset="earliest")
-        clients = {**cluster.client_settings, "log_level": 2}  # Faults cause errors all the time.
+        clients = {**cluster.client_settings, **settings.CLIENT_SETTINGS}
         rng = random.Random(seed)
         bulk_per_s = megabytes_per_s * MB / BULK.record_bytes / PARTITIONS
         bulk = Writer(clients, BULK, bulk_per_s, "none")
@@ -106,7 +106,7 @@ class Trial:
                 outcome.run_s = time.monotonic() - began_s
                 self._check_logs()
                 for worker in self._workers:
-                    worker.check()
+                    worker.check(self._cluster.harness.note)
                 if outcome.run_s >= sample_at_s:
                     sample_at_s += max(SAMPLE_INTERVAL_S_MIN, seconds / SAMPLES_MAX)
                     self._sample(outcome)

@@ -3,14 +3,19 @@
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
-from confluent_kafka import Message
+from confluent_kafka import KafkaError, Message
 
 from tests.soak.settings import STALL_S
 
 TICK_S = 0.1
 """The pause between two rounds of a producer, and the longest poll of a consumer."""
+LONG_WAIT_S = 30.0
+"""A longer wait of a client is noted among the faults."""
+
+CORRUPT = {KafkaError._BAD_MSG, KafkaError._BAD_COMPRESSION, KafkaError.INVALID_MSG}
+COORDINATOR_MOVED = {KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_NOT_AVAILABLE}
 
 
 class Client(ABC):
@@ -49,8 +54,8 @@ class Worker:
         self._thread = threading.Thread(target=self._run, name=client.name, daemon=True)
         self._thread.start()
 
-    def check(self) -> None:
-        """Call this often.
+    def check(self, note: Callable[[str], None]) -> None:
+        """Call this often. `note` gets a line when a long wait has ended.
 
         Raises:
             AssertionError: The client has failed, or has made no progress for `STALL_S`.
@@ -59,6 +64,8 @@ class Worker:
         now_s = time.monotonic()
         for index, count in enumerate(self.client.counts()):
             if count > self._counts[index]:
+                if (wait_s := now_s - self._grown_at_s[index]) > LONG_WAIT_S:
+                    note(f"{self.client.name} has waited {wait_s:.0f} s for count {index} to grow")
                 self._counts[index] = count
                 self._grown_at_s[index] = now_s
         stall_s = now_s - min(self._grown_at_s)
@@ -115,13 +122,20 @@ def place_of(message: Message) -> tuple[int, int]:
 
 
 def records_in(messages: Sequence[Message]) -> list[Message]:
-    """The records in what a poll has returned. A consumer recovers from errors by itself, unless
-    they are fatal.
+    """The records in what a poll has returned. A consumer recovers from most errors by itself.
 
     Raises:
-        AssertionError: An error is fatal.
+        AssertionError: An error is fatal, or a batch is corrupt.
     """
     for message in messages:
         error = message.error()
-        assert error is None or not error.fatal(), error
+        assert error is None or not (error.fatal() or error.code() in CORRUPT), error
     return [message for message in messages if message.error() is None]
+
+
+def is_stuck(messages: Sequence[Message]) -> bool:
+    """Whether a poll shows that the consumer has to be replaced. If the coordinator moves while
+    librdkafka fetches the committed offsets, it reports that, and never reads these partitions:
+    https://github.com/confluentinc/librdkafka/issues/5586."""
+    errors = (message.error() for message in messages)
+    return any(error is not None and error.code() in COORDINATOR_MOVED for error in errors)

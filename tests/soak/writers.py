@@ -10,7 +10,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Produ
 from tests.process.workload import Settings
 from tests.soak import records
 from tests.soak.settings import ACCOUNTS, COPIES, ORDERS, PARTITIONS, STALL_S, Topic
-from tests.soak.workers import TICK_S, Client, place_of, records_in
+from tests.soak.workers import TICK_S, Client, is_stuck, place_of, records_in
 
 TRANSACTION_S = 0.5
 """How long the pipeline collects records for one transaction."""
@@ -132,7 +132,11 @@ class Pipeline(Client):
     def _copy(self) -> None:
         assert self._session is not None
         consumer, producer = self._session
-        originals = records_in(consumer.consume(5_000, TRANSACTION_S))
+        messages = consumer.consume(5_000, TRANSACTION_S)
+        if is_stuck(messages):
+            self.close()
+            return
+        originals = records_in(messages)
         if not originals:
             return
         if self._rng.random() < ABORTED_SHARE:
