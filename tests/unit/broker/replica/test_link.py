@@ -1,6 +1,7 @@
 """Fetches from a leader over TCP, and retries after a broken connection."""
 
 import asyncio
+import errno
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
@@ -11,14 +12,17 @@ from broker.api import fetch
 from broker.replica.fetcher import Fetcher
 from broker.replica.link import FETCH_VERSION, Link, tcp_connector
 from broker.replica.throttles import FollowerThrottle
+from klamm.common.clock import SystemClock
 from klamm.common.config.security import PLAIN_TEXT
+from klamm.common.errors import TOO_MANY_OPEN_FILES
 from klamm.common.ids import NodeId
 from klamm.common.net.kafka_link import FRAME_BYTES_MAX
 from klamm.common.protocol import codec, header
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import FetchRequest
 from tests.clock import FakeClock
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
+from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import (
     EPOCHS,
     ME,
@@ -162,3 +166,40 @@ async def test_replication_continues_after_the_leader_was_down(tmp_path: Path) -
         running.cancel()
         with suppress(asyncio.CancelledError):
             await running
+
+
+async def test_a_follower_does_not_acknowledge_what_it_cannot_flush(tmp_path: Path) -> None:
+    """With `flush.messages`. A fetch acknowledges all records before its offset."""
+    files = SimFiles()
+    one = Replicas(tmp_path)
+    files.make_directory(tmp_path)
+    two = Replicas(tmp_path, files=files, node_id="2")
+    two.broker_epoch = EPOCHS[TWO]
+    for replicas in (one, two):
+        image = partition_image(leader=ME, replicas=(ME, TWO))
+        replicas.publish(image, configs={"flush.messages": "1"})
+    one.partition().append_as_leader(batch(b"precious"), needs_in_sync=True)
+    copy = two.partition()
+    files.fail("sync_directory", errno.EMFILE, once=False)
+    async with listening(answering_for(one)) as port:
+        fetcher = Fetcher(
+            NodeId(1),
+            "127.0.0.1",
+            port,
+            broker_epoch=lambda: EPOCHS[TWO],
+            connect=tcp_connector("broker-2-fetcher", DEADLINE_MS, PLAIN_TEXT),
+            config=two.config,
+            clock=SystemClock(),
+            throttle=FollowerThrottle(NodeId(1), FakeClock()),
+        )
+        fetcher.follow(copy)
+        running = asyncio.create_task(fetcher.run())
+        try:
+            await wait_until(lambda: two.manager.no_room(TOO_MANY_OPEN_FILES))
+            files.heal()
+            await wait_until(lambda: one.partition().high_watermark == 1)
+            assert any(b"precious" in data for data in files.durable().values())
+        finally:
+            running.cancel()
+            with suppress(asyncio.CancelledError):
+                await running
