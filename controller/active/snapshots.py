@@ -224,7 +224,7 @@ class Snapshots:
         loader = self._log.loader
         if loader.snapshots_loaded != self._last_loaded:
             self._last_loaded = loader.snapshots_loaded
-            self._reset_trigger(loader.loaded_bytes)
+            self._reset_trigger(loader.loaded_bytes_at_snapshot)
         since_bytes = loader.loaded_bytes - self._since_bytes
         latest_bytes = 0
         for latest in self._quorum.snapshots[-1:]:

@@ -38,6 +38,8 @@ class MetadataLoader:
         self.image: MetadataImage = EMPTY
         self.loaded_bytes = 0
         """Bytes of the log loaded by this process, without snapshots."""
+        self.loaded_bytes_at_snapshot = 0
+        """The value of `loaded_bytes` when the last snapshot was loaded."""
         self.snapshots_loaded = 0
         """Kafka's metric HandleLoadSnapshotCount."""
         self.last_timestamp_ms = 0
@@ -122,6 +124,7 @@ class MetadataLoader:
         delta, image = await asyncio.to_thread(_change_to, self.image, reader)
         assert delta.image is self.image, "batches were loaded beside a snapshot"
         self.last_timestamp_ms = reader.last_timestamp_ms
+        self.loaded_bytes_at_snapshot = self.loaded_bytes
         self.snapshots_loaded += 1
         self._publish(delta, image)
 

@@ -184,6 +184,20 @@ async def test_snapshots_are_written_by_size_and_old_ones_are_deleted(tmp_path: 
         assert it.image.topics == before.topics
 
 
+async def test_the_records_replayed_at_a_start_count_for_the_next_snapshot(tmp_path: Path) -> None:
+    """Otherwise the log of a controller that is restarted often would grow without a limit."""
+    keys = {"metadata_log_max_record_bytes_between_snapshots": "3000"}
+    async with world(tmp_path, **keys) as it:
+        await it.write(60)
+        await it.snapshots.write()
+        await held(it, 1)
+        await it.write(60)
+        before = it.image.provenance.offset
+    async with world(tmp_path, **keys) as it:
+        await it.snapshots.run_once()
+        await wait_until(lambda: it.node.snapshots[-1].snapshot_id.offset >= before)
+
+
 def flip(directory: Path, snapshot_id: OffsetAndEpoch) -> Path:
     """Change a bit of a snapshot. Returns its path."""
     (path,) = directory.rglob(format_name(snapshot_id))
