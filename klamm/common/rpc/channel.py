@@ -134,7 +134,8 @@ def open_channel(
 ) -> grpc.aio.Channel:
     """Open a channel to `host:port`, in plain text if there are no credentials.
 
-    It connects at its first call. The caller has to close it.
+    It connects at its first call. The caller has to close it or let go of it. Closing raises
+    CancelledError in all tasks that wait for its calls.
 
     Args:
         more_options: They replace those of CHANNEL_OPTIONS with the same names.
