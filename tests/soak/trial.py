@@ -102,7 +102,7 @@ class Trial:
         say_at_s = PROGRESS_INTERVAL_S
         try:
             while outcome.run_s < seconds:
-                time.sleep(CHECK_INTERVAL_S)
+                time.sleep(CHECK_INTERVAL_S)  # The pace of the checks; it waits for no event.
                 outcome.run_s = time.monotonic() - began_s
                 self._check_logs()
                 for worker in self._workers:
