@@ -25,14 +25,12 @@ from tenacity import Retrying, retry_if_exception_type, stop_after_delay, wait_f
 
 from tests.process.workload import Settings, read_to_the_end
 from tests.soak import records
-from tests.soak.settings import STALL_S
+from tests.soak.settings import PROTOCOL_SETTINGS, ROUNDS_STALL_S, STALL_S
 from tests.soak.workers import TICK_S, Client, is_stuck, records_in
 from tests.soak.writers import ATTEMPT_S
 
 ROUND_S = 4.0
 """A round begins this long after the beginning of the last one, or later."""
-RETRY_S = STALL_S - ATTEMPT_S
-"""Less than `STALL_S`, so that the run fails with the error of a request, if there is one."""
 PARTITIONS = 2
 RECORDS = 20
 RECORD_BYTES = 25_000
@@ -52,6 +50,7 @@ class Churn(Client):
 
     name = "topics and groups that come and go"
     unit = "rounds"
+    stall_s_max = ROUNDS_STALL_S
 
     def __init__(self, clients: Settings) -> None:
         super().__init__()
@@ -109,7 +108,7 @@ class Churn(Client):
     def _read(self, name: str, protocol: str) -> None:
         """Read until each record has come, with another consumer if one is stuck."""
         unread = set(range(RECORDS))
-        deadline_s = time.monotonic() + RETRY_S
+        deadline_s = time.monotonic() + STALL_S
         while unread and time.monotonic() < deadline_s:
             with self._member(name, protocol) as poll:
                 messages: Sequence[Message] = ()
@@ -135,7 +134,7 @@ class Churn(Client):
                 yield lambda: list(worker.poll(TICK_S))
             self._set_offset_reset(name, AlterConfigOpType.DELETE)
         else:
-            settings |= {"group.protocol": protocol, "auto.offset.reset": "earliest"}
+            settings |= {**PROTOCOL_SETTINGS[protocol], "auto.offset.reset": "earliest"}
             with closing(Consumer(settings)) as consumer:  # Closing commits the offsets.
                 consumer.subscribe([name])
                 yield lambda: consumer.consume(RECORDS, TICK_S)
@@ -154,11 +153,11 @@ def _repeat(request: Callable[[], Mapping[Any, Future[Any]]]) -> None:
     """Send a request of the admin client until it has succeeded.
 
     Raises:
-        KafkaException: It still fails after `RETRY_S`.
+        KafkaException: It still fails after `STALL_S`.
     """
     retrying = Retrying(
         retry=retry_if_exception_type(KafkaException),
-        stop=stop_after_delay(RETRY_S),
+        stop=stop_after_delay(STALL_S),
         wait=wait_fixed(TICK_S),
         reraise=True,
     )

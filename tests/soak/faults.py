@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from klamm.local_cluster.processes import credentials
 from klamm.local_cluster.processes.certificate_authority import Authority, Certificate
 from tests.process.running import Running
-from tests.soak.settings import STALL_S
+from tests.soak.settings import ROUNDS_STALL_S, STALL_S
 from tests.soak.workers import Client
 
 LASTING = ("controller-1", "broker-1")
@@ -27,6 +27,7 @@ class Faults(Client):
 
     name = "faults"
     unit = "faults"
+    stall_s_max = ROUNDS_STALL_S
 
     def __init__(self, cluster: Running, rng: random.Random) -> None:
         super().__init__()

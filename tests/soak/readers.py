@@ -26,7 +26,9 @@ from tests.soak.settings import (
     JOBS,
     ORDERS,
     PARTITIONS,
+    PROTOCOL_SETTINGS,
     RETENTION_S,
+    ROUNDS_STALL_S,
     Topic,
 )
 from tests.soak.workers import TICK_S, Client, is_stuck, place_of, records_in
@@ -71,7 +73,7 @@ class Member(Client):
         self._settings = {
             **clients,
             "group.id": group.protocol,
-            "group.protocol": group.protocol,
+            **PROTOCOL_SETTINGS[group.protocol],
             "enable.auto.commit": False,
             "auto.offset.reset": "earliest",
             "check.crcs": True,
@@ -236,6 +238,7 @@ class Auditor(Client):
 
     name = f"rereading of {ORDERS.name} and {ACCOUNTS.name}"
     unit = "passes"
+    stall_s_max = ROUNDS_STALL_S
 
     def __init__(self, clients: Settings, orders: Writer, accounts: Writer) -> None:
         super().__init__()

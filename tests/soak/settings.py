@@ -9,6 +9,14 @@ from dataclasses import dataclass
 STALL_S = 120.0
 """The run fails if a client makes no progress, or the cluster does not recover, for this long."""
 
+ROUNDS_STALL_S = 3 * STALL_S
+"""The same for a client that counts rounds of several waits, each with a deadline of its own."""
+
+SESSION_TIMEOUT_MS = 20_000
+"""Of all kinds of groups. If a member leaves while its coordinator moves, the group waits until its
+session expires, and each further move restarts that time, as in Kafka. With the default of 45 s,
+which is longer than the time between two faults, a healthy group could wait for `STALL_S`."""
+
 RETENTION_S = 180
 """Longer than `STALL_S`, so that records do not expire before a reader is found to have stalled."""
 
@@ -28,6 +36,8 @@ OVERRIDES = {
     "log.retention.check.interval.ms": 5_000,
     "leader.imbalance.check.interval.seconds": 20,
     "group.initial.rebalance.delay.ms": 0,
+    "group.consumer.session.timeout.ms": SESSION_TIMEOUT_MS,
+    "group.share.session.timeout.ms": SESSION_TIMEOUT_MS,
     "offsets.topic.num.partitions": 3,
     "offsets.retention.minutes": 3,
     "offsets.retention.check.interval.ms": 10_000,
@@ -47,6 +57,12 @@ CLIENT_SETTINGS = {
     # partitions until the next refresh. By default that is five minutes later.
     "topic.metadata.refresh.interval.ms": 20_000,
 }
+
+PROTOCOL_SETTINGS: dict[str, dict[str, int | str]] = {
+    "classic": {"group.protocol": "classic", "session.timeout.ms": SESSION_TIMEOUT_MS},
+    "consumer": {"group.protocol": "consumer"},
+}
+"""Of a member of a consumer group."""
 
 PARTITIONS = 3
 

@@ -11,8 +11,8 @@ from tests.soak.settings import STALL_S
 
 TICK_S = 0.1
 """The pause between two rounds of a producer, and the longest poll of a consumer."""
-LONG_WAIT_S = 30.0
-"""A longer wait of a client is noted among the faults."""
+LONG_WAIT_SHARE = 0.25
+"""A wait of more than this share of a client's `stall_s_max` is noted among the faults."""
 
 CORRUPT = {KafkaError._BAD_MSG, KafkaError._BAD_COMPRESSION, KafkaError.INVALID_MSG}
 COORDINATOR_MOVED = {KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_NOT_AVAILABLE}
@@ -23,6 +23,7 @@ class Client(ABC):
 
     name: str
     unit = "records"
+    stall_s_max = STALL_S
 
     def __init__(self) -> None:
         self.stopping = threading.Event()
@@ -58,19 +59,20 @@ class Worker:
         """Call this often. `note` gets a line when a long wait has ended.
 
         Raises:
-            AssertionError: The client has failed, or has made no progress for `STALL_S`.
+            AssertionError: The client has failed, or has made no progress for its `stall_s_max`.
         """
         self._check_error()
         now_s = time.monotonic()
         for index, count in enumerate(self.client.counts()):
             if count > self._counts[index]:
-                if (wait_s := now_s - self._grown_at_s[index]) > LONG_WAIT_S:
+                wait_s = now_s - self._grown_at_s[index]
+                if wait_s > LONG_WAIT_SHARE * self.client.stall_s_max:
                     note(f"{self.client.name} has waited {wait_s:.0f} s for count {index} to grow")
                 self._counts[index] = count
                 self._grown_at_s[index] = now_s
         stall_s = now_s - min(self._grown_at_s)
         self.longest_stall_s = max(self.longest_stall_s, stall_s)
-        if stall_s > STALL_S:
+        if stall_s > self.client.stall_s_max:
             raise AssertionError(
                 f"{self.client.name} has made no progress for {stall_s:.0f} s, at {self._counts}"
             )
@@ -95,13 +97,14 @@ class Worker:
         """Stop the client, and wait until it has finished what is under way.
 
         Raises:
-            AssertionError: It has failed, or has not finished within `STALL_S`.
+            AssertionError: It has failed, or has not finished within its `stall_s_max`.
         """
         self.ask_to_stop()
-        self._thread.join(STALL_S)
+        timeout_s = self.client.stall_s_max
+        self._thread.join(timeout_s)
         self._check_error()
         if self._thread.is_alive():
-            raise AssertionError(f"{self.client.name} has not stopped after {STALL_S:.0f} s")
+            raise AssertionError(f"{self.client.name} has not stopped after {timeout_s:.0f} s")
 
     def _run(self) -> None:
         try:
