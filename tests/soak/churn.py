@@ -26,7 +26,7 @@ from tenacity import Retrying, retry_if_exception_type, stop_after_delay, wait_f
 from tests.process.workload import Settings, read_to_the_end
 from tests.soak import records
 from tests.soak.settings import PROTOCOL_SETTINGS, ROUNDS_STALL_S, STALL_S
-from tests.soak.workers import TICK_S, Client, is_stuck, records_in
+from tests.soak.workers import TICK_S, Client, is_stuck, place_of, records_in
 from tests.soak.writers import ATTEMPT_S
 
 ROUND_S = 4.0
@@ -57,10 +57,12 @@ class Churn(Client):
         self._clients = clients
         self._admin = AdminClient({**clients, "socket.timeout.ms": int(ATTEMPT_S * 1_000)})
         self._rounds = 0
+        self._verified = {"idempotent": 0, "transactional": 0}
+        """The rounds whose records were written and read, by the kind of their producer."""
         self._protocols = itertools.cycle(("classic", "consumer", "share", "classic", "consumer"))
 
     def counts(self) -> Sequence[int]:
-        return (self._rounds,)
+        return tuple(self._verified.values())
 
     def step(self) -> None:
         began_s = time.monotonic()
@@ -75,8 +77,10 @@ class Churn(Client):
             lambda: self._admin.create_topics([NewTopic(name, PARTITIONS, 3)], operation_timeout=5)
         )
         _repeat(lambda: self._admin.create_acls([AclBinding(*acl)]))
-        if self._write(name, is_transactional=self._rounds % 3 == 0):
+        producer_kind = "transactional" if self._rounds % 3 == 0 else "idempotent"
+        if self._write(name, is_transactional=producer_kind == "transactional"):
             self._read(name, protocol)
+            self._verified[producer_kind] += 1
         if protocol == "share" or is_even:  # A share group does not expire.
             _repeat(lambda: self._admin.delete_consumer_groups([name]))
         _repeat(lambda: self._admin.delete_acls([AclBindingFilter(*acl)]))
@@ -108,6 +112,7 @@ class Churn(Client):
     def _read(self, name: str, protocol: str) -> None:
         """Read until each record has come, with another consumer if one is stuck."""
         unread = set(range(RECORDS))
+        places = records.Places(name)
         deadline_s = time.monotonic() + STALL_S
         while unread and time.monotonic() < deadline_s:
             with self._member(name, protocol) as poll:
@@ -115,9 +120,11 @@ class Churn(Client):
                 while unread and time.monotonic() < deadline_s and not is_stuck(messages):
                     with suppress(KafkaException):
                         messages = poll()
-                    unread -= _numbers(records_in(messages), name)
+                    _note(records_in(messages), places)
+                    unread -= places.found.keys()
         if unread:
-            lost = unread - _numbers(read_to_the_end(self._clients, name, PARTITIONS), name)
+            _note(read_to_the_end(self._clients, name, PARTITIONS), places)
+            lost = unread - places.found.keys()
             raise AssertionError(
                 f"the {protocol} group {name} has not got the records {sorted(unread)}, of which "
                 f"{len(lost)} are not in the topic"
@@ -137,7 +144,7 @@ class Churn(Client):
             settings |= {**PROTOCOL_SETTINGS[protocol], "auto.offset.reset": "earliest"}
             with closing(Consumer(settings)) as consumer:  # Closing commits the offsets.
                 consumer.subscribe([name])
-                yield lambda: consumer.consume(RECORDS, TICK_S)
+                yield lambda: consumer.consume(2 * RECORDS, TICK_S)
 
     def _set_offset_reset(self, group: str, operation: AlterConfigOpType) -> None:
         entry = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=operation)
@@ -145,8 +152,10 @@ class Churn(Client):
         _repeat(lambda: self._admin.incremental_alter_configs([resource]))
 
 
-def _numbers(messages: Sequence[Message], topic: str) -> set[int]:
-    return {records.number_in(message.value(), RECORD_BYTES, topic) for message in messages}
+def _note(messages: Sequence[Message], places: records.Places) -> None:
+    for message in messages:
+        number = records.number_in(message.value(), RECORD_BYTES, places.where)
+        places.read(number, place_of(message))
 
 
 def _repeat(request: Callable[[], Mapping[Any, Future[Any]]]) -> None:

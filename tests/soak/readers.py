@@ -38,7 +38,7 @@ MEMBERSHIP_S = 60.0
 """A member of a group is replaced by a new one after this time."""
 COMMIT_INTERVAL_S = 1.0
 RELEASED_SHARE = 0.01
-AUDIT_INTERVAL_S = 15.0
+AUDIT_INTERVAL_S = 25.0
 SHARE_GROUP = "workers"
 
 
@@ -233,10 +233,11 @@ class ShareGroup(Client):
 
 
 class Auditor(Client):
-    """Reads `ORDERS` and `ACCOUNTS` from their beginnings, again and again. The other readers stay
-    at the end of a log, and would not notice that a later leader lacks older records."""
+    """Reads `ORDERS`, `COPIES` and `ACCOUNTS` from their beginnings, again and again. The other
+    readers stay at the end of a log, and would not notice that a later leader lacks older records,
+    or has forgotten which transactions were aborted."""
 
-    name = f"rereading of {ORDERS.name} and {ACCOUNTS.name}"
+    name = f"rereading of {ORDERS.name}, {COPIES.name} and {ACCOUNTS.name}"
     unit = "passes"
     stall_s_max = ROUNDS_STALL_S
 
@@ -253,31 +254,40 @@ class Auditor(Client):
         return (min(self._passes),)
 
     def step(self) -> None:
-        self._read_orders()
+        self._read_expiring()
         self._read_accounts()
         self.stopping.wait(AUDIT_INTERVAL_S)
 
     def close(self) -> None:
         """Each pass closes its consumer."""
 
-    def _read_orders(self) -> None:
-        """Whatever was acknowledged and is too young to have expired must be there."""
+    def _read_expiring(self) -> None:
+        """Whatever was acknowledged and is too young to have expired must be there, once."""
         self._sent_at[time.monotonic()] = tuple(self._orders.sent)
         acknowledged = self._orders.counts()
-        numbers: list[set[int]] = [set() for _ in range(PARTITIONS)]
-        for message in read_to_the_end(self._clients, ORDERS.name, PARTITIONS):
-            numbers[place_of(message)[0]].add(checked_number(message, ORDERS))
+        orders = self._read_places(ORDERS)
+        copies = self._read_places(COPIES)
         expired_s = time.monotonic() - RETENTION_S + 1
         self._sent_at = {at_s: sent for at_s, sent in self._sent_at.items() if at_s > expired_s}
         if not self._sent_at:
             return
         for partition, first in enumerate(self._sent_at[min(self._sent_at)]):
-            if lost := set(range(first, acknowledged[partition])) - numbers[partition]:
-                raise WrongRecordsError(
-                    f"{ORDERS.name}-{partition}: {len(lost)} records are lost, from {min(lost)} to "
-                    f"{max(lost)}"
-                )
+            orders[partition].check_complete(range(first, acknowledged[partition]))
+            last_copy = max(copies[partition].found, default=0)
+            copies[partition].check_complete(range(first, last_copy))
         self._passes[0] += 1
+
+    def _read_places(self, topic: Topic) -> list[records.Places]:
+        """The committed records of each partition."""
+        partitions = [records.Places(f"{topic.name}-{index}") for index in range(PARTITIONS)]
+        for message in read_to_the_end(self._clients, topic.name, PARTITIONS):
+            partition, offset = place_of(message)
+            places = partitions[partition]
+            number = records.number_in(message.value(), topic.record_bytes, places.where)
+            if topic is ORDERS:
+                records.check_offset(number, offset, places.where)
+            places.read(number, (partition, offset))
+        return partitions
 
     def _read_accounts(self) -> None:
         """Each key must have its latest value, or stay deleted."""

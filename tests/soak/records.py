@@ -127,6 +127,36 @@ class Sequence:
 
 
 @dataclass(slots=True)
+class Places:
+    """Where each record of one reading was found, if its offset does not follow from its number."""
+
+    where: str
+    found: dict[int, tuple[int, int]] = field(default_factory=dict)
+    """The partition and the offset of each number."""
+
+    def read(self, number: int, place: tuple[int, int]) -> None:
+        """Note a record, which may have been read at the same place before.
+
+        Raises:
+            WrongRecordsError: It is at another place, too.
+        """
+        first = self.found.setdefault(number, place)
+        if first != place:
+            raise WrongRecordsError(f"{self.where}: {number} is doubled, at {first} and {place}")
+
+    def check_complete(self, numbers: range) -> None:
+        """Check that each of these numbers was read.
+
+        Raises:
+            WrongRecordsError: One was not.
+        """
+        if lost := [number for number in numbers if number not in self.found]:
+            raise WrongRecordsError(
+                f"{self.where}: {len(lost)} records are lost, from {lost[0]} to {lost[-1]}"
+            )
+
+
+@dataclass(slots=True)
 class Shares:
     """Which records of a partition a share group has finished. It takes them in any order."""
 

@@ -53,6 +53,23 @@ def test_the_output_of_transactions_has_each_record_once(number: int, what: str)
         sequence.read_once(number)
 
 
+def test_a_record_may_be_read_again_but_only_at_its_place() -> None:
+    places = records.Places("t")
+    places.read(7, (0, 3))
+    places.read(7, (0, 3))
+    with pytest.raises(WrongRecordsError, match="7 is doubled"):
+        places.read(7, (0, 4))
+
+
+def test_a_gap_in_a_reading_is_noticed() -> None:
+    places = records.Places("t")
+    for offset, number in enumerate((3, 4, 7)):
+        places.read(number, (0, offset))
+    places.check_complete(range(3, 5))
+    with pytest.raises(WrongRecordsError, match="2 records are lost, from 5 to 6"):
+        places.check_complete(range(3, 8))
+
+
 @pytest.mark.parametrize("end", [0, 1, 9, 10, 2_008, 2_009, 2_010, 2_501, 9_999])
 def test_a_whole_compacted_partition_passes(end: int) -> None:
     records.check_table(table_of(range(end)), end, "t-0")
