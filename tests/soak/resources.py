@@ -15,6 +15,8 @@ PERIODS = 4
 """The time after the warm-up is divided into this many periods of equal length."""
 PERIOD_S_MIN = 60.0
 """With shorter periods, a fault or a run of the cleaner would look like a trend."""
+STEEP_FACTOR = 1.5
+"""Growth by this factor, from the first period to the last, is steep."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,11 +62,13 @@ def levels(series: Series, run_s: float) -> list[float]:
 
 
 def keeps_growing(resource: Resource, medians: Sequence[float]) -> bool:
-    """Whether a resource has risen from each period to the next. A single step is not a leak."""
-    return bool(medians) and all(
+    """Whether a resource has risen from each period to the next, or twice and steeply, as with a
+    leak that begins late. A single step is not a leak."""
+    rises = sum(
         later - earlier >= max(resource.amount, resource.share * earlier)
         for earlier, later in itertools.pairwise(medians)
     )
+    return rises == PERIODS - 1 or (rises >= 2 and medians[-1] >= STEEP_FACTOR * medians[0])
 
 
 def of_process(pid: int | None) -> dict[Resource, float]:

@@ -111,6 +111,7 @@ def test_the_progress_of_a_share_group_stops_at_a_lost_record() -> None:
         pytest.param(lambda at_s: 80 + 40 * (at_s > 4_000), False, id="one step"),
         pytest.param(lambda at_s: 80 + at_s % 300 / 5, False, id="restarts"),
         pytest.param(lambda at_s: 80 + at_s / 600, True, id="6 MB an hour"),
+        pytest.param(lambda at_s: 80 + max(0, at_s - 4_000) / 30, True, id="begins late"),
         pytest.param(lambda at_s: 80 + at_s % 300 / 5 + at_s / 100, True, id="under restarts"),
     ],
 )
