@@ -26,6 +26,8 @@ SAMPLES_MAX = 1_500
 """Of each resource of each node. In a longer run, samples are further apart."""
 SAMPLE_INTERVAL_S_MIN = 2.0
 PROGRESS_INTERVAL_S = 60.0
+RATE_SHARE_MIN = 0.9
+"""A cluster that becomes slower and slower never stalls, so the run must reach its rate, too."""
 CLIENTS = "all clients"
 """This process is sampled like a node, but is not judged."""
 
@@ -215,6 +217,11 @@ def soak(
     try:
         with running(directory, overrides, command=command, secure=True) as cluster:
             Trial(cluster, megabytes_per_s, seed).run(seconds, outcome, say)
+        reached = outcome.written_bytes / MB / seconds
+        assert reached >= RATE_SHARE_MIN * megabytes_per_s, (
+            f"the cluster took only {reached:.1f} of {megabytes_per_s:g} MB a second. If the "
+            "machine is too slow for that, lower --rate"
+        )
     except (AssertionError, TimeoutError) as error:
         outcome.failures.append(str(error))
     except KeyboardInterrupt:
