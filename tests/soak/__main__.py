@@ -57,10 +57,6 @@ def main() -> int:
     command = planted.command if options.plant_leaks else python_module
     outcome = soak(directory, options.seconds, options.rate, options.seed, command, say)
     Console(width=110).print(report.table(outcome))
-    if options.picture and outcome.samples:
-        options.picture.parent.mkdir(parents=True, exist_ok=True)
-        report.draw(outcome, options.picture)
-        say(f"The picture is in {options.picture}.")
     for failure in outcome.failures:
         say(f"FAILED: {failure}")
     if not outcome.failures:
@@ -69,6 +65,10 @@ def main() -> int:
         say(f"The nodes' data are in {directory}. Their logs and the list of faults are in logs/.")
     else:
         shutil.rmtree(directory)
+    if options.picture and outcome.samples:
+        options.picture.parent.mkdir(parents=True, exist_ok=True)
+        report.draw(outcome, options.picture)
+        say(f"The picture is in {options.picture}.")
     return 1 if outcome.failures else 0
 
 
