@@ -62,8 +62,8 @@ class Transport:
         return None if self._certificates is None else self._certificates.material
 
     def open_channel(self, address: str) -> grpc.aio.Channel:
-        """Open a channel to `host:port`. It connects at its first call, and the caller has to close
-        it."""
+        """Open a channel to `host:port`. It connects at its first call. The caller has to close it
+        or let go of it; see `channel.open_channel`."""
         agent = channel.broker_agent(self.cluster_id)
         options = [("grpc.primary_user_agent", agent)] if self.cluster_id else []
         material = self._material
