@@ -1,8 +1,9 @@
 """DeleteRecords (key 21): deletes the records of a partition before an offset. Source: KIP-107.
 
 Answered when the replicas on all active brokers have moved their log start offset, or at the
-timeout, and this broker has written its own to the disk. The files are deleted later, by the next
-run of retention.
+timeout, and this broker has written its own to the disk. If that write fails, the request still
+succeeds, so that it can free a full disk, and the write is repeated. The files are deleted later,
+by the next run of retention.
 """
 
 import asyncio
