@@ -17,6 +17,10 @@ TRANSACTION_S = 0.5
 ATTEMPT_S = 15.0
 """If a call of the pipeline takes longer, the pipeline starts again, as a restarted application."""
 ABORTED_SHARE = 0.2
+IDLE_MS_MAX = 20_000
+"""After the group's coordinator was fenced, librdkafka may wait in `send_offsets_to_transaction`,
+without a timeout, until any of its connections closes:
+https://github.com/confluentinc/librdkafka/issues/5511. So the pipeline closes idle connections."""
 
 
 class Writer(Client):
@@ -123,7 +127,13 @@ class Pipeline(Client):
     def _connect(self) -> None:
         settings = {"group.id": "pipeline", "enable.auto.commit": False}
         consumer = Consumer({**self._clients, **settings, "auto.offset.reset": "earliest"})
-        producer = Producer({**self._clients, "transactional.id": "pipeline"})
+        producer = Producer(
+            {
+                **self._clients,
+                "transactional.id": "pipeline",
+                "connections.max.idle.ms": IDLE_MS_MAX,
+            }
+        )
         self._session = (consumer, producer)
         # This ends the transaction of the former producer, so it comes before offsets are fetched.
         producer.init_transactions(ATTEMPT_S)
