@@ -248,9 +248,12 @@ class Mismatches(Scenario):
             return
         for name in self._directories(broker):
             if not name.endswith(STRAY_SUFFIX):
-                target = DATA / f"{name}.moved{next(self._numbers)}{STRAY_SUFFIX}"
-                broker.files.rename(DATA / name, target)
+                self._move_out(broker, name)
         broker.files.sync_directory(DATA)
+
+    def _move_out(self, broker: SimBroker, directory: str) -> None:
+        target = DATA / f"{directory}.moved{next(self._numbers)}{STRAY_SUFFIX}"
+        broker.files.rename(DATA / directory, target)
 
     def _create_topic(
         self,

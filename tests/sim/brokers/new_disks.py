@@ -42,6 +42,17 @@ class NewDisks(Mismatches):
             len(place.row.replicas) > 1 or record.disk is disk
         )
 
+    def _move_out(self, broker: SimBroker, directory: str) -> None:
+        """A broker refuses a former disk on which it can read no topic id. A person who then moves
+        out an only replica chooses to go on without its records."""
+        for place in self._places():
+            is_only_replica = str(place.name) == directory and place.row.replicas == (broker.id,)
+            if is_only_replica and self._is_unreadable(broker, directory):
+                for record in self.written:
+                    if record.is_in(place) and record.disk is broker.files:
+                        record.is_owed = False
+        super()._move_out(broker, directory)
+
     async def _new_disk(self) -> None:
         await self._give_new_disk(self._victim())
 
