@@ -182,6 +182,8 @@ class Mismatches(Scenario):
 
     async def _append(self, leader: Partition, record: NewRecord, **producer: Any) -> bool:
         """Returns whether the record is committed within two seconds."""
+        if leader.may_be_replaced:
+            return False  # A broker may learn that it leads before its session has begun.
         batch = build_batch(
             [record],
             base_offset=Offset(0),
