@@ -139,6 +139,7 @@ class SimBroker:
         """A process that exits with a StartError is started again."""
         self.has_lost = False
         """It may have lost records, and the controllers do not know that yet."""
+        self.was_disk_replaced = False
         self.is_damaged = False
         """Bits on its disk have flipped."""
         self.replicas: ReplicaManager | None = None
@@ -259,6 +260,7 @@ class SimBroker:
         assert not self.is_up, "its files are open"
         self.files = self.own_disk = by or new_disk(self._world.rng, self.id)
         self.has_lost = True
+        self.was_disk_replaced = True
         self.is_damaged = by is not None and self.is_damaged
 
     def copy_disk(self) -> SimFiles:

@@ -184,6 +184,15 @@ class Controllers:
             changes.add(found.topic_id, row, partition_leaders.Update(row.isr), to.__eq__)
             self._write(*changes.records())
 
+    def elect_unclean(self, topic_id: TopicId, partition: int) -> None:
+        """Elect the best active replica of an offline partition, whatever it lacks."""
+        row = self.image.topics.by_id[topic_id].partitions[partition]
+        changes = partition_leaders.Changes(self._view)
+        rules = changes.rules(topic_id)._replace(unclean=True)
+        active = partition_leaders.active_brokers(self._view)
+        changes.add(topic_id, row, partition_leaders.Update(row.isr), active.__contains__, rules)
+        self._write(*changes.records())
+
     def move(self, topic: str, partition: int, to: tuple[NodeId, ...] | None) -> None:
         """Reassign a partition to other brokers; None cancels that. The decision may refuse it."""
         asked = Reassignment(topic, partition, to)

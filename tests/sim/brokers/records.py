@@ -264,6 +264,7 @@ class Records(Scenario):
             self.world.check()
             self.check()
             assert self.world.loop.time() < end_s, f"it does not go on: {self.describe()}"
+            await self.world.operate(self._elect_among_empty_replicas)
             await asyncio.sleep(0.3)
         self.check()
         for index in range(PARTITIONS):
@@ -275,6 +276,22 @@ class Records(Scenario):
             back = sorted(kept & self.renewing.gone)
             assert not back, f"of a topic that was deleted: {back}"
         self.world.check()
+
+    def _elect_among_empty_replicas(self) -> None:
+        """Act as the administrator in the one case that needs one here (decision 33, "Cost").
+
+        The topic was created just after a broker had died, which cannot tell later that it never
+        had the logs. Before it returned, the other in-sync replica got another disk.
+        """
+        topic = self.world.controllers.image.topics.named(AGAIN)
+        assert topic is not None
+        for row in topic.partitions:
+            is_offline = not row.isr and not row.elr
+            is_empty = [end.offset for end in row.recovery.ends] == [0] * len(BROKERS)
+            unfit = [self.world.brokers[replica] for replica in row.recovery.unfit]
+            is_explained = bool(unfit) and all(broker.was_disk_replaced for broker in unfit)
+            if is_offline and is_empty and is_explained and not self.renewing.acked:
+                self.world.controllers.elect_unclean(topic.topic_id, row.partition)
 
     def _is_settled(self) -> bool:
         """Whether everything is written, all replicas have it, and none knows of damage."""
