@@ -116,8 +116,8 @@ class Side:
             async with self._heartbeats:
                 for broker_id in tuple(self._unfenced):
                     await self._node.heartbeat(self._brokers[broker_id])
+            self._was_late = self.was_late  # First, because it reads `_renewed_s`.
             self._renewed_s = began_s
-            self._was_late = self.was_late
 
     @property
     def was_late(self) -> bool:
