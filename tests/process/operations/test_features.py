@@ -110,7 +110,7 @@ async def test_a_cluster_is_upgraded_to_a_later_version(tmp_path: Path) -> None:
         await unregister_a_running_broker(cluster)
         versions.of[NodeKind.CONTROLLER] = other_version.PRESENT
         await nodes.stop_node("controller-3")
-        with pytest.raises(StartError, match=f"{other_version.FEATURE} 1 is finalized"):
+        with pytest.raises(StartError, match=f"finalizes {other_version.FEATURE} 1"):
             await nodes.start_node("controller-3")
     for path in (directory / "logs").glob("*.log"):
         assert "Traceback" not in path.read_text()
