@@ -5,6 +5,7 @@ Faults: links that are cut, slow or lossy, a full disk, kill -9, SIGSTOP, wall c
 """
 
 import random
+import re
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,9 @@ pytestmark = [pytest.mark.process, pytest.mark.system]
 FAULT_S = 40.0
 TRIALS_MAX = 20
 """Of a planted bug: whether a fault shows it depends on timing."""
+
+REPEATED = "one write twice in the log|acknowledged, and its place in the log holds"
+"""A repeated write whose value is set already adds no record, but returns a later offset."""
 
 
 @pytest.fixture(autouse=True)
@@ -39,7 +43,7 @@ async def test_histories_under_faults_are_linearizable(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("bug", "fault", "finding"),
     [
-        (planted.sends_changes_again, RESPONSES_LOST, "one write twice in the log"),
+        (planted.sends_changes_again, RESPONSES_LOST, REPEATED),
         (planted.forgets_unknown_outcomes, STANDBYS_PAUSED, "refused, and in the log"),
         (planted.resumes_watches_too_late, "kill all", "a watch went from"),
         (planted.trusts_its_leadership, FORMER_LEADER, "not linearizable"),
@@ -55,4 +59,4 @@ async def test_a_planted_bug_is_found(
 
     with pytest.raises(WrongHistoryError) as found:
         await run_trials()
-    assert finding in str(found.value)
+    assert re.search(finding, str(found.value))
