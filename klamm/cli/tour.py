@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from klamm.common.errors import CommandError
+from klamm.common.errors import CommandError, KlammError
 
 
 def add_to(app: typer.Typer) -> None:
@@ -44,6 +44,7 @@ def tour(
 
     where = directory or Path(tempfile.mkdtemp(prefix="klamm-tour-"))
     request = lifecycle.Request(directory=where.absolute(), base_port=base_port)
+    is_kept = directory is not None
     try:
         if no_tour:
             lifecycle.run(request, typer.echo)
@@ -51,6 +52,9 @@ def tour(
             Tour(request, leave=leave).run()
     except TimeoutError as error:
         raise CommandError(f"The tour ended early: {error}") from error
+    except KlammError as error:
+        is_kept = is_kept or where.name in str(error)  # The message refers to a node's log.
+        raise
     finally:
-        if directory is None:
+        if not is_kept:
             shutil.rmtree(where, ignore_errors=True)
