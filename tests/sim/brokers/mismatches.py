@@ -182,8 +182,12 @@ class Mismatches(Scenario):
 
     async def _append(self, leader: Partition, record: NewRecord, **producer: Any) -> bool:
         """Returns whether the record is committed within two seconds."""
-        if leader.may_be_replaced:
-            return False  # A broker may learn that it leads before its session has begun.
+        await self._until(  # A broker may learn that it leads before its session has begun.
+            f"the leader of {leader.name} has a session",
+            lambda: leader.leader is None or not leader.may_be_replaced,
+        )
+        if leader.leader is None:
+            return False
         batch = build_batch(
             [record],
             base_offset=Offset(0),
