@@ -5,7 +5,7 @@ python -m tests.soak --seconds 480 --plant-leaks    must fail
 
 Exits with 1 if a record is lost or doubled, a client stalls, a node logs a traceback, or the
 memory, descriptors, threads or disk space of a node keep growing. Growth is judged in runs of at
-least 480 seconds. Needs Linux, and 600 times the rate as disk space: 4.5 GB by default.
+least 480 seconds. Needs Linux, and 900 times the rate as disk space: 7 GB by default.
 """
 
 import argparse
