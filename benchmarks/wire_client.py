@@ -34,7 +34,7 @@ from klamm.common.protocol.messages.produce import (
 
 T = TypeVar("T")
 
-DEADLINE_S = 300
+DEADLINE_S = 900
 """For each operation of the client, with all its retries."""
 REQUEST_TIMEOUT_MS = 30_000
 RETRY_S = 0.02
