@@ -1,6 +1,6 @@
 """The README's table: Klamm beside Apache Kafka, in one run, the same way on both sides.
 
-    make compare                                            about 25 minutes
+    make compare                                            25 to 45 minutes
     python -m benchmarks.beside_kafka --partitions 500 --imitated 5000 --brokers 20 --repeats 1
 
 Prints the table for the README, and then the detailed tables of docs/explanation/performance.md,
