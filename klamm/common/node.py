@@ -178,6 +178,8 @@ def _on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> 
     if lacks_descriptor(error):
         _shortage.warning(f"too many open files: new connections must wait. {RAISE_LIMIT}")
         return
+    if isinstance(error, ValueError) and "._start_serving(" in context.get("message", ""):
+        return  # asyncio does not cancel that retry if the listener is closed within the second.
     if isinstance(error, MemoryError):
         _exit_out_of_memory()
     loop.default_exception_handler(context)

@@ -1,10 +1,13 @@
 """The end of a node's process: its exit code, and one sentence with the reason."""
 
 import asyncio
+import errno
 import os
 import signal
+import socket
 import subprocess
 import sys
+from asyncio.constants import ACCEPT_RETRY_DELAY
 from collections.abc import Mapping
 
 import pytest
@@ -172,3 +175,43 @@ def test_a_node_without_memory_ends_at_once(where: str) -> None:
     )
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr == node.NO_MEMORY.decode()
+
+
+def test_a_lack_of_descriptors_for_connections_is_logged_in_one_line(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """This also holds if the listener is closed before asyncio tries to accept again."""
+    accept_failed = asyncio.Event()
+
+    def accept(_: socket.socket) -> None:
+        accept_failed.set()
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    async def serve(config: ControllerConfig, stop: asyncio.Event) -> None:
+        loop = asyncio.get_running_loop()
+        server = await loop.create_server(asyncio.Protocol, "127.0.0.1", backlog=1)
+        with socket.create_connection(server.sockets[0].getsockname()):
+            await accept_failed.wait()
+            server.close()
+        # Timers run in order, so this one follows the retry.
+        loop.call_later(ACCEPT_RETRY_DELAY, stop.set)
+        await stop.wait()
+
+    monkeypatch.setattr(socket.socket, "accept", accept)
+    assert node.main("controller", [], load, serve) == 0
+    (line,) = "".join(capsys.readouterr()).splitlines()
+    assert "ulimit" in line
+    assert "Traceback" not in line
+
+
+def test_an_error_in_a_callback_is_logged(capsys: pytest.CaptureFixture[str]) -> None:
+    async def serve(config: ControllerConfig, stop: asyncio.Event) -> None:
+        loop = asyncio.get_running_loop()
+        loop.call_soon(loop.add_reader, -1, stop.set)
+        loop.call_soon(stop.set)
+        await stop.wait()
+
+    assert node.main("controller", [], load, serve) == 0
+    logged = "".join(capsys.readouterr())
+    assert "Traceback" in logged
+    assert "ValueError: Invalid file descriptor" in logged

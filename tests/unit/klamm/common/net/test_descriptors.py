@@ -2,7 +2,6 @@
 
 import asyncio
 import errno
-import logging
 import os
 import resource
 import socket
@@ -11,7 +10,6 @@ from typing import cast
 
 import pytest
 
-from klamm.common import node
 from klamm.common.net import descriptors
 from tests.deadline import wait_until
 
@@ -57,22 +55,6 @@ def test_the_soft_limit_is_raised(
     monkeypatch.setattr(resource, "setrlimit", lambda which, limits: requests.append(limits))
     descriptors.raise_limit()
     assert requests == ([] if raised is None else [raised])
-
-
-async def test_a_lack_of_descriptors_for_connections_is_logged_in_one_line(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    """Other unexpected errors are logged with a traceback."""
-    loop = asyncio.get_running_loop()
-    error = OSError(errno.EMFILE, "Too many open files")
-    with caplog.at_level(logging.WARNING):
-        node._on_loop_error(loop, {"message": "accept", "exception": error})
-        (record,) = caplog.records
-        assert "ulimit" in record.getMessage()
-        assert not record.exc_info
-        caplog.clear()
-        node._on_loop_error(loop, {"message": "a bug", "exception": ValueError("x")})
-        assert caplog.records[0].exc_info
 
 
 def test_no_partition_is_added_if_few_descriptors_are_free(monkeypatch: pytest.MonkeyPatch) -> None:
