@@ -102,8 +102,10 @@ async def _refuse_zookeeper(host: str, port: int, connect: Connect) -> None:
         StartError: A real ZooKeeper listens there.
     """
     # Each version answers `srvr`: with its state, or by saying that the command is not allowed.
-    answer = (await send(host, port, b"srvr")).lower()
-    if (b"zookeeper" in answer or answer.startswith(b"srvr ")) and b"klamm" not in answer:
+    response = (await send(host, port, b"srvr")).lower()
+    if b"controller" in response:
+        return  # Every version of Klamm has this word in its response, and ZooKeeper does not.
+    if b"zookeeper" in response or response.startswith(b"srvr "):
         raise StartError(
             f"{format_address(host, port)} ({connect.given.origin}) is a real ZooKeeper, which "
             "Klamm cannot use: switch that service to Klamm's image too, and it will become the "

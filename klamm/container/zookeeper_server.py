@@ -44,8 +44,11 @@ REQUEST_TIMEOUT_S = 5.0
 CONNECTIONS_MAX = 256
 
 NOT_SERVING = (
-    "This ZooKeeper instance is not currently serving requests: this controller cannot vote yet\n"
+    "This ZooKeeper instance is not currently serving requests: "
+    "this Klamm controller cannot vote yet\n"
 )
+"""Every response to `srvr` must contain "Klamm controller", or brokers take this server for a real
+ZooKeeper and stop. Older brokers look for the first word, and newer ones for the second."""
 
 _log = logger(__name__)
 

@@ -206,6 +206,25 @@ async def test_a_broker_says_what_it_has_found_instead(srvr: bytes, said: str) -
             await find_cluster(connect, "/data", round(DEADLINE_S * 1_000) if srvr else 50)
 
 
+@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("leader", [None, 3001, 3002])
+async def test_a_member_that_has_just_started_is_not_taken_for_a_real_zookeeper(
+    servers: Servers, monkeypatch: pytest.MonkeyPatch, leader: int | None, size: int
+) -> None:
+    """Its port opens between the broker's first request and the probe that follows it."""
+    open_connection = asyncio.open_connection
+
+    async def refuse_once(host: str, port: int) -> None:
+        monkeypatch.setattr(asyncio, "open_connection", open_connection)
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr(asyncio, "open_connection", refuse_once)
+    servers.leader = leader
+    async with servers.running(size=size):
+        assert len((await servers.find()).controllers) == size
+        assert b"Klamm" in await send(HOST, servers.ports[0], b"srvr"), "older brokers need it"
+
+
 @pytest.mark.parametrize(
     "data",
     [
