@@ -28,4 +28,7 @@ def up() -> Iterator[Callable[[str], Project]]:
 
     yield start
     for project in projects:
-        project.run("down", "-v", "-t", "0")
+        try:
+            print(project.run("logs", "--no-color", "--tail=100"))  # Shown if the test has failed.
+        finally:
+            project.run("down", "-v", "-t", "0")

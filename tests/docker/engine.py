@@ -42,11 +42,13 @@ class Project:
         file = Path(__file__).with_name("switched") / f"{name}.yml"
         self._command = [*compose, "-p", PROJECT, "-f", str(file)]
 
-    def run(self, *arguments: str) -> None:
+    def run(self, *arguments: str) -> str:
+        """Run a command of Compose, and return its standard output."""
         done = subprocess.run(
             [*self._command, *arguments], capture_output=True, text=True, timeout=300, check=False
         )
         assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
 
 
 def container(service: str) -> str:

@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Callable
 
 import pytest
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, KafkaError, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.deadline import PROCESSES_S, until
@@ -25,8 +25,12 @@ pytestmark = [pytest.mark.docker, pytest.mark.usefixtures("image")]
 def round_trip(value: str, count: int = 1, **security: str) -> list[bytes | None]:
     """Produce a record, and consume the first `count` in a new group."""
     producer = Producer({**CLIENT, **security})
-    producer.produce("orders", value, partition=0)
-    assert producer.flush(PROCESSES_S) == 0
+    errors: list[KafkaError | None] = []
+    producer.produce(
+        "orders", value, partition=0, on_delivery=lambda error, _: errors.append(error)
+    )
+    producer.flush(PROCESSES_S)
+    assert errors == [None], "the record was not acknowledged"
     consumer = Consumer({**CLIENT, **security, "group.id": value, "auto.offset.reset": "earliest"})
     consumer.subscribe(["orders"])
     values = [message.value() for message in consumer.consume(count, PROCESSES_S)]
