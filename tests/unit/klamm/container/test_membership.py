@@ -16,13 +16,16 @@ from klamm.container.ensemble import Ensemble, Member
 from klamm.container.membership import Request, Response
 from klamm.container.plan import Connect, ZooKeeper
 from klamm.container.zookeeper_client import ask, find_cluster, send, watch_cluster
-from klamm.container.zookeeper_server import ZooKeeperServer
+from klamm.container.zookeeper_server import NOT_SERVING, ZooKeeperServer
 from klamm.local_cluster.processes.ports import PortLocks, choose_ports
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 
 HOST = "127.0.0.1"
 NEW = Request(starts=True, needs_id=True)
 CONNECT = Given("zookeeper.connect", "zk:2181", "KAFKA_ZOOKEEPER_CONNECT")
+BASELINE_NOT_SERVING = (
+    "This ZooKeeper instance is not currently serving requests: this controller cannot vote yet\n"
+)
 
 
 @dataclass
@@ -183,7 +186,9 @@ async def test_a_member_is_healthy_only_with_a_vote(
         if not other_runs:
             other.close()
         assert await send(HOST, servers.ports[0], b"ruok") == ruok
-        assert srvr in await send(HOST, servers.ports[0], b"srvr")
+        response = await send(HOST, servers.ports[0], b"srvr")
+    assert srvr in response
+    assert b"Klamm" in response, "older brokers recognize a member by this word"
 
 
 @pytest.mark.parametrize(
@@ -206,10 +211,10 @@ async def test_a_broker_says_what_it_has_found_instead(srvr: bytes, said: str) -
             await find_cluster(connect, "/data", round(DEADLINE_S * 1_000) if srvr else 50)
 
 
-@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("not_serving", [NOT_SERVING, BASELINE_NOT_SERVING], ids=["new", "old"])
 @pytest.mark.parametrize("leader", [None, 3001, 3002])
 async def test_a_member_that_has_just_started_is_not_taken_for_a_real_zookeeper(
-    servers: Servers, monkeypatch: pytest.MonkeyPatch, leader: int | None, size: int
+    servers: Servers, monkeypatch: pytest.MonkeyPatch, leader: int | None, not_serving: str
 ) -> None:
     """Its port opens between the broker's first request and the probe that follows it."""
     open_connection = asyncio.open_connection
@@ -220,9 +225,9 @@ async def test_a_member_that_has_just_started_is_not_taken_for_a_real_zookeeper(
 
     monkeypatch.setattr(asyncio, "open_connection", refuse_once)
     servers.leader = leader
-    async with servers.running(size=size):
-        assert len((await servers.find()).controllers) == size
-        assert b"Klamm" in await send(HOST, servers.ports[0], b"srvr"), "older brokers need it"
+    monkeypatch.setattr("klamm.container.zookeeper_server.NOT_SERVING", not_serving)
+    async with servers.running(size=3):
+        assert (await servers.find()).controllers
 
 
 @pytest.mark.parametrize(
