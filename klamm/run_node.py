@@ -6,6 +6,7 @@ top.
 """
 
 import gc
+import os
 import runpy
 import sys
 from collections.abc import Sequence
@@ -33,6 +34,8 @@ def find_packages() -> None:
 def main(argv: Sequence[str]) -> None:
     """Run the module in this process."""
     gc.disable()  # Until `node.on_started`: there is little garbage at the start.
+    for name in ("PROMETHEUS_MULTIPROC_DIR", "prometheus_multiproc_dir"):
+        os.environ.pop(name, None)  # A node would write its metrics to another program's files.
     module, *arguments = argv
     find_packages()
     sys.argv = [module, *arguments]

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from klamm.local_cluster.processes.cluster import LocalCluster
-from klamm.local_cluster.processes.node_process import node_environment
+from klamm.local_cluster.processes.environment import node_environment
 from tests.deadline import PROCESSES_S
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -13,7 +13,7 @@ from importlib.metadata import entry_points
 from unittest.mock import patch
 
 from klamm.cli.app import run
-from klamm.local_cluster.processes.node_process import node_environment
+from klamm.local_cluster.processes.environment import node_environment
 from tests.deadline import PROCESSES_S
 
 START_PROCESSES = {"up", "down", "restore", "recover"}

@@ -20,7 +20,7 @@ from uuid import uuid4
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.metadata.codec import features_to_proto
 from klamm.common.metadata.features import supported
-from klamm.local_cluster.processes.node_process import node_environment
+from klamm.local_cluster.processes.environment import node_environment
 from klamm.v1 import controller_pb2, metadata_pb2, records_pb2
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import kafka_command, klamm

@@ -118,7 +118,7 @@ def _cluster_of(source: Path) -> str:
 
 
 def _run(words: list[str]) -> None:
-    from klamm.local_cluster.processes.node_process import node_environment
+    from klamm.local_cluster.processes.environment import node_environment
 
     done = subprocess.run(  # noqa: S603 - this interpreter, this package
         run_node.command("controller.recovery", *words),

@@ -7,6 +7,7 @@
     cluster         `LocalCluster`: starts and stops the nodes
     node_process    the process of one node; health: asks a node whether it is ready
     fork_server     starts nodes quickly, each as a `forked_process`
+    environment     which of the user's variables these processes get
     layout          the nodes' names, ports and directories; ports: chooses free ports
     cluster_file    reads and writes cluster.json
     state           remembers the directories of started clusters, so that commands find them

@@ -29,6 +29,7 @@ from importlib import import_module
 from pathlib import Path
 
 from klamm import run_node
+from klamm.local_cluster.processes.environment import helper_environment
 
 COMMON = (
     "klamm.common.node",
@@ -85,6 +86,7 @@ class ForkServer:
                 stdin=stdin.fileno(),
                 stdout=stdout.fileno(),
                 stderr=subprocess.DEVNULL,
+                env=helper_environment(),
                 cwd="/",
                 start_new_session=True,
             )
@@ -163,7 +165,6 @@ atexit.register(fork_server.end)
 def main() -> None:
     """Standard input is a socket with the requests for controllers, and standard output one with
     those for brokers."""
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # grpcio reads this when it is imported.
     gc.disable()
     signal.signal(signal.SIGCHLD, _forget_ended)
     run_node.find_packages()

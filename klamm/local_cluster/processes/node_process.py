@@ -8,7 +8,6 @@ down ──start──▶ running ──kill, stop──▶ down
 
 import asyncio
 import contextlib
-import os
 import signal
 from asyncio.subprocess import Process
 from collections.abc import Callable, Mapping, Sequence
@@ -18,6 +17,7 @@ from types import MappingProxyType
 from klamm import run_node
 from klamm.common.errors import NOT_A_VOTER, NOT_IN_SYNC, CommandError, StartError
 from klamm.local_cluster.processes import credentials, forked_process
+from klamm.local_cluster.processes.environment import node_environment
 from klamm.local_cluster.processes.forked_process import ForkedProcess
 from klamm.local_cluster.processes.health import not_ready
 from klamm.local_cluster.processes.layout import ClusterLayout, NodeLayout
@@ -267,14 +267,3 @@ def last_log_lines(log_file: Path) -> str:
         lines = []
     tail = "\n".join(lines[-8:]) or "It produced no output."
     return f"{tail}\nSee {log_file}."
-
-
-def node_environment() -> dict[str, str]:
-    """This process's environment, without the variables that would change the node's
-    configuration."""
-    kept = {
-        name: value
-        for name, value in os.environ.items()
-        if not name.startswith(("KAFKA_", "KLAMM_")) and name != "CLUSTER_ID"
-    }
-    return {"GRPC_VERBOSITY": "NONE", **kept}

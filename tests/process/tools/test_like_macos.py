@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.local_cluster.processes.node_process import node_environment
+from klamm.local_cluster.processes.environment import node_environment
 from tests.deadline import PROCESSES_S
 
 pytestmark = pytest.mark.process

@@ -1,0 +1,50 @@
+"""The environment variables of the processes that a local cluster starts for itself.
+
+The variables of a user's shell or test are meant for the user's own program. Some of them are also
+read by Python, or by a library that Klamm uses. There they would stop a node, slow it down, or make
+it write to the program's files. A broker in a container does not see them either.
+"""
+
+import os
+
+_OF_LIBRARIES = (
+    "PROMETHEUS_",  # With PROMETHEUS_MULTIPROC_DIR, the program would report the nodes' metrics.
+    "prometheus_",
+    "GRPC_",  # Such as a resolver, cipher suites, or a proxy.
+    "PROTOCOL_BUFFERS_",  # The implementation in pure Python is much slower.
+    "CRC32C_",  # Can forbid the only implementation that works on this processor.
+    "SSLKEYLOGFILE",
+    "COVERAGE_",  # coverage.py and pytest-cov would trace the nodes, and add them to the report.
+    "COV_CORE_",
+    "FAKETIME",  # libfaketime.
+)
+_OF_PYTHON = (
+    "PYTHONOPTIMIZE",  # Nodes require assertions.
+    "PYTHONWARNINGS",
+    "PYTHONDEVMODE",
+    "PYTHONASYNCIODEBUG",
+    "PYTHONTRACEMALLOC",
+    "PYTHONINSPECT",  # A process would read commands from its standard input instead of exiting.
+)
+_OF_NODES = ("KAFKA_", "KLAMM_")
+"""Each of these tuples has the beginnings of names."""
+
+
+def helper_environment() -> dict[str, str]:
+    """This process's environment, without the variables that change Python or Klamm's libraries.
+    GRPC_VERBOSITY is kept: it only adds lines to a log, and people set it to debug TLS."""
+    kept = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(_OF_LIBRARIES + _OF_PYTHON)
+    }
+    return {**kept, "GRPC_VERBOSITY": os.environ.get("GRPC_VERBOSITY", "NONE")}
+
+
+def node_environment() -> dict[str, str]:
+    """`helper_environment`, also without the variables that change a node's configuration."""
+    return {
+        name: value
+        for name, value in helper_environment().items()
+        if not name.startswith(_OF_NODES) and name != "CLUSTER_ID"
+    }
