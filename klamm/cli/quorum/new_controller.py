@@ -12,6 +12,7 @@ import typer
 
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.config.listeners import format_address, parse_addresses
+from klamm.common.config.node import log_dir_key
 from klamm.common.config.sources import from_file
 from klamm.common.directory import DataDirectory
 from klamm.common.errors import CommandError
@@ -46,6 +47,7 @@ def create(
     if path.exists():
         raise CommandError(f"{path} already exists; choose another directory.")
     address = _with_free_port(listen)
+    data = str(where / "data")
     keys = {
         "process.roles": "controller",
         "node.id": str(node_id),
@@ -53,7 +55,7 @@ def create(
         "listeners": f"CONTROLLER://{address}",
         "controller.listener.names": "CONTROLLER",
         "controller.quorum.voters": f"{node_id}@{address}",
-        "log.dirs": str(where / "data"),
+        log_dir_key(data): data,
         **overrides,
     }
     text = "# Written by `klamm`.\n" + "".join(f"{key}={value}\n" for key, value in keys.items())

@@ -163,6 +163,12 @@ def log_dirs(settings: Settings) -> tuple[str, ...]:
     return settings.members("log.dirs") or (settings.text("log.dir"),)
 
 
+def log_dir_key(path: str) -> str:
+    """The key with which to configure one data directory. `log.dirs` is the usual one, but it is a
+    list, so a comma would split the path."""
+    return "log.dir" if "," in path else "log.dirs"
+
+
 def data_directories(settings: Settings) -> dict[str, str]:
     """The data directory of each role in process.roles. If there are two, they must differ."""
     roles = settings.members("process.roles")

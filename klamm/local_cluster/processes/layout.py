@@ -9,6 +9,7 @@ from typing import Any
 
 from klamm.common.config.broker_keys import RACK_AWARE
 from klamm.common.config.listeners import format_address
+from klamm.common.config.node import log_dir_key
 from klamm.local_cluster.processes import credentials
 
 CONTROLLERS_MAX = 9
@@ -111,6 +112,7 @@ class ClusterLayout:
         listener = "SSL" if self.secure else "PLAINTEXT"
         if node.kind is NodeKind.CONTROLLER:
             listener = "CONTROLLER"
+        data = str(self.directory / node.name / "data")
         keys = {
             "process.roles": node.kind.value,
             "node.id": str(node.node_id),
@@ -118,7 +120,7 @@ class ClusterLayout:
             "listeners": f"{listener}://{node.address}",
             "controller.listener.names": "CONTROLLER",
             **self._quorum_keys(node),
-            "log.dirs": str(self.directory / node.name / "data"),
+            log_dir_key(data): data,
             "klamm.http.host": HOST,
             "klamm.http.port": str(node.http_port),
             "default.replication.factor": str(min(3, len(self.brokers))),
