@@ -7,7 +7,7 @@ connection is closed when the broker's host name no longer resolves to its IP ad
 import asyncio
 import secrets
 import ssl
-from typing import Any, Self
+from typing import Any, Self, cast
 
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity, Login, TlsConfig
 from klamm.common.errors import StartError
@@ -176,8 +176,7 @@ class KafkaLink(asyncio.BufferedProtocol):
     # Called by the event loop.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
+        self._transport = cast("asyncio.Transport", transport)  # Those of uvloop are no subclass.
 
     def get_buffer(self, sizehint: int) -> memoryview:
         if self._frame is None:
