@@ -36,7 +36,7 @@ SECTIONS = {
         *("killed", "stopped", "paused"),
     ),
     "Request faults": (
-        *("fault", "fault.hits", "fault.wait", "fault.release", "fault.end"),
+        *("fault", "fault.fault", "fault.hits", "fault.wait", "fault.release", "fault.end"),
         *("refuse", "slow"),
     ),
     "Consumer group faults": ("rebalance", "expel"),

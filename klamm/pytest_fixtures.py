@@ -18,9 +18,8 @@ the cluster is set up: by the first `pytest_runtest_setup` hook if a wider fixtu
 already, otherwise by one of these fixtures.
 """
 
-import time
 from collections.abc import Collection, Generator, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import pytest
@@ -28,11 +27,11 @@ import pytest
 from klamm.sweep.fixture_names import CLUSTER, WIDE
 
 if TYPE_CHECKING:  # The import takes half a second, which tests without `kafka` do not need.
+    from klamm.local_cluster.host.remote import Remote
+    from klamm.local_cluster.visit import Visit
     from klamm.testing import AsyncCluster, Cluster
 
 PORT_MAX = 65_535
-OUTPUT_LINES_MAX = 50
-"""How much of the end of an application's output the report of a failed test has."""
 SIZES = ("controllers", "brokers")
 
 
@@ -52,8 +51,8 @@ HAS_STARTED = pytest.StashKey[bool]()
 """In the config's stash, once a fixture has asked for a cluster."""
 TEST = pytest.StashKey[pytest.Item]()
 """In the session's stash: the test that runs."""
-BEGAN_S = pytest.StashKey[float]()
-"""In the stash of a test: when it got its cluster, in seconds since the Unix epoch."""
+VISIT: "pytest.StashKey[Remote[Visit]]" = pytest.StashKey()
+"""In the stash of a test, together with `CLUSTER`."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -111,10 +110,12 @@ def kafka(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     if held := _held_for(request.config, request.fixturenames):
         yield held.cluster
         return
+    from klamm.local_cluster.visit import Visit
+
     with _borrowed(request.session, _asked(request.node)) as cluster:
         _note(request.node, cluster)
         yield cluster
-        _close_applications(cluster, [])
+        request.node.stash[VISIT].run(Visit.close_applications)
 
 
 @pytest.fixture
@@ -142,9 +143,12 @@ def pytest_runtest_call(item: pytest.Item) -> None:
                 "kafka_module provides for this test. Configure kafka_session in pytest.ini, and "
                 "kafka_module there or with the module's `pytestmark`."
             )
-        item.addfinalizer(lambda: _end_faults(held.cluster))
-        of_fixtures = [*held.cluster.harness.applications]
-        item.addfinalizer(lambda: _close_applications(held.cluster, of_fixtures))
+        from klamm.local_cluster.visit import Visit
+
+        visit = item.stash[VISIT]
+        visit.run(Visit.keep_applications)
+        item.addfinalizer(lambda: visit.run(Visit.end_faults))
+        item.addfinalizer(lambda: visit.run(Visit.close_applications))
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
@@ -169,16 +173,14 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         return
     report = outcome.get_result()
     if report.when == "call" and report.failed and CLUSTER in item.stash:
+        from klamm.local_cluster.host.remote import HostEndedError
+        from klamm.local_cluster.visit import Visit
         from klamm.sweep.watch import examine_data
 
-        cluster = item.stash[CLUSTER]
-        began_s = item.stash[BEGAN_S]
-        if lines := examine_data(cluster):
-            report.sections.append(("what went wrong with the data", "\n".join(lines)))
-        for application in cluster.harness.applications:
-            output = "\n".join(application.output().splitlines()[-OUTPUT_LINES_MAX:])
-            report.sections.append((f"output of the application {application.name}", output))
-        report.sections.append(("what happened to the Kafka cluster", cluster.timeline(began_s)))
+        with suppress(HostEndedError, TimeoutError):  # An error in a hook would end the session.
+            if lines := examine_data(item.stash[CLUSTER]):
+                report.sections.append(("what went wrong with the data", "\n".join(lines)))
+            report.sections += item.stash[VISIT].run(Visit.report)
 
 
 def _asked(node: pytest.Item | pytest.Collector) -> dict[str, Any]:
@@ -196,21 +198,10 @@ def _held_for(config: pytest.Config, fixtures: Collection[str]) -> Held | None:
 
 
 def _note(item: pytest.Item, cluster: "Cluster") -> None:
+    from klamm.local_cluster.visit import begin_visit
+
     item.stash[CLUSTER] = cluster
-    item.stash[BEGAN_S] = time.time()
-
-
-def _close_applications(cluster: "Cluster", kept: Collection[object]) -> None:
-    from klamm.local_cluster.applications import close_all_but
-
-    if cluster.harness.applications:
-        cluster.harness.run(close_all_but(cluster.harness, kept))
-
-
-def _end_faults(cluster: "Cluster") -> None:
-    """Also forget them, or the report of a later test would name them."""
-    cluster.heal()
-    cluster.harness.faults = [fault for fault in cluster.harness.faults if fault.outlives_clear]
+    item.stash[VISIT] = cluster.remote.keep(begin_visit)
 
 
 def _hold(request: pytest.FixtureRequest, held: Held) -> Iterator["Cluster"]:

@@ -4,7 +4,6 @@ import json
 import shlex
 import shutil
 import signal
-import warnings
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -176,9 +175,6 @@ def _run(
                     typer.echo(report.text())
     except (CommandError, TimeoutError) as error:
         raise UnreachableError(str(error)) from error
-    except KeyboardInterrupt:  # It may have come between an operation's creation and its start.
-        warnings.filterwarnings("ignore", "coroutine .* was never awaited")
-        raise
 
 
 def _words(application: str) -> list[str]:

@@ -22,7 +22,7 @@ from klamm.common.faults.fault import Fault, check_known
 from klamm.http.consumer_api import consumer_routes
 from klamm.http.paths import GroupId
 from klamm.local_cluster import faults, groups, nodes, status
-from klamm.local_cluster.faults import AsyncRequestFault, Reconnect
+from klamm.local_cluster.faults import ActiveFault, Reconnect
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
 from klamm.local_cluster.reset import reset
 from klamm.local_cluster.timeline import timeline
@@ -238,7 +238,7 @@ class Numbered(Generic[Item]):
 
 def cluster_routes(harness: Harness) -> APIRouter:
     """All routes for a cluster."""
-    injected = Numbered[AsyncRequestFault]("fault")
+    injected = Numbered[ActiveFault]("fault")
     cuts = Numbered[tuple[Cut, Reconnect]]("cut")
 
     async def act(node: str, action: Action) -> None:
@@ -257,7 +257,7 @@ def cluster_routes(harness: Harness) -> APIRouter:
     return routes
 
 
-def _fault_routes(harness: Harness, injected: Numbered[AsyncRequestFault]) -> APIRouter:
+def _fault_routes(harness: Harness, injected: Numbered[ActiveFault]) -> APIRouter:
     routes = APIRouter(prefix="/api/faults", tags=["faults"])
 
     @routes.post("", status_code=201)
@@ -293,14 +293,14 @@ def _fault_routes(harness: Harness, injected: Numbered[AsyncRequestFault]) -> AP
         """Release the requests and responses that the fault is holding, and stop holding new
         ones."""
         fault = injected.find(id_)
-        await fault.release()
+        await harness.call(fault.release())
         return _fault_state(id_, fault)
 
     @routes.delete("/{id}")
     async def end_fault(id_: Id) -> FaultState:
         """End the fault, and release the requests that it holds. Returns its final state."""
         fault = injected.remove(id_)
-        await fault.end()
+        await harness.call(fault.end())
         return _fault_state(id_, fault)
 
     return routes
@@ -379,7 +379,7 @@ def _state_routes(harness: Harness) -> APIRouter:
 
 
 def _test_routes(
-    harness: Harness, injected: Numbered[AsyncRequestFault], cuts: Numbered[tuple[Cut, Reconnect]]
+    harness: Harness, injected: Numbered[ActiveFault], cuts: Numbered[tuple[Cut, Reconnect]]
 ) -> APIRouter:
     routes = APIRouter(prefix="/api", tags=["cluster"])
 
@@ -429,11 +429,11 @@ def _test_routes(
     return routes
 
 
-def _fault_state(number: int, fault: AsyncRequestFault) -> FaultState:
+def _fault_state(number: int, fault: ActiveFault) -> FaultState:
     return FaultState(id=number, fault=fault.fault.to_dict(), hits=fault.hits)
 
 
-async def _is_true(harness: Harness, condition: Condition, fault: AsyncRequestFault | None) -> bool:
+async def _is_true(harness: Harness, condition: Condition, fault: ActiveFault | None) -> bool:
     if fault is not None and fault.hits < condition.hits:
         return False
     names = () if condition.topic is None else (condition.topic,)

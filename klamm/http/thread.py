@@ -9,7 +9,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from klamm.http.listening import HttpListener
+from klamm.http.listening import HttpListener, listen
 from klamm.local_cluster.harness import Harness
 
 STOP_S = 2.0
@@ -39,6 +39,15 @@ def serving(listener: HttpListener, harness: Harness) -> Iterator[str]:
         with suppress(RuntimeError):  # The loop is closed, because serving has failed.
             loop.call_soon_threadsafe(task.cancel)
         thread.join(STOP_S)
+
+
+async def serve_until_closed(harness: Harness, port: int | None = None) -> str:
+    """Serve the page and the API until the cluster is closed. Returns the page's address.
+
+    Raises:
+        StartError: The port cannot be used; see `listen`.
+    """
+    return harness.after_close.enter_context(serving(listen(port=port), harness))
 
 
 async def _serve(listener: HttpListener, harness: Harness) -> None:

@@ -1,13 +1,14 @@
 """What can be done to a local cluster, and the timeline of what was done.
 
-    the fixture, the sweep, the HTTP API ──▶ operations ──▶ Harness ──▶ LocalCluster ──▶ processes
-    klamm kill ──▶ socket ──▶ supervisor ──────┘
+    the fixture, the sweep ──▶ socket ──▶ host ──▶ operations ──▶ Harness ──▶ LocalCluster
+    klamm kill ──▶ socket ──▶ supervisor ─────────────┤
+    the HTTP API ─────────────────────────────────────┘
 
 An operation is a coroutine function whose first argument is the `Harness` of a cluster. It runs in
 the cluster's event loop. `klamm.testing` turns operations into methods, so their docstrings are
 written for users: they become docs/reference/testing.md.
 
-    harness      the state that operations share, and how other threads run an operation
+    harness      the state that operations share, and how another event loop runs one
     nodes        kill, stop, start, pause and resume nodes
     faults       faults of requests and of the network; advancing time
     applications run the code under test as a process
@@ -17,7 +18,9 @@ written for users: they become docs/reference/testing.md.
     status       leaders and replicas; waiting for a condition
     timeline     what was done to the cluster, and how the cluster reacted
     reset        returns the cluster to its initial state
+    visit        what the pytest fixtures do before and after each test
 
+    host         the process in which the clusters of tests run, and calls to it
     supervisor   the process of `klamm up`, which executes commands such as `klamm kill`
     log_rotation limits the size of the nodes' logs, for the supervisor
     lifecycle    starts and stops a supervisor, and sends commands to it

@@ -6,7 +6,7 @@ import shlex
 import signal
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
-from typing import Self
+from typing import NamedTuple, Self
 
 from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes.application import ApplicationProcess
@@ -24,90 +24,65 @@ APPLICATIONS_MAX = 100
 """The limit for applications between two resets."""
 
 
-class AsyncApplication:
-    """A running application, for coroutines in any event loop. `klamm.testing.application`
-    describes the methods."""
+class Program(NamedTuple):
+    """How to start an application. It is described in the test's process, whose environment and
+    working directory the application gets."""
 
-    def __init__(self, harness: Harness, process: ApplicationProcess) -> None:
-        self._harness = harness
-        self.process = process
+    words: Sequence[str]
+    inherited: Mapping[str, str]
+    """The test's environment variables. The cluster's address replaces some of them."""
+    added: Mapping[str, str]
+    """The variables that the test has given for the application. They replace all others."""
+    directory: Path
 
-    @property
-    def is_running(self) -> bool:
-        return self.process.is_running
+    @classmethod
+    def of(
+        cls,
+        command: str | Sequence[str | Path],
+        env: Mapping[str, str] | None = None,
+        cwd: str | Path | None = None,
+    ) -> Self:
+        """The program for the arguments of `Cluster.application`.
 
-    @property
-    def output(self) -> str:
-        return self.process.output()
-
-    async def kill(self) -> None:
-        await self._harness.call(self.process.end(signal.SIGKILL))
-
-    async def stop(self) -> None:
-        await self._harness.call(self.process.end(signal.SIGTERM))
-
-    async def start(self) -> None:
-        await self._harness.call(self.process.start())
-
-    async def close(self) -> None:
-        await self._harness.call(self.process.close())
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.close()
+        Raises:
+            ValueError: The command is empty.
+        """
+        words = shlex.split(command) if isinstance(command, str) else [*map(str, command)]
+        if not words:
+            raise ValueError("command: must name a program")
+        return cls(words, dict(os.environ), dict(env or {}), Path(cwd or "").absolute())
 
 
-def servers_variables(harness: Harness) -> dict[str, str]:
+def servers_variables(bootstrap_servers: str) -> dict[str, str]:
     """The environment variables that tell a program where the cluster is."""
-    return dict.fromkeys(SERVERS_VARIABLES, harness.local.bootstrap_servers.partition(",")[0])
+    return dict.fromkeys(SERVERS_VARIABLES, bootstrap_servers.partition(",")[0])
 
 
-async def application(
-    harness: Harness,
-    command: str | Sequence[str | Path],
-    *,
-    env: Mapping[str, str] | None = None,
-    cwd: str | Path | None = None,
-) -> AsyncApplication:
-    """Run the code under test as a process, which the test, a fault or a sweep can kill. Returns
-    the application immediately; it is killed after the test, or at the end of a `with` block.
-
-    The process gets a broker's address in the environment variables KAFKA_BOOTSTRAP_SERVERS,
-    BOOTSTRAP_SERVERS, KAFKA_BROKERS and SPRING_KAFKA_BOOTSTRAP_SERVERS. As in production, it is
-    restarted if a fault kills or stops it, and up to three times if it fails on its own. When the
-    process exits, its consumers leave their groups immediately and its open transactions are
-    aborted, as if they had timed out.
-
-    Args:
-        command: The program and its arguments, as a list or as a shell-style string without
-            variables or pipes: `"python -m bakery"`.
-        env: Additional environment variables.
-        cwd: The working directory.
+async def start(
+    harness: Harness, program: Program, *, outlives_reset: bool = False
+) -> ApplicationProcess:
+    """Start an application; see `Cluster.application`. With `outlives_reset`, a reset of the
+    cluster starts it again.
 
     Raises:
         StartError: The program or the directory does not exist.
-        ValueError: The command is empty, or there are more than 100 applications.
+        ValueError: There are too many applications.
     """
-    words = shlex.split(command) if isinstance(command, str) else [*map(str, command)]
-    if not words:
-        raise ValueError("command: must name a program")
     if len(harness.applications) >= APPLICATIONS_MAX:
         raise ValueError(f"at most {APPLICATIONS_MAX} applications can run between two resets")
     faults = harness.local.faults
     environment = {
-        **os.environ,
+        **program.inherited,
         "PYTHONUNBUFFERED": "1",
-        **servers_variables(harness),
-        **(env or {}),
+        **servers_variables(harness.local.bootstrap_servers),
+        **program.added,
     }
-    directory = None if cwd is None else Path(cwd)
-    process = ApplicationProcess(words, environment, directory, faults.end_sessions)
+    process = ApplicationProcess(program.words, environment, program.directory, faults.end_sessions)
+    process.outlives_reset = outlives_reset
     harness.applications.append(process)
     await faults.watch_sessions()
     await process.start()
-    return AsyncApplication(harness, process)
+    return process
 
 
 async def close_all_but(harness: Harness, kept: Collection[object]) -> None:

@@ -7,12 +7,12 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import timedelta
-from typing import Any, Self
+from typing import Any
 
 from klamm.common.faults.added_time import ADDED_MS_MAX
 from klamm.common.faults.fault import RESPONSE_LATE, Fault, check_known
 from klamm.local_cluster import nodes, status
-from klamm.local_cluster.harness import TIMEOUT_S, Harness
+from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes.fault_service import InjectedFault
 from klamm.local_cluster.processes.network import CLIENTS
 
@@ -20,34 +20,28 @@ Reconnect = Callable[[], Coroutine[Any, Any, None]]
 """An operation that ends one network partition."""
 
 
-class AsyncRequestFault:
-    """An injected fault, for coroutines in any event loop. `klamm.testing.faults.RequestFault`
+class ActiveFault:
+    """An injected fault, with the operations that end it. `klamm.testing.faults.RequestFault`
     describes the methods."""
 
     def __init__(self, harness: Harness, injected: InjectedFault) -> None:
         self.fault = injected.fault
-        self._harness = harness
+        self._service = harness.local.faults
         self._injected = injected
 
     @property
     def hits(self) -> int:
         return self._injected.hits
 
-    async def wait(self, hits: int = 1, timeout: float = TIMEOUT_S) -> None:
-        what = f"this fault to affect {hits} {'request' if hits == 1 else 'requests'}: {self.fault}"
-        await status.until(self._harness, lambda: self.hits >= hits, what, timeout)
+    async def has_affected(self, requests: int) -> bool:
+        """Whether the fault has affected at least this number of requests."""
+        return self.hits >= requests
 
     async def release(self) -> None:
-        await self._harness.call(self._harness.local.faults.release(self._injected))
+        await self._service.release(self._injected)
 
     async def end(self) -> None:
-        await self._harness.call(self._harness.local.faults.remove(self._injected))
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.end()
+        await self._service.remove(self._injected)
 
 
 async def fault(
@@ -65,7 +59,7 @@ async def fault(
     delay_ms: int | None = None,
     after: int = 0,
     times: int | None = 1,
-) -> AsyncRequestFault:
+) -> ActiveFault:
     """Fail the next client requests that match all of the given arguments. Returns the fault; in a
     `with` statement, the fault ends with the block.
 
@@ -107,7 +101,7 @@ async def fault(
     return await inject(harness, new)
 
 
-async def inject(harness: Harness, new: Fault) -> AsyncRequestFault:
+async def inject(harness: Harness, new: Fault) -> ActiveFault:
     """Inject a fault at all brokers.
 
     Raises:
@@ -123,10 +117,10 @@ async def inject(harness: Harness, new: Fault) -> AsyncRequestFault:
     injected = await harness.local.faults.add(new)
     harness.faults.append(injected)
     harness.note(f"fault set: {new}")
-    return AsyncRequestFault(harness, injected)
+    return ActiveFault(harness, injected)
 
 
-async def refuse(harness: Harness, api: str, error: str, times: int = 1) -> AsyncRequestFault:
+async def refuse(harness: Harness, api: str, error: str, times: int = 1) -> ActiveFault:
     """Respond to the next requests of an API with one of Kafka's errors. Short for
     `fault(api, then=error, times=times)`."""
     return await fault(harness, api, then=error, times=times)
@@ -143,7 +137,7 @@ async def slow(harness: Harness, *brokers: str, ms: int) -> AsyncIterator[None]:
     async with AsyncExitStack() as faults:
         for broker in brokers or (None,):
             late = await fault(harness, then=RESPONSE_LATE, delay_ms=ms, node=broker, times=None)
-            await faults.enter_async_context(late)
+            faults.push_async_callback(late.end)
         yield
 
 
@@ -201,6 +195,11 @@ async def heal(harness: Harness) -> None:
     await asyncio.gather(
         *(cures[state](harness, name) for name, state in harness.nodes.items() if state in cures)
     )
+
+
+async def notice_reads(harness: Harness) -> None:
+    """Let the brokers report the offsets at which clients begin to read."""
+    await harness.local.faults.notice_reads()
 
 
 async def advance(

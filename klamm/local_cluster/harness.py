@@ -1,19 +1,18 @@
-"""The state that the operations on a cluster share, and how other threads run an operation."""
+"""The state that the operations on a cluster share, and how another event loop runs one."""
 
 import asyncio
 import signal
-import threading
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Coroutine, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
-from queue import Empty, SimpleQueue
+from collections.abc import AsyncIterator, Coroutine
+from contextlib import ExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from klamm.local_cluster.processes import credentials
 from klamm.local_cluster.processes.application import ApplicationProcess
 from klamm.local_cluster.processes.cluster import LocalCluster
 from klamm.local_cluster.processes.fault_service import InjectedFault
+from klamm.local_cluster.processes.time_limit import time_limit
 
 if TYPE_CHECKING:
     from klamm.common.controller_client.client import ControllerClient
@@ -22,9 +21,6 @@ Result = TypeVar("Result")
 
 TIMEOUT_S = 30.0
 """The timeout of each request and each wait, unless an operation has an argument for it."""
-
-CANCEL_TIMEOUT_S = 5.0
-"""How long the event loop waits for cancelled operations before it is closed."""
 
 OPERATION_TIMEOUT_S = 4 * TIMEOUT_S
 """The timeout of a whole operation. Its steps time out earlier, with a better error message."""
@@ -61,6 +57,9 @@ class Harness:
         for the time that a restart or a rebalance takes."""
         self.groups: dict[str, str] = {}
         """The last known state of each group that a test has asked about, for error messages."""
+        self.after_close = ExitStack()
+        """What `close` cleans up after the nodes have stopped."""
+        self._closing: asyncio.Task[None] | None = None
         self._queries: ControllerClient | None = None
         local.faults.interrupt_applications = self._interrupt_applications
 
@@ -85,40 +84,13 @@ class Harness:
         """Add a line to the timeline."""
         self.actions.append((time.time(), action))
 
-    def run(
-        self, work: Coroutine[Any, Any, Result], timeout_s: float = OPERATION_TIMEOUT_S
-    ) -> Result:
-        """Run an operation from another thread, and block until it returns.
-
-        Raises:
-            TimeoutError: The operation took longer than `timeout_s`, and was cancelled.
-        """
-        # Not a future of `concurrent`: Ctrl-C can leave its lock held, which blocks the event loop.
-        ended: SimpleQueue[asyncio.Task[Result]] = SimpleQueue()
-        tasks: list[asyncio.Task[Result]] = []
-
-        def start() -> None:
-            tasks.append(self.loop.create_task(work))
-            tasks[0].add_done_callback(ended.put)
-
-        try:
-            self.loop.call_soon_threadsafe(start)
-            done = ended.get(timeout=timeout_s)
-        except BaseException as error:
-            # An interrupted reset would delete the topics of the next test.
-            self.loop.call_soon_threadsafe(lambda: tasks and tasks[0].cancel())
-            if isinstance(error, Empty):
-                raise TimeoutError from None
-            raise
-        return done.result()
-
     async def call(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run an operation from any event loop, and await its result.
 
         Raises:
             TimeoutError: The operation took longer than `OPERATION_TIMEOUT_S`, and was cancelled.
         """
-        async with asyncio.timeout(OPERATION_TIMEOUT_S):
+        async with time_limit(OPERATION_TIMEOUT_S, "the cluster to finish an operation"):
             return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self.loop))
 
     def new_client(self) -> "ControllerClient":
@@ -146,34 +118,14 @@ class Harness:
         return self._queries
 
     async def close(self) -> None:
-        """End all applications, stop all nodes, and unlock the cluster's directory."""
-        await asyncio.gather(*(application.close() for application in self.applications))
-        if self._queries is not None:
-            await self._queries.close()
-        await self.local.close()
+        """End all applications, stop all nodes, and unlock the cluster's directory. That goes on if
+        the caller is cancelled, and another call then waits for it."""
+        self._closing = self._closing or asyncio.create_task(self._close(), name="close")
+        await asyncio.shield(self._closing)
 
-
-@contextmanager
-def loop_in_thread() -> Iterator[asyncio.AbstractEventLoop]:
-    """Run a new event loop in another thread for the block."""
-    loop = asyncio.new_event_loop()
-    thread = threading.Thread(target=loop.run_forever, name="klamm", daemon=True)
-    thread.start()
-    try:
-        yield loop
-    finally:
-        try:
-            waiting = asyncio.run_coroutine_threadsafe(_wait_for_cancelled_tasks(), loop)
-            with suppress(TimeoutError):
-                waiting.result(TIMEOUT_S)
-        finally:
-            loop.call_soon_threadsafe(loop.stop)
-            thread.join(TIMEOUT_S)
-            if not thread.is_alive():
-                loop.close()
-
-
-async def _wait_for_cancelled_tasks() -> None:
-    """An operation that Ctrl-C has interrupted may still be ending a process that it started."""
-    if cancelled := [task for task in asyncio.all_tasks() if task.cancelling()]:
-        await asyncio.wait(cancelled, timeout=CANCEL_TIMEOUT_S)
+    async def _close(self) -> None:
+        with self.after_close:
+            await asyncio.gather(*(application.close() for application in self.applications))
+            if self._queries is not None:
+                await self._queries.close()
+            await self.local.close()

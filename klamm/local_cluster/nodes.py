@@ -99,3 +99,8 @@ async def paused(harness: Harness, node: str) -> AsyncIterator[None]:
         yield
     finally:
         await resume(harness, node)
+
+
+async def log(harness: Harness, node: str) -> str:
+    """Everything that a node has logged."""
+    return await asyncio.to_thread(harness.local.node(node).log_file.read_text, errors="replace")

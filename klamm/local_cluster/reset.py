@@ -28,6 +28,7 @@ from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 from klamm.local_cluster import applications, faults
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
 from klamm.local_cluster.processes.layout import NodeLayout
+from klamm.local_cluster.processes.time_limit import time_limit
 from klamm.local_cluster.topics import check, create_topic
 from klamm.v1 import admin_pb2, records_pb2
 
@@ -52,7 +53,8 @@ async def reset(harness: Harness) -> None:
     lasting = await applications.end_for_reset(harness)
     await faults.heal(harness)
     layout = harness.local.layout
-    async with harness.client() as client, asyncio.timeout(TIMEOUT_S):
+    what = "an empty cluster. A client that is still running can create its topics again"
+    async with harness.client() as client, time_limit(TIMEOUT_S, what):
         while True:
             image = await _image(client)
             removals = list(_removals(client, image, layout.min_insync_replicas))

@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from klamm.admin_client.controllers import all_pages
 from klamm.common.controller_client.client import TIMEOUT_MS
@@ -79,17 +79,48 @@ async def state(harness: Harness) -> str:
     return "\n".join((*lines, *harness.groups.values(), *unused_faults(harness)))
 
 
+class Wait:
+    """The deadline of one wait for a condition. The condition may be checked in a test's process,
+    but the deadline goes by the clock of this one."""
+
+    def __init__(self, harness: Harness, what: str, timeout_s: float) -> None:
+        self._harness = harness
+        self._what = what
+        self._timeout_s = timeout_s + harness.extra_wait_s
+        self._deadline_s = time.monotonic() + self._timeout_s
+
+    async def pause(self, why: str) -> None:
+        """Wait until the condition should be checked again. `why` is the text of the error that the
+        last check has raised, or empty.
+
+        Raises:
+            TimeoutError: The deadline has passed. The message has `what`, `why` and the `state`.
+        """
+        if time.monotonic() > self._deadline_s:
+            details = f" {why}".rstrip() + f"\n{await state(self._harness)}"
+            raise timed_out(self._what, self._timeout_s, details)
+        await asyncio.sleep(POLL_S)
+
+
+async def begin_wait(harness: Harness, what: str, timeout_s: float) -> Wait:
+    """Begin a `Wait` of `timeout_s` seconds. `what` describes its condition."""
+    return Wait(harness, what, timeout_s)
+
+
 async def until(
     harness: Harness, condition: Callable[[], object], what: str, timeout_s: float = TIMEOUT_S
 ) -> None:
     """Wait until `condition()` is true; it may be a coroutine function. A KlammError counts as
-    false. Unlike other operations, this one can run in any event loop.
+    false.
 
     Raises:
         TimeoutError: The condition was not true in time. The message has `what`, and the `state`.
     """
-    timeout_s += harness.extra_wait_s
-    deadline_s = time.monotonic() + timeout_s
+    await poll(condition, Wait(harness, what, timeout_s).pause)
+
+
+async def poll(condition: Callable[[], object], pause: Callable[[str], Awaitable[None]]) -> None:
+    """The loop of `until`, for any event loop. `pause` calls `Wait.pause`."""
     while True:
         why = ""
         try:
@@ -97,10 +128,8 @@ async def until(
             if await result if inspect.isawaitable(result) else result:
                 return
         except KlammError as error:
-            why = f" {error}"
-        if time.monotonic() > deadline_s:
-            raise timed_out(what, timeout_s, f"{why}\n{await harness.call(state(harness))}")
-        await asyncio.sleep(POLL_S)
+            why = str(error)
+        await pause(why)
 
 
 def timed_out(what: str, timeout_s: float, details: str) -> TimeoutError:

@@ -8,12 +8,11 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from typing import IO, NamedTuple
 
 from klamm.common.faults.fault import Fault
-from klamm.http.listening import listen
-from klamm.http.thread import serving
+from klamm.http.thread import serve_until_closed
 from klamm.local_cluster import applications
 from klamm.sweep import errors
 from klamm.sweep.judgement import described
@@ -21,7 +20,7 @@ from klamm.sweep.report import Report
 from klamm.sweep.runs import Difference, Run
 from klamm.sweep.search import Attempt, Settings, search
 from klamm.sweep.trials import Trial
-from klamm.sweep.watch import OUTPUT_CHARACTERS_MAX, Watch, notice_reads
+from klamm.sweep.watch import OUTPUT_CHARACTERS_MAX, Watch, begin_watch, notice_reads
 from klamm.testing import Cluster
 
 HTTP_VARIABLE = "KLAMM"
@@ -51,10 +50,11 @@ def running_cluster(
 ) -> Iterator[tuple[Cluster, dict[str, str]]]:
     """Run a cluster and its HTTP API during the block, which gets the cluster and the variables of
     `Programs`. The arguments are those of `Cluster`."""
-    with ExitStack() as http, Cluster(brokers=brokers, topics=topics, base_port=base_port) as kafka:
+    with Cluster(brokers=brokers, topics=topics, base_port=base_port) as kafka:
         notice_reads(kafka)
-        address = http.enter_context(serving(listen(), kafka.harness)).rstrip("/")
-        yield kafka, {**applications.servers_variables(kafka.harness), HTTP_VARIABLE: address}
+        address = kafka.remote.run(serve_until_closed).rstrip("/")
+        variables = applications.servers_variables(kafka.bootstrap_servers)
+        yield kafka, {**variables, HTTP_VARIABLE: address}
 
 
 def sweep(
@@ -80,36 +80,33 @@ def run_alone(programs: Programs, fault: Fault, say: Callable[[str], None]) -> b
 def run_once(programs: Programs, attempt: Attempt, output: IO[bytes] | None) -> Run:
     """Reset the cluster, and run the applications and the command. `output` gets the command's."""
     kafka = programs.kafka
-    harness = programs.kafka.harness
     result = Run()
     kafka.reset()
-    watch = Watch(kafka, attempt, was_empty=True)
+    watch = begin_watch(kafka, attempt, was_empty=True)
     began_s = time.monotonic()
     try:
         for command in programs.applications:
-            started = harness.run(
-                applications.application(harness, command, env=programs.variables)
-            )
-            started.process.outlives_reset = True
+            program = applications.Program.of(command, programs.variables)
+            kafka.remote.keep(applications.start, program, outlives_reset=True)
         status = ended(
             programs.command,
             {**os.environ, **programs.variables},
-            lambda: watch.why_to_stop() or time.monotonic() >= began_s + attempt.limit_s,
+            lambda: watch.run(Watch.why_to_stop) or time.monotonic() >= began_s + attempt.limit_s,
             output,
         )
         result.took_s = time.monotonic() - began_s
         result.is_stopped = status is None
         result.output = "" if output is None else _end_of(output)
         if status is None:
-            why = watch.why_to_stop() or f"after {attempt.limit_s:.0f} s"
+            why = watch.run(Watch.why_to_stop) or f"after {attempt.limit_s:.0f} s"
             result.error = errors.Error(f"the command was stopped {why}")
         elif status != 0:
             how = f"exit status {status}" if status > 0 else f"killed by signal {-status}"
             result.error = errors.of_command(result.output, how)
-        watch.finish(result)
+        result = watch.run(Watch.finish, result)
         result.can_kill = False  # The command knows the address of only one broker.
     finally:
-        harness.run(applications.close_all_but(harness, ()))
+        kafka.remote.run(applications.close_all_but, ())
     return result
 
 

@@ -17,12 +17,13 @@ from typing import Any
 import pytest
 from _pytest.runner import runtestprotocol
 
+from klamm.local_cluster.host.remote import Remote
 from klamm.sweep import errors
 from klamm.sweep.fixture_names import CLUSTER, WIDE
 from klamm.sweep.report import Report
 from klamm.sweep.runs import Run
 from klamm.sweep.search import Attempt, Settings, search
-from klamm.sweep.watch import OUTPUT_CHARACTERS_MAX, Leftovers, Watch
+from klamm.sweep.watch import OUTPUT_CHARACTERS_MAX, Leftovers, Watch, begin_watch
 
 POLL_S = 0.5
 """How often a signal interrupts a test, to look whether it is to be stopped."""
@@ -43,8 +44,8 @@ class SweptRun:
 
     def __init__(self, item: pytest.Item, attempt: Attempt) -> None:
         self.result = Run()
-        self.watch: Watch | None = None
-        self.leftovers: Leftovers | None = None
+        self.watch: Remote[Watch] | None = None
+        self.leftovers: Remote[Leftovers] | None = None
         self.outlives_test = any(name in getattr(item, "fixturenames", ()) for name in WIDE)
         """Whether the cluster is that of the module or the session, which is not reset."""
         self._item = item
@@ -57,10 +58,10 @@ class SweptRun:
         """Begin as soon as the cluster is ready, and the fixtures that outlive the test are. Other
         fixtures can have parts of the application."""
         if self.watch is None and CLUSTER in self._item.stash:
-            if self.outlives_test:
-                self.leftovers = Leftovers(self._item.stash[CLUSTER])
             kafka = self._item.stash[CLUSTER]
-            self.watch = Watch(kafka, self._attempt, was_empty=not self.outlives_test)
+            if self.outlives_test:
+                self.leftovers = kafka.remote.keep(Leftovers.begin)
+            self.watch = begin_watch(kafka, self._attempt, was_empty=not self.outlives_test)
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: Any, request: Any) -> Generator[None, Any, None]:
@@ -75,22 +76,25 @@ class SweptRun:
         self._begin()
         if self.watch is not None:
             # A fault that is set in the test does not see the requests of fixtures.
-            self.result.by_fixtures = self.watch.matches
-        began_s = time.monotonic()
-        with self._limited(self._limit_s, self.watch.why_to_stop if self.watch else str):
+            self.result.by_fixtures = self.watch.run(Watch.matches)
+        began_s = _now_s()
+        with self._limited(self._limit_s, self._why_to_stop):
             yield
-        self.result.took_s = time.monotonic() - began_s
+        self.result.took_s = _now_s() - began_s
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
     def pytest_runtest_teardown(self) -> Generator[None, Any, None]:
         """Look at the cluster before its fixture ends, which it must do in any case."""
         try:
             if self.watch is not None:
-                self.watch.finish(self.result)
+                self.result = self.watch.run(Watch.finish, self.result)
         finally:
             with self._limited(self._limit_s + TEARDOWN_S):
                 yield
             self._end_fixtures()
+
+    def _why_to_stop(self) -> str:
+        return "" if self.watch is None else self.watch.run(Watch.why_to_stop)
 
     def _end_fixtures(self) -> None:
         """If a fixture ends with StillRunning or CancelledError, pytest does not end the others,
@@ -105,10 +109,10 @@ class SweptRun:
     @contextmanager
     def _limited(self, limit_s: float, why_to_stop: Callable[[], str] = str) -> Iterator[None]:
         """Stop the block after a time, or as soon as `why_to_stop` gives a reason."""
-        end_s = time.monotonic() + limit_s
+        end_s = _now_s() + limit_s
 
         def look(*_: object) -> None:
-            if why := why_to_stop() or (time.monotonic() >= end_s and f"after {limit_s:.0f} s"):
+            if why := why_to_stop() or (_now_s() >= end_s and f"after {limit_s:.0f} s"):
                 self.result.is_stopped = True
                 signal.setitimer(signal.ITIMER_REAL, STOP_AGAIN_S, STOP_AGAIN_S)
                 raise StillRunning(f"the test was stopped {why}")
@@ -166,8 +170,13 @@ def _run(item: pytest.Item, attempt: Attempt) -> Run:
             del item.stash[CLUSTER]
         _forget_error()
     if run.leftovers is not None:
-        run.leftovers.remove()
+        run.leftovers.run(Leftovers.remove)
     return run.result
+
+
+def _now_s() -> float:
+    """A monotonic clock that freezegun and time-machine leave alone, unlike `time.monotonic`."""
+    return time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
 def _forget_error() -> None:

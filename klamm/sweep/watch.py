@@ -1,16 +1,26 @@
 """What a sweep does to a cluster besides the methods of the fixture `kafka`: it records requests,
-injects faults before their topics exist, and examines the data after a test."""
+injects faults before their topics exist, and examines the data after a test.
 
+The functions that take a `Cluster` are called in the test's process. All else runs in the host.
+"""
+
+import asyncio
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from typing import Self
 
+from klamm.admin_client.kafka_client import Place
 from klamm.common.errors import KlammError
 from klamm.common.faults.recorded import ReadStart, RecordedRequest
-from klamm.local_cluster import records, status
+from klamm.local_cluster import faults, groups, records, status
+from klamm.local_cluster.harness import Harness
+from klamm.local_cluster.host.remote import Remote
 from klamm.local_cluster.processes.application import ApplicationProcess
 from klamm.local_cluster.processes.fault_service import NOTICED_MAX, InjectedFault
+from klamm.local_cluster.timeline import timeline
+from klamm.local_cluster.topics import delete_topics
 from klamm.sweep import errors
 from klamm.sweep.evidence import read_logs
 from klamm.sweep.runs import ApplicationRun, Run, topics_of
@@ -38,142 +48,183 @@ OUTPUT_CHARACTERS_MAX = 16_384
 
 def notice_reads(kafka: Cluster) -> None:
     """Let the brokers report where clients begin to read, which `examine_data` needs."""
-    kafka.harness.run(kafka.harness.local.faults.notice_reads())
+    kafka.remote.run(faults.notice_reads)
 
 
 def examine_data(kafka: Cluster) -> list[str]:
     """What went wrong with the data since the last reset, in sentences; see `sweep.verdict`."""
-    evidence = _evidence(kafka, READ_S, lambda _: True)
+    return kafka.remote.run(_examine_data, READ_S)
+
+
+def begin_watch(kafka: Cluster, attempt: Attempt, *, was_empty: bool) -> "Remote[Watch]":
+    """Begin a run of a test; see `Watch.begin`."""
+    return kafka.remote.keep(Watch.begin, attempt, SWEEP_READ_S, was_empty=was_empty)
+
+
+async def _examine_data(harness: Harness, read_s: float) -> list[str]:
+    evidence = await _evidence(harness, read_s, lambda _: True)
     return [evidence.text] if isinstance(evidence, Fact) else [one.text for one in facts(evidence)]
 
 
 class Watch:
-    """One run of a test on a cluster, with a fault or without. It begins when this is created."""
+    """One run of a test on a cluster, with a fault or without."""
 
-    def __init__(self, kafka: Cluster, attempt: Attempt, *, was_empty: bool) -> None:
-        """The fault's topic need not exist yet, and the fault outlives resets. After the first two
-        runs, the test's waits get half of the run's time limit in addition. `was_empty` says
-        whether the topics that exist already have no records."""
+    def __init__(self, harness: Harness, attempt: Attempt, read_s: float) -> None:
+        self._harness = harness
         self._attempt = attempt
-        trial = attempt.trial
-        self._kafka = kafka
-        self._harness = kafka.harness
-        self._service = service = kafka.harness.local.faults
+        self._read_s = read_s
+        self._service = harness.local.faults
         self._began_s = time.time()
-        self._old_topics = set() if was_empty else {topic.name for topic in kafka.topics()}
-        self._failures_before = {one: len(one.failures) for one in self._harness.applications}
-        service.noticed = [one for one in service.noticed if isinstance(one, ReadStart)]
-        self._harness.run(service.start_recording())
-        self.injected: InjectedFault | None = None
+        self._old_topics: set[str] = set()
+        self._failures_before = {one: len(one.failures) for one in harness.applications}
+        self._injected: InjectedFault | None = None
         self._aiming: Aiming | None = None
-        if trial is not None:
-            fault = replace(trial.fault, after=trial.aim.after) if trial.aim else trial.fault
-            self.injected = self._harness.run(service.add(fault, outlives_clear=True))
-            if trial.aim is not None:
-                self._aiming = Aiming(trial.aim)
-                self.injected.is_meant = self._aiming.is_meant
-            self._harness.faults.append(self.injected)
-        self._harness.extra_wait_s = round(attempt.limit_s / 2) if attempt.usual else 0.0
 
-    @property
-    def matches(self) -> int:
+    @classmethod
+    async def begin(
+        cls, harness: Harness, attempt: Attempt, read_s: float, *, was_empty: bool
+    ) -> Self:
+        """Record the requests from now on, and inject the attempt's fault. The fault's topic need
+        not exist yet, and the fault outlives resets. After the first two runs, the test's waits get
+        half of the run's time limit in addition.
+
+        Args:
+            harness: The cluster.
+            attempt: The fault and the time limits.
+            read_s: The time limit for reading the logs.
+            was_empty: Whether the topics that exist already have no records.
+        """
+        watch = cls(harness, attempt, read_s)
+        service = harness.local.faults
+        if not was_empty:
+            watch._old_topics = await _topic_names(harness)
+        service.noticed = [one for one in service.noticed if isinstance(one, ReadStart)]
+        await service.start_recording()
+        if (trial := attempt.trial) is not None:
+            fault = replace(trial.fault, after=trial.aim.after) if trial.aim else trial.fault
+            watch._injected = await service.add(fault, outlives_clear=True)
+            if trial.aim is not None:
+                watch._aiming = Aiming(trial.aim)
+                watch._injected.is_meant = watch._aiming.is_meant
+            harness.faults.append(watch._injected)
+        harness.extra_wait_s = round(attempt.limit_s / 2) if attempt.usual else 0.0
+        return watch
+
+    async def matches(self) -> int:
         """How many requests have matched the trial's fault so far."""
         passed_over = self._aiming.passed_over if self._aiming else 0
-        return passed_over + (self.injected.matches if self.injected else 0)
+        return passed_over + (self._injected.matches if self._injected else 0)
 
-    def why_to_stop(self) -> str:
+    async def why_to_stop(self) -> str:
         """Why the test need not go on; or empty."""
         applications = self._harness.applications
         is_over = bool(applications) and all(one.is_gone for one in applications)
         is_over &= self._attempt.needs_applications
         return "because the application had exited and did not come back" if is_over else ""
 
-    def finish(self, run: Run) -> None:
-        """Wait for the fault's effect, end the fault, and add to `run` what has happened in the
-        cluster. `run` has the test's error."""
-        kafka = self._kafka
+    async def finish(self, run: Run) -> Run:
+        """Wait for the fault's effect, and end the fault. Returns `run`, which has the test's
+        error, together with what has happened in the cluster."""
         harness = self._harness
         harness.extra_wait_s = 0.0
-        end_s = time.monotonic() + (0.0 if run.is_stopped else self._attempt.settle_s)
-        while time.monotonic() < end_s and self._may_go_on([*self._service.requests]):
-            self._examine(run, [*self._service.requests])
-            if self._attempt.is_settled(run):
-                break
-            time.sleep(POLL_S)
-        self._examine(run, harness.run(self._service.stop_recording()))
+        if not run.is_stopped:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._attempt.settle_s):
+                    await self._settle(run)
+        await self._examine(run, await self._service.stop_recording())
         run.applications = [
             _application_run(one, self._failures_before.get(one, 0)) for one in harness.applications
         ]
-        if self.injected is None:
-            run.can_kill = self._can_lose_a_broker(run)
-            return
-        run.hits = self.injected.hits
+        if self._injected is None:
+            run.can_kill = await self._can_lose_a_broker(run)
+            return run
+        run.hits = self._injected.hits
         if run.error is not None or run.crashes or not self._attempt.usual:
-            run.timeline = kafka.timeline(self._began_s)
-        harness.run(self._service.remove(self.injected))
-        harness.faults = [fault for fault in harness.faults if fault is not self.injected]
+            run.timeline = await timeline(harness, self._began_s)
+        await self._service.remove(self._injected)
+        harness.faults = [fault for fault in harness.faults if fault is not self._injected]
+        return run
 
-    def _may_go_on(self, requests: Sequence[RecordedRequest]) -> bool:
+    async def _settle(self, run: Run) -> None:
+        """Wait until waiting longer would not change the data."""
+        while await self._may_go_on([*self._service.requests]):
+            await self._examine(run, [*self._service.requests])
+            if self._attempt.is_settled(run):
+                return
+            await asyncio.sleep(POLL_S)
+
+    async def _may_go_on(self, requests: Sequence[RecordedRequest]) -> bool:
         """Whether an application runs, or a consumer is still a member of its group."""
         if any(application.is_running for application in self._harness.applications):
             return True
-        groups = {
+        names = {
             str(place["group"]) for one in requests for place in one.places if "group" in place
         }
-        for group in groups:
+        for name in names:
             with suppress(KlammError, TimeoutError):  # It is deleted, or no consumer group.
-                if self._kafka.group(group).members:
+                if (await groups.group(self._harness, name)).members:
                     return True
         return False
 
-    def _examine(self, run: Run, requests: Sequence[RecordedRequest]) -> None:
+    async def _examine(self, run: Run, requests: Sequence[RecordedRequest]) -> None:
         """Put the requests into `run`, and what their topics have now."""
         used = {topic for request in requests for topic in topics_of(request)}
-        evidence = _evidence(self._kafka, SWEEP_READ_S, lambda name: name in used)
+        evidence = await _evidence(self._harness, self._read_s, lambda name: name in used)
         run.requests = requests
         if isinstance(evidence, Fact):
             run.facts = [evidence]
             run.topics = {}
         else:
-            run.facts = facts(evidence)
-            topics = contents(evidence)
+            # In a thread, because the brokers wait for this event loop whenever a fault matches.
+            run.facts = await asyncio.to_thread(facts, evidence)
+            topics = await asyncio.to_thread(contents, evidence)
             run.topics = {name: topics[name] for name in topics.keys() - self._old_topics}
 
-    def _can_lose_a_broker(self, run: Run) -> bool:
+    async def _can_lose_a_broker(self, run: Run) -> bool:
         """Whether all partitions have enough replicas, and the test itself has done nothing to the
         cluster. The replicas of a topic that it has deleted are not known."""
         if any(request.api == "DeleteTopics" for request in run.requests):
             return False
+        if any(at_s >= self._began_s for at_s, _ in self._harness.actions):
+            return False
         with suppress(KlammError):
-            return not any(at_s >= self._began_s for at_s, _ in [*self._harness.actions]) and all(
+            return all(
                 len(partition.replicas) >= REPLICAS_MIN
-                for topic in self._kafka.topics()
+                for topic in await status.topics(self._harness)
                 for partition in topic.partitions
             )
         return False
 
 
 class Leftovers:
-    """For a cluster that is not reset: what a run adds to it. It begins when this is created."""
+    """For a cluster that is not reset: what a run adds to it."""
 
-    def __init__(self, kafka: Cluster) -> None:
-        self._kafka = kafka
-        self._topics = {topic.name for topic in kafka.topics()}
-        self._empty = kafka.harness.run(records.empty_partitions(kafka.harness))
+    def __init__(self, harness: Harness, topics: set[str], empty: set[Place]) -> None:
+        self._harness = harness
+        self._topics = topics
+        self._empty = empty
 
-    def remove(self) -> None:
+    @classmethod
+    async def begin(cls, harness: Harness) -> Self:
+        """Note which topics exist, and which of their partitions are empty."""
+        return cls(harness, await _topic_names(harness), await records.empty_partitions(harness))
+
+    async def remove(self) -> None:
         """Delete new topics with their committed offsets, and the records of partitions that were
         empty. Records after older ones cannot be deleted."""
-        kafka = self._kafka
-        harness = self._kafka.harness
-        kafka.heal()
-        names = {topic.name for topic in kafka.topics()} - self._topics
+        harness = self._harness
+        await faults.heal(harness)
+        names = await _topic_names(harness) - self._topics
         with suppress(KlammError):  # The test's own clean-up may be under way.
             if new := [name for name in names if not name.startswith("__")]:
-                kafka.delete_topics(*new)
+                await delete_topics(harness, *new)
         with suppress(KlammError):
-            if filled := self._empty - harness.run(records.empty_partitions(harness)):
-                harness.run(records.delete_records(harness, filled))
+            if filled := self._empty - await records.empty_partitions(harness):
+                await records.delete_records(harness, filled)
+
+
+async def _topic_names(harness: Harness) -> set[str]:
+    return {topic.name for topic in await status.topics(harness)}
 
 
 def _application_run(application: ApplicationProcess, skipped: int) -> ApplicationRun:
@@ -182,33 +233,37 @@ def _application_run(application: ApplicationProcess, skipped: int) -> Applicati
         for exit_status, output in application.failures[skipped:]
     ]
     # The log of a process that has crashed says more than that of the next one.
-    logs = [one.output for one in application.failures[skipped:]] or [application.output()]
+    logs = [one.output for one in application.failures[skipped:]] or [application.output]
     log = logs[-1][-OUTPUT_CHARACTERS_MAX:]
     return ApplicationRun(application.name, found, application.is_gone, log)
 
 
-def _evidence(kafka: Cluster, read_s: float, is_wanted: Callable[[str], bool]) -> Evidence | Fact:
+async def _evidence(
+    harness: Harness, read_s: float, is_wanted: Callable[[str], bool]
+) -> Evidence | Fact:
     """The logs of internal topics and of the wanted ones; or why there are none."""
-    harness = kafka.harness
-    began_s = time.monotonic()
+    deadline_s = time.monotonic() + read_s
     try:
-        topics = harness.run(status.topics(harness), read_s)
+        async with asyncio.timeout(read_s):
+            topics = await status.topics(harness)
     except (KlammError, TimeoutError) as error:
         why = str(error) or "no controller is responding"
         return Fact(FactKind.UNCHECKED, f"{NOT_LOOKED_AT} the data, because {why}.")
     # Internal topics first: a transaction that ends meanwhile is not open in the others.
     internal = [topic for topic in topics if topic.name.startswith("__")]
     others = [topic for topic in topics if topic not in internal and is_wanted(topic.name)]
-    logs, unread = read_logs(harness.local.layout.directory, internal + others, began_s + read_s)
-    faults = harness.local.faults
+    directory = harness.local.layout.directory
+    logs, unread = await asyncio.to_thread(read_logs, directory, internal + others, deadline_s)
+    service = harness.local.faults
     try:
-        harness.run(faults.catch_up(), max(read_s, VERDICT_S - read_s))
-        knows_reads = len(faults.noticed) < NOTICED_MAX
+        async with asyncio.timeout(max(read_s, VERDICT_S - read_s)):
+            await service.catch_up()
+        knows_reads = len(service.noticed) < NOTICED_MAX
     except TimeoutError:
         knows_reads = False
     return Evidence(
         logs=logs,
-        noticed=tuple(faults.noticed),
+        noticed=tuple(service.noticed),
         knows_reads=knows_reads,
         unread=unread,
         now_ms=time.time_ns() // 1_000_000,

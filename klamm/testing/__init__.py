@@ -11,9 +11,10 @@
 With pytest, the fixture `kafka` is such a cluster, and `async_kafka` the same for coroutines: see
 `klamm.pytest_fixtures`.
 
-    cluster      `Cluster`, whose methods run the operations of `klamm.local_cluster` and block
+    cluster      `Cluster`, whose methods run the operations of `klamm.local_cluster` in the host
     faults       the result of `Cluster.fault`
     application  the result of `Cluster.application`
+    waiting      waits for a condition, by the real clock
     async_cluster  `AsyncCluster`, the same methods for coroutines
 """
 

@@ -1,37 +1,41 @@
-"""The code under test as a process, for synchronous code."""
+"""The code under test as a process, for synchronous code and for coroutines."""
 
+import signal
 from typing import Self
 
-from klamm.local_cluster.applications import AsyncApplication
-from klamm.local_cluster.harness import Harness
+from klamm.local_cluster.host.remote import Remote
+from klamm.local_cluster.processes.application import ApplicationProcess
 
 
-class Application:
-    """A running application. In a `with` statement, it is killed at the end of the block."""
+class _ApplicationProperties:
+    """What `Application` and `AsyncApplication` have in common."""
 
-    def __init__(self, harness: Harness, started: AsyncApplication) -> None:
-        self._harness = harness
-        self._started = started
+    def __init__(self, process: Remote[ApplicationProcess]) -> None:
+        self._process = process
 
     @property
     def is_running(self) -> bool:
         """Whether the process is running, or is about to be restarted."""
-        return self._started.is_running
+        return bool(self._process.read("is_running"))
 
     @property
     def output(self) -> str:
         """The last megabyte of the application's standard output and standard error, across
         restarts."""
-        return self._started.output
+        return str(self._process.read("output"))
+
+
+class Application(_ApplicationProperties):
+    """A running application. In a `with` statement, it is killed at the end of the block."""
 
     def kill(self) -> None:
         """Send SIGKILL, and wait for the process to exit. It is not restarted."""
-        self._harness.run(self._started.kill())
+        self._process.run(ApplicationProcess.end, signal.SIGKILL)
 
     def stop(self) -> None:
         """Send SIGTERM, and wait for the process to exit; after 10 s it is killed. It is not
         restarted."""
-        self._harness.run(self._started.stop())
+        self._process.run(ApplicationProcess.end, signal.SIGTERM)
 
     def start(self) -> None:
         """Start the process again after `kill` or `stop`. Does nothing if it is running.
@@ -39,14 +43,36 @@ class Application:
         Raises:
             StartError: The program no longer exists.
         """
-        self._harness.run(self._started.start())
+        self._process.run(ApplicationProcess.start)
 
     def close(self) -> None:
         """Kill the process. It cannot be started again."""
-        self._harness.run(self._started.close())
+        self._process.run(ApplicationProcess.close)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+class AsyncApplication(_ApplicationProperties):
+    """`Application` for coroutines, with the same methods."""
+
+    async def kill(self) -> None:
+        await self._process.run_async(ApplicationProcess.end, signal.SIGKILL)
+
+    async def stop(self) -> None:
+        await self._process.run_async(ApplicationProcess.end, signal.SIGTERM)
+
+    async def start(self) -> None:
+        await self._process.run_async(ApplicationProcess.start)
+
+    async def close(self) -> None:
+        await self._process.run_async(ApplicationProcess.close)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -5,13 +5,14 @@
         async with kafka.killed(await kafka.leader("orders")):
             await kafka.produce("orders", "three apples")
 
-The cluster has an event loop of its own, because it outlives the event loops of tests.
+The cluster runs in another process, so it works with any event loop, and outlives those of tests.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import update_wrapper
+from pathlib import Path
 from typing import Any, Concatenate, Self
 
 from klamm.local_cluster import (
@@ -25,17 +26,36 @@ from klamm.local_cluster import (
     timeline,
     topics,
 )
-from klamm.local_cluster.harness import TIMEOUT_S, Harness, Result
-from klamm.testing.cluster import Addresses, Cluster, Given
+from klamm.local_cluster.harness import TIMEOUT_S, Harness
+from klamm.local_cluster.host import blocks
+from klamm.local_cluster.host.remote import Given, Result
+from klamm.testing import waiting
+from klamm.testing.application import AsyncApplication
+from klamm.testing.cluster import Addresses, Cluster, Started
+from klamm.testing.faults import AsyncRequestFault
 
 
 def _awaiting(
-    operation: Callable[Concatenate[Harness, Given], Coroutine[Any, Any, Result]],
+    operation: Callable[Concatenate[Harness, Given], Awaitable[Result]],
 ) -> Callable[Concatenate["AsyncCluster", Given], Coroutine[Any, Any, Result]]:
     """Turn an operation into a method that can be awaited in any event loop."""
 
     async def method(self: "AsyncCluster", /, *given: Given.args, **named: Given.kwargs) -> Result:
-        return await self.harness.call(operation(self.harness, *given, **named))
+        return await self.remote.run_async(operation, *given, **named)
+
+    return update_wrapper(method, operation)
+
+
+def _injecting(
+    operation: Callable[Concatenate[Harness, Given], Awaitable[faults.ActiveFault]],
+) -> Callable[Concatenate["AsyncCluster", Given], Coroutine[Any, Any, AsyncRequestFault]]:
+    """Like `_awaiting`, for an operation that returns a fault."""
+
+    async def method(
+        self: "AsyncCluster", /, *given: Given.args, **named: Given.kwargs
+    ) -> AsyncRequestFault:
+        active = await self.remote.keep_async(operation, *given, **named)
+        return AsyncRequestFault(self.remote, active)
 
     return update_wrapper(method, operation)
 
@@ -49,12 +69,11 @@ def _entering(
     async def method(
         self: "AsyncCluster", /, *given: Given.args, **named: Given.kwargs
     ) -> AsyncIterator[None]:
-        block = operation(self.harness, *given, **named)
-        await self.harness.call(block.__aenter__())
+        block = await self.remote.keep_async(blocks.enter, operation, given, named)
         try:
             yield
         finally:
-            await self.harness.call(block.__aexit__(None, None, None))
+            await block.run_async(AsyncExitStack.aclose)
 
     return update_wrapper(method, operation)
 
@@ -78,12 +97,19 @@ class AsyncCluster(Addresses):
         await asyncio.to_thread(self.blocking.close)
 
     @property
-    def harness(self) -> Harness:
-        return self.blocking.harness
+    def started(self) -> Started:
+        return self.blocking.started
 
-    async def log(self, node: str) -> str:
-        """See `Cluster.log`."""
-        return await asyncio.to_thread(self.blocking.log, node)
+    async def application(
+        self,
+        command: str | Sequence[str | Path],
+        *,
+        env: Mapping[str, str] | None = None,
+        cwd: str | Path | None = None,
+    ) -> AsyncApplication:
+        """See `Cluster.application`."""
+        program = applications.Program.of(command, env, cwd)
+        return AsyncApplication(await self.remote.keep_async(applications.start, program))
 
     async def produce(
         self, /, topic: str, *values: str | bytes, key: str | bytes | None = None, **config: Any
@@ -95,7 +121,7 @@ class AsyncCluster(Addresses):
         self, condition: Callable[[], object], what: str = "it", timeout: float = TIMEOUT_S
     ) -> None:
         """See `Cluster.until`. The condition may be a coroutine function."""
-        await status.until(self.harness, condition, what, timeout)
+        await waiting.until_async(self.remote, condition, what, timeout)
 
     async def wait_for_group(
         self,
@@ -113,6 +139,7 @@ class AsyncCluster(Addresses):
 
         await self.until(is_met, f"group {name}: {wanted}", timeout)
 
+    log = _awaiting(nodes.log)
     kill = _awaiting(nodes.kill)
     stop = _awaiting(nodes.stop)
     start_node = _awaiting(nodes.start_node)
@@ -122,9 +149,8 @@ class AsyncCluster(Addresses):
     killed = _entering(nodes.killed)
     stopped = _entering(nodes.stopped)
     paused = _entering(nodes.paused)
-    fault = _awaiting(faults.fault)
-    refuse = _awaiting(faults.refuse)
-    application = _awaiting(applications.application)
+    fault = _injecting(faults.fault)
+    refuse = _injecting(faults.refuse)
     rebalance = _awaiting(groups.rebalance)
     expel = _awaiting(groups.expel)
     slow = _entering(faults.slow)

@@ -1,27 +1,29 @@
 """A local cluster for synchronous code.
 
-    the test's thread ──▶ Cluster ──▶ an event loop in another thread ──▶ klamm.local_cluster
-                             └──▶ confluent-kafka: produces records
+    Cluster ──▶ the host, another process ──▶ an operation of klamm.local_cluster
+       └──▶ confluent-kafka: produces records
 
 Most methods are operations of `klamm.local_cluster`, and are described there.
 """
 
 import asyncio
+import os
+import socket
 import tempfile
-import time
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
+    AsyncExitStack,
     ExitStack,
     contextmanager,
+    suppress,
 )
-from functools import partial, update_wrapper
+from functools import update_wrapper
 from pathlib import Path
-from typing import Any, Concatenate, ParamSpec, Self
+from typing import Any, Concatenate, NamedTuple, Self
 
 from klamm.admin_client.producer_consumer import Producer
-from klamm.common.errors import KlammError
 from klamm.common.faults.fault import TEST_PRODUCER
 from klamm.local_cluster import (
     applications,
@@ -34,13 +36,17 @@ from klamm.local_cluster import (
     timeline,
     topics,
 )
-from klamm.local_cluster.harness import TIMEOUT_S, Harness, Result, loop_in_thread
+from klamm.local_cluster.harness import TIMEOUT_S, Harness
+from klamm.local_cluster.host import blocks, clusters, process
+from klamm.local_cluster.host.messages import ROOT
+from klamm.local_cluster.host.remote import Given, HostEndedError, Link, Remote, Result
+from klamm.local_cluster.host.server import Server
 from klamm.local_cluster.processes import credentials
 from klamm.local_cluster.processes.cluster import LocalCluster
+from klamm.local_cluster.processes.layout import ClusterLayout
+from klamm.testing import waiting
 from klamm.testing.application import Application
 from klamm.testing.faults import RequestFault
-
-Given = ParamSpec("Given")
 
 LAG_MS = "3000"
 """A follower that is cut off leaves the ISR after this time. Kafka's default of 30 s is too long
@@ -48,36 +54,23 @@ for tests."""
 
 
 def _blocking(
-    operation: Callable[Concatenate[Harness, Given], Coroutine[Any, Any, Result]],
+    operation: Callable[Concatenate[Harness, Given], Awaitable[Result]],
 ) -> Callable[Concatenate["Cluster", Given], Result]:
     """Turn an operation into a method that blocks until the operation returns."""
 
     def method(self: "Cluster", /, *given: Given.args, **named: Given.kwargs) -> Result:
-        return self.harness.run(operation(self.harness, *given, **named))
+        return self.remote.run(operation, *given, **named)
 
     return update_wrapper(method, operation)
 
 
 def _injecting(
-    operation: Callable[Concatenate[Harness, Given], Coroutine[Any, Any, faults.AsyncRequestFault]],
+    operation: Callable[Concatenate[Harness, Given], Awaitable[faults.ActiveFault]],
 ) -> Callable[Concatenate["Cluster", Given], RequestFault]:
     """Like `_blocking`, for an operation that returns a fault."""
 
     def method(self: "Cluster", /, *given: Given.args, **named: Given.kwargs) -> RequestFault:
-        return RequestFault(self.harness, _blocking(operation)(self, *given, **named))
-
-    return update_wrapper(method, operation)
-
-
-def _starting(
-    operation: Callable[
-        Concatenate[Harness, Given], Coroutine[Any, Any, applications.AsyncApplication]
-    ],
-) -> Callable[Concatenate["Cluster", Given], Application]:
-    """Like `_blocking`, for an operation that returns an application."""
-
-    def method(self: "Cluster", /, *given: Given.args, **named: Given.kwargs) -> Application:
-        return Application(self.harness, _blocking(operation)(self, *given, **named))
+        return RequestFault(self.remote, self.remote.keep(operation, *given, **named))
 
     return update_wrapper(method, operation)
 
@@ -89,28 +82,45 @@ def _entering(
 
     @contextmanager
     def method(self: "Cluster", /, *given: Given.args, **named: Given.kwargs) -> Iterator[None]:
-        block = operation(self.harness, *given, **named)
-        self.harness.run(block.__aenter__())
+        block = self.remote.keep(blocks.enter, operation, given, named)
         try:
             yield
         finally:
-            self.harness.run(block.__aexit__(None, None, None))
+            block.run(AsyncExitStack.aclose)
 
     return update_wrapper(method, operation)
+
+
+class Started(NamedTuple):
+    """A running cluster, for Klamm's own code."""
+
+    harness: Remote[Harness]
+    layout: ClusterLayout
+    """The names and addresses of the nodes."""
 
 
 class Addresses:
     """The properties that `Cluster` and `AsyncCluster` have in common."""
 
     @property
-    def harness(self) -> Harness:
+    def started(self) -> Started:
         """The running cluster, for Klamm's own code. Not part of the documented API."""
         raise NotImplementedError
 
     @property
+    def remote(self) -> Remote[Harness]:
+        """Runs operations, for Klamm's own code. Not part of the documented API."""
+        return self.started.harness
+
+    @property
+    def layout(self) -> ClusterLayout:
+        """The nodes' addresses, for Klamm's own code. Not part of the documented API."""
+        return self.started.layout
+
+    @property
     def bootstrap_servers(self) -> str:
         """The addresses of all brokers, for Kafka clients: host:port,…"""
-        return self.harness.local.bootstrap_servers
+        return self.layout.bootstrap_servers
 
     @property
     def client_settings(self) -> dict[str, str]:
@@ -119,23 +129,22 @@ class Addresses:
         For a secure cluster, it includes the paths of two PEM files, which other clients can also
         use: the administrator's certificate, and the certificate of the trusted authority.
         """
-        directory = self.harness.local.layout.directory
-        return dict(credentials.client_settings(directory, self.bootstrap_servers))
+        return dict(credentials.client_settings(self.layout.directory, self.bootstrap_servers))
 
     @property
     def controllers(self) -> list[str]:
         """The names of the controllers."""
-        return self.harness.controllers
+        return [controller.name for controller in self.layout.controllers]
 
     @property
     def brokers(self) -> list[str]:
         """The names of the brokers."""
-        return self.harness.brokers
+        return [broker.name for broker in self.layout.brokers]
 
     @property
     def nodes(self) -> dict[str, str]:
         """The state of each node, keyed by name: "running", "paused" or "down"."""
-        return self.harness.nodes
+        return dict(self.remote.read("nodes"))
 
 
 class Cluster(Addresses):
@@ -174,19 +183,17 @@ class Cluster(Addresses):
             base_port: The first port. 0 means any free ports; None means 9092 if it is free.
         """
         overrides = {key: str(value) for key, value in (config or {}).items()}
-        self._open = partial(
-            LocalCluster.open,
-            controllers=controllers,
-            brokers=brokers,
-            base_port=base_port,
-            overrides={"replica.lag.time.max.ms": LAG_MS, **overrides},
-            topics=topics,
-            secure=secure,
-            can_cut=True,
-        )
-        self._directory = None if directory is None else Path(directory)
-        self._topics = topics
-        self._harness: Harness | None = None
+        self._options = {
+            "controllers": controllers,
+            "brokers": brokers,
+            "base_port": base_port,
+            "overrides": {"replica.lag.time.max.ms": LAG_MS, **overrides},
+            "topics": topics,
+            "secure": secure,
+            "can_cut": True,
+        }
+        self._directory = directory
+        self._started: Started | None = None
         self._cleanup = ExitStack()
 
     def start(self) -> Self:
@@ -195,30 +202,39 @@ class Cluster(Addresses):
         Raises:
             StartError: A node does not start, or an argument of the cluster is invalid.
         """
+        is_temporary = self._directory is None
+        directory = Path(self._directory or tempfile.gettempdir()).absolute()
+        harness = process.clusters().keep(
+            clusters.Clusters.open, directory, is_temporary=is_temporary, **self._options
+        )
         with ExitStack() as cleanup:
-            directory = self._directory or Path(
-                cleanup.enter_context(tempfile.TemporaryDirectory(prefix="klamm-"))
-            )
-            loop = cleanup.enter_context(loop_in_thread())
-            harness = Harness(self._open(directory), loop, self._topics)
-            cleanup.callback(lambda: harness.run(harness.close()))
-            harness.run(harness.local.start())
-            self._harness = harness
+            cleanup.callback(_close, harness, os.getpid())
+            self._started = Started(harness, harness.run(clusters.start))
             self._cleanup = cleanup.pop_all()
         return self
 
     def close(self) -> None:
         """Stop all nodes. Does nothing if the cluster was not started, or is already closed."""
-        self._harness = None
+        self._started = None
         self._cleanup.close()
 
     @classmethod
     def attach(cls, cluster: LocalCluster, loop: asyncio.AbstractEventLoop) -> Self:
         """A `Cluster` for a `LocalCluster` that this process runs in `loop`, in another thread. The
-        caller starts and closes the `LocalCluster`."""
+        caller starts and closes the `LocalCluster`, and closes the result before it stops `loop`.
+        What a test patches does reach such a cluster."""
         attached = cls()
-        attached._harness = Harness(cluster, loop)
+        attached._attach(Harness(cluster, loop))
         return attached
+
+    def _attach(self, harness: Harness) -> None:
+        """Serve the calls in the harness's event loop, instead of in the host."""
+        ours, theirs = socket.socketpair()
+        serving = asyncio.run_coroutine_threadsafe(Server(theirs, harness).serve(), harness.loop)
+        self._cleanup.callback(serving.result, TIMEOUT_S)
+        self._cleanup.enter_context(ours)
+        self._cleanup.callback(ours.shutdown, socket.SHUT_WR)
+        self._started = Started(Remote(Link(ours), ROOT), harness.local.layout)
 
     def __enter__(self) -> Self:
         return self.start()
@@ -227,16 +243,42 @@ class Cluster(Addresses):
         self.close()
 
     @property
-    def harness(self) -> Harness:
-        if self._harness is None:
+    def started(self) -> Started:
+        if self._started is None:
             raise RuntimeError(
                 "the cluster is not running: use `with Cluster() as kafka`, or start()"
             )
-        return self._harness
+        return self._started
 
-    def log(self, node: str) -> str:
-        """Everything that a node has logged."""
-        return self.harness.local.node(node).log_file.read_text(errors="replace")
+    def application(
+        self,
+        command: str | Sequence[str | Path],
+        *,
+        env: Mapping[str, str] | None = None,
+        cwd: str | Path | None = None,
+    ) -> Application:
+        """Run the code under test as a process, which the test, a fault or a sweep can kill.
+        Returns the application immediately; it is killed after the test, or at the end of a `with`
+        block.
+
+        The process gets a broker's address in the environment variables KAFKA_BOOTSTRAP_SERVERS,
+        BOOTSTRAP_SERVERS, KAFKA_BROKERS and SPRING_KAFKA_BOOTSTRAP_SERVERS. As in production, it is
+        restarted if a fault kills or stops it, and up to three times if it fails on its own. When
+        the process exits, its consumers leave their groups immediately and its open transactions
+        are aborted, as if they had timed out.
+
+        Args:
+            command: The program and its arguments, as a list or as a shell-style string without
+                variables or pipes: `"python -m bakery"`.
+            env: Additional environment variables.
+            cwd: The working directory.
+
+        Raises:
+            StartError: The program or the directory does not exist.
+            ValueError: The command is empty, or there are more than 100 applications.
+        """
+        program = applications.Program.of(command, env, cwd)
+        return Application(self.remote.keep(applications.start, program))
 
     def produce(
         self, /, topic: str, *values: str | bytes, key: str | bytes | None = None, **config: Any
@@ -265,7 +307,7 @@ class Cluster(Addresses):
         produced = Producer(settings).send_all(topic, None, pairs, TIMEOUT_S)
         if missing := len(values) - produced.acknowledged:
             # Clients do not tell why they have retried until the timeout.
-            lack = self.harness.run(topics.lack_of_replicas(self.harness, topic))
+            lack = self.remote.run(topics.lack_of_replicas, topic)
             why = lack or produced.first_error or f"no response within {TIMEOUT_S:g} s"
             raise RuntimeError(f"{missing} records were not acknowledged: {why}")
 
@@ -284,18 +326,7 @@ class Cluster(Addresses):
             TimeoutError: The condition did not become true in time. The message includes the
                 cluster's `state`.
         """
-        timeout += self.harness.extra_wait_s
-        deadline_s = time.monotonic() + timeout
-        while True:
-            why = ""
-            try:
-                if condition():
-                    return
-            except KlammError as error:
-                why = f" {error}"
-            if time.monotonic() > deadline_s:
-                raise status.timed_out(what, timeout, f"{why}\n{self.state()}")
-            time.sleep(status.POLL_S)
+        waiting.until(self.remote, condition, what, timeout)
 
     def wait_for_group(
         self,
@@ -321,6 +352,7 @@ class Cluster(Addresses):
         wanted = groups.GroupCondition.of(members, lag_max)
         self.until(lambda: wanted.is_met_by(self.group(name)), f"group {name}: {wanted}", timeout)
 
+    log = _blocking(nodes.log)
     kill = _blocking(nodes.kill)
     stop = _blocking(nodes.stop)
     start_node = _blocking(nodes.start_node)
@@ -332,7 +364,6 @@ class Cluster(Addresses):
     paused = _entering(nodes.paused)
     fault = _injecting(faults.fault)
     refuse = _injecting(faults.refuse)
-    application = _starting(applications.application)
     rebalance = _blocking(groups.rebalance)
     expel = _blocking(groups.expel)
     slow = _entering(faults.slow)
@@ -353,3 +384,10 @@ class Cluster(Addresses):
     in_sync = _blocking(status.in_sync)
     state = _blocking(status.state)
     timeline = _blocking(timeline.timeline)
+
+
+def _close(harness: Remote[Harness], owner_pid: int) -> None:
+    """Close a cluster, unless this process is only a fork of the one that has started it."""
+    if os.getpid() == owner_pid:
+        with suppress(HostEndedError):  # The nodes have ended with the host.
+            harness.run(Harness.close)

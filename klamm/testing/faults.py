@@ -1,24 +1,39 @@
-"""An injected fault of requests, for synchronous code."""
+"""An injected fault of requests, for synchronous code and for coroutines."""
 
+from functools import partial
 from typing import Self
 
-from klamm.local_cluster.faults import AsyncRequestFault
-from klamm.local_cluster.harness import OPERATION_TIMEOUT_S, TIMEOUT_S, Harness
+from klamm.common.faults.fault import Fault
+from klamm.local_cluster.faults import ActiveFault
+from klamm.local_cluster.harness import TIMEOUT_S, Harness
+from klamm.local_cluster.host.remote import Remote
+from klamm.testing import waiting
 
 
-class RequestFault:
-    """An injected fault. In a `with` statement, the fault ends with the block."""
+class _FaultProperties:
+    """What `RequestFault` and `AsyncRequestFault` have in common."""
 
-    def __init__(self, harness: Harness, injected: AsyncRequestFault) -> None:
-        self.fault = injected.fault
-        """Which requests match, and what happens to them."""
+    def __init__(self, harness: Remote[Harness], active: Remote[ActiveFault]) -> None:
         self._harness = harness
-        self._injected = injected
+        self._active = active
+
+    @property
+    def fault(self) -> Fault:
+        """Which requests match, and what happens to them."""
+        fault: Fault = self._active.read("fault")
+        return fault
 
     @property
     def hits(self) -> int:
         """The number of requests that the fault has affected, in the whole cluster."""
-        return self._injected.hits
+        return int(self._active.read("hits"))
+
+    def _awaited(self, hits: int) -> str:
+        return f"this fault to affect {hits} {'request' if hits == 1 else 'requests'}: {self.fault}"
+
+
+class RequestFault(_FaultProperties):
+    """An injected fault. In a `with` statement, the fault ends with the block."""
 
     def wait(self, hits: int = 1, timeout: float = TIMEOUT_S) -> None:
         """Wait until the fault has affected a number of requests.
@@ -30,19 +45,40 @@ class RequestFault:
         Raises:
             TimeoutError: The fault has affected fewer requests.
         """
-        self._harness.run(self._injected.wait(hits, timeout), timeout + OPERATION_TIMEOUT_S)
+        has_affected = partial(self._active.run, ActiveFault.has_affected, hits)
+        waiting.until(self._harness, has_affected, self._awaited(hits), timeout)
 
     def release(self) -> None:
         """Release the requests and responses that the fault is holding, and stop holding new
         ones."""
-        self._harness.run(self._injected.release())
+        self._active.run(ActiveFault.release)
 
     def end(self) -> None:
         """End the fault, and release the requests and responses that it holds."""
-        self._harness.run(self._injected.end())
+        self._active.run(ActiveFault.end)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.end()
+
+
+class AsyncRequestFault(_FaultProperties):
+    """`RequestFault` for coroutines, with the same methods."""
+
+    async def wait(self, hits: int = 1, timeout: float = TIMEOUT_S) -> None:
+        has_affected = partial(self._active.run_async, ActiveFault.has_affected, hits)
+        await waiting.until_async(self._harness, has_affected, self._awaited(hits), timeout)
+
+    async def release(self) -> None:
+        await self._active.run_async(ActiveFault.release)
+
+    async def end(self) -> None:
+        await self._active.run_async(ActiveFault.end)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.end()

@@ -15,6 +15,7 @@
     network         simulates network partitions; relay: the proxy in front of the controllers
     application     the process of the code under test
     fault_service   counts the requests that each fault affects
+    time_limit      a timeout whose error has a text
 
 Brokers ask the fault service before a fault takes effect, so its counts cover the whole cluster,
 and survive a broker's restart.

@@ -54,14 +54,14 @@ class ApplicationProcess:
         self,
         command: Sequence[str],
         environment: Mapping[str, str],
-        directory: Path | None,
+        directory: Path,
         end_sessions: Callable[[], Awaitable[None]],
     ) -> None:
         """
         Args:
             command: The program and its arguments.
             environment: All its environment variables.
-            directory: Its working directory; None for that of this process.
+            directory: Its working directory.
             end_sessions: Removes an ended process from its groups, and aborts its transactions.
         """
         self._command = command
@@ -90,8 +90,12 @@ class ApplicationProcess:
         """Whether a process runs, or is about to be started again."""
         return self._supervising is not None and not self._supervising.done()
 
-    def output(self, since: int = 0) -> str:
-        """Standard output and standard error of all its processes, from byte `since` on."""
+    @property
+    def output(self) -> str:
+        """The end of the standard output and standard error of all its processes."""
+        return self._output_since(0)
+
+    def _output_since(self, since: int) -> str:
         if self._output.closed:
             return self._last_output
         start = max(since, self._output_bytes() - OUTPUT_BYTES_MAX)
@@ -156,7 +160,7 @@ class ApplicationProcess:
             await self._guard.wait()
             if not is_signalled:
                 self._note(f"exited on its own with status {status}")
-                self.failures += [Failure(status, self.output(since))] if status else []
+                self.failures += [Failure(status, self._output_since(since))] if status else []
             with suppress(TimeoutError):  # The sessions then end by their own timeouts.
                 await self._end_sessions()
             may_repeat = status != 0 and len(self.failures) <= RESTARTS_MAX
@@ -197,7 +201,7 @@ class ApplicationProcess:
     async def close(self) -> None:
         """Kill the process. It cannot be started again. Its output can still be read."""
         await self.end(signal.SIGKILL)
-        self._last_output = self.output()
+        self._last_output = self.output
         self._output.close()
 
     def _signal(self, number: signal.Signals) -> None:

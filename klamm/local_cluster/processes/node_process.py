@@ -21,6 +21,7 @@ from klamm.local_cluster.processes.environment import node_environment
 from klamm.local_cluster.processes.forked_process import ForkedProcess
 from klamm.local_cluster.processes.health import not_ready
 from klamm.local_cluster.processes.layout import ClusterLayout, NodeLayout
+from klamm.local_cluster.processes.time_limit import time_limit
 
 STOP_TIMEOUT_S = 15.0
 """The time in which a node must end after SIGTERM. `close` then kills it."""
@@ -210,7 +211,7 @@ class NodeProcess:
         """
         self.resume()
         self._signal(signal.SIGTERM)
-        async with asyncio.timeout(timeout_s):
+        async with time_limit(timeout_s, f"{self.name} to exit after SIGTERM"):
             await self._ended()
 
     def pause(self) -> None:
@@ -236,10 +237,11 @@ class NodeProcess:
 
     async def close(self) -> None:
         """Stop the node, and kill it if it does not stop in time."""
-        try:
-            await self.stop()
-        except TimeoutError:
-            await self.kill()
+        async with self._starting:  # A start that was interrupted may still be under way.
+            try:
+                await self.stop()
+            except TimeoutError:
+                await self.kill()
 
     def _signal(self, number: signal.Signals) -> None:
         if self._process is not None:

@@ -17,7 +17,7 @@ from klamm.testing import Cluster
 from klamm.v1 import admin_pb2 as admin
 from tests.deadline import PROCESSES_S
 from tests.process.kill_scenarios import kill_controller_and_leader, kill_coordinators
-from tests.process.running import Running
+from tests.process.running import Running, running
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("secure cluster")]
 
@@ -29,7 +29,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def shared(directory: Path) -> Iterator[Running]:
-    with Running(controllers=3, brokers=3, secure=True, directory=directory) as cluster:
+    with running(directory, secure=True) as cluster:
         yield cluster
 
 
@@ -55,10 +55,7 @@ def call(kafka: Cluster, directory: Path, own: Certificate | None) -> Any:
     )
 
     async def ask() -> Any:
-        addresses = [
-            str(kafka.harness.local.node(controller).layout.address)
-            for controller in kafka.controllers
-        ]
+        addresses = [controller.address for controller in kafka.layout.controllers]
         client = ControllerClient(addresses, transport=Transport(security.tls))
         topic = admin.NewTopic(name="mine", num_partitions=1)
         request = admin.CreateTopicsRequest(topics=[topic], principal="User:CN=admin")
@@ -86,7 +83,7 @@ def test_requests_without_authentication_or_authorization_are_refused(
     assert refused.value.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
     with pytest.raises(HandshakeError, match="does not accept clients without a certificate"):
         call(kafka, directory, None)
-    address = kafka.harness.local.node("controller-1").layout.address
+    address = kafka.layout.controllers[0].address
     assert app.run(["topics", "list", "--controller", address]) == 3
     assert "requires TLS, but the client used plaintext" in capsys.readouterr().err
 

@@ -84,8 +84,8 @@ def test_a_leader_without_controllers_loses_no_record_that_it_has_acknowledged_a
 def test_a_broker_whose_event_loop_is_blocked_is_not_fenced(shared: Cluster) -> None:
     """Another broker, which is frozen later, shows that there was enough time to fence it."""
     wait_for_pings(shared)
-    local = shared.harness.local
-    arguments = local.layout.cluster_id, *local.controller_addresses
+    layout = shared.layout
+    arguments = layout.cluster_id, *(controller.address for controller in layout.controllers)
     command = [sys.executable, "-m", "tests.process.failures.busy_broker", *arguments]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as busy:
         assert busy.stdout is not None

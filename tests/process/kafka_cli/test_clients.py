@@ -128,7 +128,7 @@ def test_only_the_throttle_of_log_directories_has_no_effect(
 def test_the_cluster_and_its_nodes_are_shown(kafka: Cluster, run: Run) -> None:
     said = run("cluster cluster-id")
     assert re.fullmatch(r"Cluster ID: \S+\n", said)
-    by_controller = f"--bootstrap-controller {kafka.harness.local.controller_addresses[0]}"
+    by_controller = f"--bootstrap-controller {kafka.layout.controllers[0].address}"
     assert run(f"cluster cluster-id {by_controller}") == said
     port = kafka.bootstrap_servers.rpartition(":")[2]
     assert run("cluster list-endpoints --include-fenced-brokers") == (
@@ -141,7 +141,7 @@ def test_the_cluster_and_its_nodes_are_shown(kafka: Cluster, run: Run) -> None:
 
 
 def test_a_config_is_changed_at_the_controller(kafka: Cluster, run: Run) -> None:
-    by_controller = f"--bootstrap-controller {kafka.harness.local.controller_addresses[0]}"
+    by_controller = f"--bootstrap-controller {kafka.layout.controllers[0].address}"
     alter = f"configs {by_controller} --alter --broker-defaults"
     describe = "configs --describe --broker-defaults"
     assert "only if" in run(f"{alter} --add-config max.connections.per.ip=0", status=1)
@@ -154,7 +154,7 @@ def test_a_config_is_changed_at_the_controller(kafka: Cluster, run: Run) -> None
 
 @pytest.mark.parametrize("node", ["server", "controller"])
 def test_features_are_shown_and_upgraded(kafka: Cluster, run: Run, node: str) -> None:
-    controller = kafka.harness.local.controller_addresses[0]
+    controller = kafka.layout.controllers[0].address
     address = kafka.bootstrap_servers if node == "server" else controller
     tool = f"features --bootstrap-{node} {address}"
     described = run(f"{tool} describe")

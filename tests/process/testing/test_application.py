@@ -86,7 +86,7 @@ def test_a_child_may_finish_its_work_when_sigterm_has_ended_its_parent(kafka: Cl
 
 
 async def test_starts_at_the_same_time_make_one_process() -> None:
-    shop = ApplicationProcess(["sleep", "5"], os.environ, None, lambda: asyncio.sleep(0))
+    shop = ApplicationProcess(["sleep", "5"], os.environ, Path(), lambda: asyncio.sleep(0))
     await asyncio.gather(shop.start(), shop.start(), shop.start())
     assert [what for _, what in shop.events] == ["application sleep 5 started"]
     await shop.close()

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.deadline import PROCESSES_S, until
+from tests.process.running import processes_with
 
 pytestmark = [
     pytest.mark.process,
@@ -26,6 +27,36 @@ from klamm.testing import Cluster
 with Cluster(controllers=1, brokers=1, directory=pathlib.Path(sys.argv[1])) as kafka:
     with kafka.paused("broker-1"), kafka.paused("controller-1"):
         os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+WAITS_WITH_A_WORKER = """
+import multiprocessing, pathlib, signal
+import pytest
+
+@pytest.mark.klamm(controllers=1, brokers=1)
+def test_waits(kafka):
+    kafka.application("sleep 1000")
+    worker = multiprocessing.get_context("fork").Process(target=signal.pause, daemon=True)
+    worker.start()
+    pathlib.Path("worker.new").write_text(str(worker.pid))
+    pathlib.Path("worker.new").rename("worker")
+    kafka.until(lambda: False, timeout=1000)
+"""
+
+LOSES_ITS_HOST = """
+import pathlib, sys
+import pytest
+from klamm.common.errors import CommandError
+from klamm.testing import Cluster
+
+with Cluster(directory=sys.argv[1]) as kafka:
+    kafka.application(["sh", "-c", "read _ < fifo; kill -9 $PPID"])
+    pathlib.Path("fifo").write_text("")
+    with pytest.raises(CommandError, match="The process that runs the cluster has ended"):
+        kafka.until(lambda: False, timeout=1000)
+with Cluster() as kafka:
+    kafka.create_topic("orders")
 """
 
 
@@ -58,6 +89,35 @@ def test_paused_nodes_end_with_the_process_that_started_them(
     assert subprocess.run(command, timeout=PROCESSES_S, check=False).returncode == -signal.SIGKILL
     pids += node_pids(tmp_path)
     until(lambda: not any(map(is_running, pids)), "the end of the paused nodes")
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=["Ctrl-C", "killed"])
+def test_the_cluster_ends_with_pytest_although_a_fork_of_it_lives(
+    tmp_path: Path, pids: list[int], number: signal.Signals
+) -> None:
+    (tmp_path / "test_it.py").write_text(WAITS_WITH_A_WORKER)
+    own = {"TMPDIR": str(tmp_path), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    command = [sys.executable, "-m", "pytest", "-p", "klamm.pytest_plugin"]
+    with subprocess.Popen(command, cwd=tmp_path, env={**os.environ, **own}) as process:
+        until((tmp_path / "worker").exists, "the worker")
+        worker = int((tmp_path / "worker").read_text())
+        pids += processes_with(f"TMPDIR={tmp_path}")
+        assert {*node_pids(next(tmp_path.glob("klamm-*")))} < {*pids}
+        process.send_signal(number)
+    until(lambda: processes_with(f"TMPDIR={tmp_path}") <= {worker}, "all other processes to end")
+    assert not any(tmp_path.glob("klamm-*"))
+
+
+def test_if_the_host_is_killed_its_clusters_end_and_others_can_start(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "fifo")
+    subprocess.run(
+        [sys.executable, "-c", LOSES_ITS_HOST, str(tmp_path / "cluster")],
+        cwd=tmp_path,
+        env={**os.environ, "TMPDIR": str(tmp_path)},
+        timeout=PROCESSES_S,
+        check=True,
+    )
+    until(lambda: not processes_with(f"TMPDIR={tmp_path}"), "all processes to end")
 
 
 def test_a_cluster_ends_when_its_directory_is_deleted(tmp_path: Path, pids: list[int]) -> None:

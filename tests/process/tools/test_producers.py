@@ -10,8 +10,7 @@ import pytest
 from confluent_kafka import Producer
 from kafka.partitioner import murmur2
 
-from klamm.http.listening import listen
-from klamm.http.thread import serving
+from klamm.http.thread import serve_until_closed
 from klamm.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.commands import klamm
@@ -36,10 +35,8 @@ def test_a_key_goes_to_javas_partition_by_every_way_in(kafka: Cluster) -> None:
         timeout=PROCESSES_S,
         check=True,
     )
-    with (
-        serving(listen(port=0), kafka.harness) as url,
-        httpx.Client(base_url=f"{url}v3", timeout=PROCESSES_S) as rest,
-    ):
+    url = kafka.remote.run(serve_until_closed, 0)
+    with httpx.Client(base_url=f"{url}v3", timeout=PROCESSES_S) as rest:
         cluster_id = rest.get("/clusters").json()["data"][0]["cluster_id"]
         value = {"type": "STRING", "data": "REST"}
         rows = (json.dumps({"key": {**value, "data": key}, "value": value}) for key in KEYS)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from klamm.local_cluster.processes.layout import HOST
+from klamm.local_cluster.visit import Visit
 from klamm.pytest_fixtures import _port
 
 HEAD = """
@@ -30,10 +31,12 @@ class FakeCluster:
         self.is_running = True
         self.has_fault = False
         self.topics: set[str] = set()
-        self.harness = SimpleNamespace(faults=[], applications=[])
+        visit = SimpleNamespace(run=self._run_in_visit)
+        self.remote = SimpleNamespace(keep=lambda _: visit)
 
-    def heal(self) -> None:
-        self.has_fault = False
+    def _run_in_visit(self, method: object) -> None:
+        if method is Visit.end_faults:
+            self.has_fault = False
 
     def reset(self) -> None:
         assert self.is_running

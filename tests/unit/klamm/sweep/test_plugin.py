@@ -76,14 +76,14 @@ def test_markers_for_the_sweep_and_for_the_cluster_do_not_hide_one_another(
     run: Pytest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Asked(dict[str, object]):
-        harness = SimpleNamespace(applications=[])
+        remote = Mock()
 
         def close(self) -> None:
             pass
 
     monkeypatch.setattr("klamm.pytest_fixtures._start_cluster", lambda _, **asked: Asked(asked))
-    watch = Mock(why_to_stop=str)
-    monkeypatch.setattr("klamm.sweep.item.Watch", lambda *_, **__: watch)
+    watch = SimpleNamespace(run=lambda method, run="": run)  # Its methods change nothing.
+    monkeypatch.setattr("klamm.sweep.item.begin_watch", lambda *_, **__: watch)
     tests = """
 del kafka
 

@@ -1,13 +1,15 @@
 """What is said after a failed test that has left the cluster without a controller."""
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from klamm.local_cluster.harness import loop_in_thread
+from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes.cluster import LocalCluster
 from klamm.sweep.watch import examine_data
 from klamm.testing import Cluster
+from tests.loop_in_thread import loop_in_thread
 
 
 def test_without_a_controller_the_report_says_so(
@@ -15,8 +17,7 @@ def test_without_a_controller_the_report_says_so(
 ) -> None:
     monkeypatch.setattr("klamm.local_cluster.timeline.TIMEOUT_S", 0.05)
     never_started = LocalCluster.open(tmp_path, base_port=0, command=lambda *_: ["false"])
-    with loop_in_thread() as loop:
-        kafka = Cluster.attach(never_started, loop)
+    with loop_in_thread() as loop, closing(Cluster.attach(never_started, loop)) as kafka:
         try:
             assert kafka.timeline().endswith(
                 "later events are unknown: no controller is responding"
@@ -25,4 +26,4 @@ def test_without_a_controller_the_report_says_so(
                 "Not checked: the data, because no controller is responding."
             ]
         finally:
-            kafka.harness.run(kafka.harness.close())
+            kafka.remote.run(Harness.close)

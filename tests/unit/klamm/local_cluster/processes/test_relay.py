@@ -11,9 +11,9 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from klamm.local_cluster.harness import loop_in_thread
 from klamm.local_cluster.processes import relay
 from tests.deadline import DEADLINE_S
+from tests.loop_in_thread import loop_in_thread
 
 
 def test_the_process_ends_without_output_when_the_test_is_killed() -> None:

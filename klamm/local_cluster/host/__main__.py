@@ -1,0 +1,38 @@
+"""The main function of the host. Its standard input is the control socket."""
+
+import asyncio
+import os
+import socket
+
+from klamm.common.collector import collect_rarely
+from klamm.local_cluster.processes.fork_server import STDIN, fork_server
+
+PARENT_CHECK_S = 0.25
+"""How often the host checks that the test's process still exists."""
+
+
+def main() -> None:
+    """Serve calls until the test's process ends, and then close its clusters."""
+    parent = os.getppid()
+    collect_rarely()
+    fork_server.prepare()  # It takes as long as the other imports, at the same time.
+    asyncio.run(_serve(parent))
+
+
+async def _serve(parent: int) -> None:
+    from klamm.local_cluster.host.clusters import Clusters
+    from klamm.local_cluster.host.server import Server
+
+    clusters = Clusters()
+    # With a copy, standard input stays open until the process ends: the parent waits for that.
+    serving = asyncio.create_task(Server(socket.socket(fileno=os.dup(STDIN)), clusters).serve())
+    # The control socket stays open if the test's process is killed while a fork of it lives.
+    while os.getppid() == parent and not serving.done():
+        await asyncio.wait([serving], timeout=PARENT_CHECK_S)
+    serving.cancel()
+    await asyncio.wait([serving])
+    await clusters.close()
+
+
+if __name__ == "__main__":
+    main()

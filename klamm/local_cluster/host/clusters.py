@@ -1,0 +1,64 @@
+"""Opens the clusters of the host, and closes those that are left at its end."""
+
+import asyncio
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+from klamm.common.errors import StartError
+from klamm.local_cluster.harness import Harness
+from klamm.local_cluster.processes.cluster import LocalCluster
+from klamm.local_cluster.processes.layout import ClusterLayout
+
+
+class Clusters:
+    """The clusters that are open. This is the root object of the host's server."""
+
+    def __init__(self) -> None:
+        self._open: set[Harness] = set()
+
+    async def open(self, /, directory: Path, *, is_temporary: bool, **options: Any) -> Harness:
+        """Open a cluster, which `start` then starts. `Harness.close` closes it.
+
+        Args:
+            directory: An absolute path.
+            is_temporary: Whether the cluster gets a new directory in `directory`, which is deleted
+                when the cluster is closed.
+            options: The other arguments of `LocalCluster.open`.
+
+        Raises:
+            StartError: The directory cannot be used, or an option is invalid.
+        """
+        with ExitStack() as cleanup:
+            if is_temporary:
+                directory = Path(cleanup.enter_context(_new_directory(directory)))
+            local = LocalCluster.open(directory, **options)
+            harness = Harness(local, asyncio.get_running_loop(), local.initial_topics)
+            self._open.add(harness)
+            cleanup.callback(self._open.remove, harness)
+            harness.after_close.push(cleanup.pop_all())
+        return harness
+
+    async def close(self) -> None:
+        """Close all clusters."""
+        await asyncio.gather(*(harness.close() for harness in self._open))
+
+
+async def start(harness: Harness) -> ClusterLayout:
+    """Start all nodes, and wait until they are ready. Returns their names and addresses.
+
+    Raises:
+        StartError: A node does not start.
+    """
+    await harness.local.start()
+    return harness.local.layout
+
+
+def _new_directory(parent: Path) -> tempfile.TemporaryDirectory[str]:
+    try:
+        return tempfile.TemporaryDirectory(prefix="klamm-", dir=parent)
+    except OSError as error:
+        raise StartError(
+            f"Cannot create a directory in {parent}: {error.strerror}. Set TMPDIR to another one."
+        ) from error

@@ -1,0 +1,89 @@
+"""Starts the host of this process, and ends it when this process exits."""
+
+import atexit
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from klamm.common.errors import StartError
+from klamm.local_cluster.harness import OPERATION_TIMEOUT_S
+from klamm.local_cluster.host.messages import ROOT
+from klamm.local_cluster.host.remote import Link, Remote
+from klamm.local_cluster.processes.environment import helper_environment
+
+if TYPE_CHECKING:
+    from klamm.local_cluster.host.clusters import Clusters
+
+OUTPUT_BYTES_MAX = 4_096
+"""How much of the end of the host's output an error message has."""
+
+
+class _Host:
+    """A child process that serves calls."""
+
+    def __init__(self) -> None:
+        self._parent = os.getpid()
+        self._output = tempfile.TemporaryFile("ab+")  # noqa: SIM115 - `_end` closes it.
+        self._control, stdin = socket.socketpair()
+        with stdin:
+            self._process = subprocess.Popen(  # noqa: S603 - this interpreter, our module
+                [sys.executable, "-P", "-m", __package__],
+                stdin=stdin.fileno(),
+                stdout=self._output,
+                stderr=self._output,
+                env=helper_environment(),
+                cwd="/",
+                start_new_session=True,  # Ctrl-C must reach only the test's process.
+            )
+        self._control.settimeout(OPERATION_TIMEOUT_S)
+        self.clusters: Remote[Clusters] = Remote(Link(self._control, self._last_words), ROOT)
+        atexit.register(self._end)
+
+    @property
+    def is_usable(self) -> bool:
+        """A fork needs a host of its own, so that its clusters end when it ends."""
+        return os.getpid() == self._parent and self._process.poll() is None
+
+    def _last_words(self) -> str:
+        if self._output.closed:
+            return "This process is exiting."
+        file = self._output.fileno()
+        start = max(0, os.fstat(file).st_size - OUTPUT_BYTES_MAX)
+        output = os.pread(file, OUTPUT_BYTES_MAX, start).decode(errors="replace").strip()
+        return f"Its last output:\n{output}" if output else "It was probably killed."
+
+    def _end(self) -> None:
+        """Wait until the host has closed its clusters, so that nothing outlives this process."""
+        with self._control, self._output:
+            if not self.is_usable:
+                return
+            # After Ctrl-C, the host finishes on its own.
+            with suppress(OSError, KeyboardInterrupt):
+                self._control.shutdown(socket.SHUT_WR)
+                self._control.recv(1)
+                self._process.wait()
+
+
+_lock = threading.Lock()
+_host: _Host | None = None
+
+
+def clusters() -> "Remote[Clusters]":
+    """The clusters of this process's host, which is started unless it is running.
+
+    Raises:
+        StartError: The host cannot be started.
+    """
+    global _host
+    with _lock:
+        if _host is None or not _host.is_usable:
+            try:
+                _host = _Host()
+            except OSError as error:
+                raise StartError(f"Cannot start the cluster's process: {error}.") from error
+        return _host.clusters

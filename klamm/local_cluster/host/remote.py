@@ -1,0 +1,219 @@
+"""The test's side of a call to the host.
+
+    harness.run(nodes.kill, "broker-1")         runs nodes.kill(the harness, "broker-1") in the host
+    fault = harness.keep(faults.refuse, …)      likewise, but the result stays in the host
+    fault.read("hits")
+
+This code must work whatever a test has patched. So it has no event loop, does not sleep, and reads
+no clock: its only timeout is that of a socket, which goes by the real clock. Under gevent, other
+greenlets run while a call waits.
+"""
+
+import asyncio
+import os
+import socket
+import sys
+import weakref
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+
+from klamm.common.errors import CommandError
+from klamm.local_cluster.harness import OPERATION_TIMEOUT_S
+from klamm.local_cluster.host import messages
+from klamm.local_cluster.host.messages import SIZE, Call, Response
+
+Target = TypeVar("Target", covariant=True)
+Result = TypeVar("Result")
+Given = ParamSpec("Given")
+
+__tracebackhide__ = True  # pytest omits this module from the traceback of a failed test.
+
+
+class HostEndedError(CommandError):
+    """The host has ended, and so have its clusters."""
+
+
+class Link:
+    """The control socket of a host. Threads and forks of this process can use it at once."""
+
+    def __init__(self, control: socket.socket, last_words: Callable[[], str] = str) -> None:
+        """
+        Args:
+            control: The control socket, which the caller closes.
+            last_words: Returns what the host has printed, for the error after its end.
+        """
+        self._control = control
+        self._last_words = last_words
+        self._pid = os.getpid()
+        self._released = deque[int]()
+
+    def release(self, number: int) -> None:
+        """Let the host forget an object. The next call tells the host."""
+        self._released.append(number)
+
+    def take_released(self) -> list[int]:
+        """The numbers that were released since the last call. A fork has none, because its parent
+        may still need the objects."""
+        numbers = []
+        with suppress(IndexError):
+            while os.getpid() == self._pid:
+                numbers.append(self._released.popleft())
+        return numbers
+
+    @contextmanager
+    def connect(self) -> Iterator[socket.socket]:
+        """A connection for one call. If the call is still running after the block, it is cancelled.
+
+        Raises:
+            HostEndedError: The host has ended.
+        """
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            try:
+                socket.send_fds(self._control, [messages.NEW_CALL], [theirs.fileno()])
+            except OSError:
+                raise self._ended() from None
+            if sys.platform != "darwin":  # macOS may discard a socket that is closed in transit.
+                theirs.close()
+            try:
+                yield ours
+            finally:
+                _hang_up(ours)
+
+    def exchange(self, connection: socket.socket, call: Call) -> Any:
+        """Send a call, and wait for its result. Raises what the function has raised.
+
+        Raises:
+            HostEndedError: The host has ended.
+            TimeoutError: There is no response within `OPERATION_TIMEOUT_S`.
+            TypeError: An argument cannot be sent to another process.
+        """
+        request = messages.encode(call)
+        try:
+            connection.settimeout(OPERATION_TIMEOUT_S)
+            connection.sendall(request)
+            (size,) = SIZE.unpack(_receive(connection, SIZE.size))
+            response: Response = messages.decode(_receive(connection, size))
+        except TimeoutError:
+            raise TimeoutError(
+                f"timed out after {OPERATION_TIMEOUT_S:g} s waiting for the cluster's process to "
+                f"finish {call.function.__name__}"
+            ) from None
+        except ConnectionError:
+            raise self._ended() from None
+        if response.error is not None:
+            raise response.error
+        return response.result
+
+    def _ended(self) -> HostEndedError:
+        return HostEndedError(
+            f"The process that runs the cluster has ended. {self._last_words()}".strip()
+        )
+
+
+class Remote(Generic[Target]):
+    """An object in the host. The host keeps it as long as this one exists.
+
+    A function that is run with it must be one of Klamm's modules, and may be a method of its class.
+    All methods raise what the function raises, and the errors of `Link.exchange`. If the caller is
+    interrupted or cancelled, the function is cancelled, too.
+    """
+
+    def __init__(self, link: Link, number: int) -> None:
+        self._link = link
+        self._number = number
+        if number != messages.ROOT:
+            weakref.finalize(self, link.release, number)
+
+    def read(self, attribute: str) -> Any:
+        """The value of one of the object's attributes."""
+        return self._block(self._call(getattr, (attribute,), {}))
+
+    def run(
+        self,
+        function: Callable[Concatenate[Target, Given], Awaitable[Result]],
+        /,
+        *arguments: Given.args,
+        **keywords: Given.kwargs,
+    ) -> Result:
+        """Run a function with the object as its first argument, and return its result."""
+        result: Result = self._block(self._call(function, arguments, keywords))
+        return result
+
+    def keep(
+        self,
+        function: Callable[Concatenate[Target, Given], Awaitable[Result]],
+        /,
+        *arguments: Given.args,
+        **keywords: Given.kwargs,
+    ) -> "Remote[Result]":
+        """Like `run`, but the result stays in the host."""
+        call = self._call(function, arguments, keywords, keeps_result=True)
+        return Remote(self._link, self._block(call))
+
+    async def run_async(
+        self,
+        function: Callable[Concatenate[Target, Given], Awaitable[Result]],
+        /,
+        *arguments: Given.args,
+        **keywords: Given.kwargs,
+    ) -> Result:
+        """`run` for a coroutine in any event loop."""
+        result: Result = await self._await(self._call(function, arguments, keywords))
+        return result
+
+    async def keep_async(
+        self,
+        function: Callable[Concatenate[Target, Given], Awaitable[Result]],
+        /,
+        *arguments: Given.args,
+        **keywords: Given.kwargs,
+    ) -> "Remote[Result]":
+        """`keep` for a coroutine in any event loop."""
+        call = self._call(function, arguments, keywords, keeps_result=True)
+        return Remote(self._link, await self._await(call))
+
+    def _call(
+        self,
+        function: Callable[..., Any],
+        arguments: Sequence[object],
+        keywords: Mapping[str, object],
+        *,
+        keeps_result: bool = False,
+    ) -> Call:
+        released = self._link.take_released()
+        return Call(self._number, function, arguments, keywords, keeps_result, released)
+
+    def _block(self, call: Call) -> Any:
+        with self._link.connect() as connection:
+            return self._link.exchange(connection, call)
+
+    async def _await(self, call: Call) -> Any:
+        """Wait in a thread, because the timers of the test's event loop may stand still. The thread
+        is a new one, so that long calls do not use up the event loop's own threads."""
+        with self._link.connect() as connection, ThreadPoolExecutor(1, "klamm") as thread:
+            try:
+                exchange = partial(self._link.exchange, connection, call)
+                return await asyncio.get_running_loop().run_in_executor(thread, exchange)
+            finally:
+                _hang_up(connection)
+
+
+def _receive(connection: socket.socket, size: int) -> bytes:
+    data = bytearray()
+    while len(data) < size:
+        if not (chunk := connection.recv(min(size - len(data), messages.CHUNK_BYTES))):
+            raise ConnectionResetError
+        data += chunk
+    return bytes(data)
+
+
+def _hang_up(connection: socket.socket) -> None:
+    """End the call. Closing the socket would neither wake a thread that reads it, nor reach the
+    host while a fork has a copy of it."""
+    with suppress(OSError):
+        connection.shutdown(socket.SHUT_RDWR)

@@ -1,0 +1,35 @@
+"""Waits for a condition that is checked in the test's process.
+
+The host keeps the deadline and makes the pauses, because the test may have frozen its own clock, or
+replaced `sleep`.
+"""
+
+from collections.abc import Callable
+
+from klamm.common.errors import KlammError
+from klamm.local_cluster import status
+from klamm.local_cluster.harness import Harness
+from klamm.local_cluster.host.remote import Remote
+
+
+def until(
+    harness: Remote[Harness], condition: Callable[[], object], what: str, timeout_s: float
+) -> None:
+    """See `Cluster.until`."""
+    wait = harness.keep(status.begin_wait, what, timeout_s)
+    while True:
+        why = ""
+        try:
+            if condition():
+                return
+        except KlammError as error:
+            why = str(error)
+        wait.run(status.Wait.pause, why)
+
+
+async def until_async(
+    harness: Remote[Harness], condition: Callable[[], object], what: str, timeout_s: float
+) -> None:
+    """See `AsyncCluster.until`."""
+    wait = await harness.keep_async(status.begin_wait, what, timeout_s)
+    await status.poll(condition, lambda why: wait.run_async(status.Wait.pause, why))
