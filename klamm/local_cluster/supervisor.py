@@ -44,7 +44,9 @@ class Supervisor:
         self.cluster = cluster
         self.harness = Harness(cluster, asyncio.get_running_loop(), cluster.initial_topics)
         self._stopping = asyncio.Event()
-        self._socket_path = socket_path(cluster.layout.directory, "control.sock")
+        self._socket_path = self.harness.after_close.enter_context(
+            socket_path(cluster.layout.directory, "control.sock")
+        )
 
     async def run(self, on_ready: OnReady, on_up: Callable[[], Awaitable[None]]) -> None:
         """Start the cluster, await `on_up`, execute commands until the end, and stop the cluster.

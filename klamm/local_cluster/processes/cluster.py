@@ -17,6 +17,7 @@ import os
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
@@ -45,6 +46,7 @@ from klamm.local_cluster.processes.layout import (
 from klamm.local_cluster.processes.network import Network
 from klamm.local_cluster.processes.node_process import NodeCommand, NodeProcess, Say, python_module
 from klamm.local_cluster.processes.state import LOCK_NAME, is_node_running, socket_path
+from klamm.local_cluster.processes.time_limit import time_limit
 
 START_TIMEOUT_S = 30.0
 LAYOUT_NAME = "layout.json"
@@ -74,15 +76,17 @@ class LocalCluster:
         layout: ClusterLayout,
         lock: int,
         port_locks: ports.PortLocks,
+        held: ExitStack,
         command: NodeCommand = python_module,
         *,
         topics: str = "",
         can_cut: bool = False,
     ) -> None:
-        """See `open`."""
+        """See `open`. `close` closes `held`, which releases the locks."""
         self.layout = layout
         self._lock = lock
-        self._lock_inode = os.fstat(lock).st_ino
+        self._held = held
+        self._lock_inode = os.fstat(self._lock).st_ino
         self._port_locks = port_locks
         self._command = command
         self.initial_topics = topics
@@ -133,18 +137,20 @@ class LocalCluster:
             StartError: The directory, a port, a number or a key cannot be used.
         """
         directory = directory.absolute()
-        lock = _lock_directory(directory)
-        if command is python_module:
-            fork_server.prepare()
-        locks = ports.PortLocks()
-        try:
+        with ExitStack() as held:
+            lock = _lock_directory(directory)
+            held.callback(os.close, lock)
+            if command is python_module:
+                fork_server.prepare()
+            locks = ports.PortLocks()
+            held.callback(locks.close)
             is_new = not (directory / LAYOUT_NAME).exists()
             layout = _layout(
                 directory, controllers, brokers, base_port, overrides or {}, locks, secure=secure
             )
             layout = replace(
                 layout,
-                faults_socket=socket_path(directory, "faults.sock"),
+                faults_socket=held.enter_context(socket_path(directory, "faults.sock")),
                 advertised_host=advertised_host,
             )
             _check_overrides(layout)
@@ -153,11 +159,7 @@ class LocalCluster:
                 _format(layout)
             _write_layout(layout, {})
             _sign(layout, layout.nodes)
-        except BaseException:
-            locks.close()
-            os.close(lock)
-            raise
-        return cls(layout, lock, locks, command, topics=topics, can_cut=can_cut)
+            return cls(layout, lock, locks, held.pop_all(), command, topics=topics, can_cut=can_cut)
 
     @property
     def nodes(self) -> Mapping[str, NodeProcess]:
@@ -338,17 +340,16 @@ class LocalCluster:
         Raises:
             TimeoutError: It did not within `timeout_s`. The message contains `what`.
         """
-        try:
-            async with asyncio.timeout(timeout_s):
-                while not await condition():  # noqa: ASYNC110 - other processes set no Event
-                    await asyncio.sleep(0.01)
-        except TimeoutError:
-            raise TimeoutError(f"timed out after {timeout_s} s waiting for {what}") from None
+        async with time_limit(timeout_s, what):
+            while not await condition():  # noqa: ASYNC110 - other processes set no Event
+                await asyncio.sleep(0.01)
 
     async def stop(self) -> None:
         """Stop all nodes: brokers first, because a controlled shutdown needs a controller."""
         if self.is_deleted:  # A controlled shutdown would write files to the former path.
             await asyncio.gather(*(node.kill() for node in self.nodes.values()))
+        for node in self.nodes.values():
+            node.resume()  # A paused controller would delay the shutdown of the brokers.
         for layouts in (self.layout.brokers, self.layout.controllers):
             await asyncio.gather(*(self.nodes[layout.name].close() for layout in layouts))
 
@@ -357,8 +358,7 @@ class LocalCluster:
         await self.stop()
         await self.faults.close()
         await self.network.close()
-        self._port_locks.close()
-        os.close(self._lock)
+        self._held.close()
 
     async def __aenter__(self) -> Self:
         return self

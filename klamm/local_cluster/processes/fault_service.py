@@ -148,7 +148,7 @@ class FaultService:
             self._socket_inode = self.socket.stat().st_ino
         except OSError as error:
             raise StartError(
-                f"Cannot create the socket {self.socket}: {error.strerror}."
+                f"Cannot create the socket {self.socket}: {error.strerror or error}."
             ) from error
 
     async def close(self) -> None:

@@ -11,12 +11,15 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from klamm.common.errors import StartError
 from klamm.local_cluster.processes.cluster_file import RunningNode, replace_file
 
 LOCK_NAME = ".lock"
 """A file in the cluster's directory, which is locked while the cluster runs."""
 SOCKET_PATH_BYTES_MAX = 100
 """The path of a Unix socket may have 107 bytes on Linux and 103 on macOS."""
+SHORT_DIRECTORIES = ("/tmp", "/var/tmp", "/dev/shm")  # noqa: S108 - it gets a private directory
+"""Where a socket goes if TMPDIR is too long, as it is under Bazel or in a CI job's workspace."""
 _STARTED = "last-cluster"
 """A file with one directory in each line. The cluster that was started last comes first."""
 
@@ -82,15 +85,37 @@ def is_node_running(directory: Path, node: RunningNode) -> bool:
     return node.pid is not None and is_running(directory / node.name / "data")
 
 
-def socket_path(directory: Path, name: str) -> Path:
+@contextlib.contextmanager
+def socket_path(directory: Path, name: str) -> Iterator[Path]:
     """The path for a new Unix socket of the cluster in `directory`, which is locked. If it would be
-    too long there, the socket gets a directory of its own."""
+    too long there, the socket gets a directory of its own, which is deleted after the block.
+
+    Raises:
+        StartError: There is no directory with a short path that can be written.
+    """
     path = directory / name
     if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
         with contextlib.suppress(OSError):
             path.unlink()  # Left by a killed process.
-        return path
-    return Path(tempfile.mkdtemp(prefix="klamm-")) / name
+        yield path
+        return
+    with _short_directory(name) as own:
+        yield Path(own, name)
+
+
+def _short_directory(name: str) -> tempfile.TemporaryDirectory[str]:
+    """A new directory, in which a socket can have this name."""
+    parents = dict.fromkeys((tempfile.gettempdir(), *SHORT_DIRECTORIES))
+    for parent in parents:
+        with contextlib.suppress(OSError):
+            own = tempfile.TemporaryDirectory(prefix="klamm-", dir=parent)
+            if len(os.fsencode(Path(own.name, name))) <= SOCKET_PATH_BYTES_MAX:
+                return own
+            own.cleanup()
+    raise StartError(
+        f"The path of a socket may have at most {SOCKET_PATH_BYTES_MAX} bytes, and each of "
+        f"{', '.join(parents)} is too long or cannot be written. Set TMPDIR to a shorter path."
+    )
 
 
 def _started() -> tuple[Path, ...]:

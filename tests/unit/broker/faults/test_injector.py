@@ -60,19 +60,20 @@ async def world(tmp_path: Path) -> AsyncIterator[FaultyBroker]:
 @asynccontextmanager
 async def running(tmp_path: Path, **keys: str) -> AsyncIterator[FaultyBroker]:
     one = OneBroker(tmp_path, **keys)
-    service = FaultService(socket_path(tmp_path, "faults.sock"), lambda _: False, AsyncMock())
-    await service.start()
-    async with one.serving():
-        for name in ("t", "u"):
-            topic = pb.NewTopic(name=name, num_partitions=2, replication_factor=1)
-            await one.controllers.create_topics(pb.CreateTopicsRequest(topics=[topic]))
-        before = dict(one.apis)
-        faults = Faults(one.apis, one.services)
-        await faults.follow(str(service.socket), "broker-1", AsyncMock(), one.shares.unfinished)
-        yield FaultyBroker(one, service)
-        await service.clear()
-        assert all(api is before[key] for key, api in one.apis.items()), "they cost nothing"
-    await service.close()
+    with socket_path(tmp_path, "faults.sock") as path:
+        service = FaultService(path, lambda _: False, AsyncMock())
+        await service.start()
+        async with one.serving():
+            for name in ("t", "u"):
+                topic = pb.NewTopic(name=name, num_partitions=2, replication_factor=1)
+                await one.controllers.create_topics(pb.CreateTopicsRequest(topics=[topic]))
+            before = dict(one.apis)
+            faults = Faults(one.apis, one.services)
+            await faults.follow(str(service.socket), "broker-1", AsyncMock(), one.shares.unfinished)
+            yield FaultyBroker(one, service)
+            await service.clear()
+            assert all(api is before[key] for key, api in one.apis.items()), "they cost nothing"
+        await service.close()
 
 
 def records(*places: tuple[str, int], acks: int = 1) -> Any:

@@ -51,10 +51,11 @@ def paused() -> set[str]:
 
 @pytest.fixture
 async def service(tmp_path: Path, paused: set[str]) -> AsyncIterator[FaultService]:
-    made = FaultService(socket_path(tmp_path, "faults.sock"), paused.__contains__, AsyncMock())
-    await made.start()
-    yield made
-    await made.close()
+    with socket_path(tmp_path, "faults.sock") as path:
+        made = FaultService(path, paused.__contains__, AsyncMock())
+        await made.start()
+        yield made
+        await made.close()
 
 
 async def test_a_fault_is_in_force_when_all_brokers_say_so(service: FaultService) -> None:
