@@ -1,6 +1,7 @@
 """What Klamm offers to the tests of other projects: the fixture, its faults, and the sweep.
 
 test_testing.py          `klamm.testing` and its pytest plugin
+test_surroundings.py     the same beside freezegun, gevent, unusual variables, …
 test_application.py      the code under test as a process
 test_advance.py          `kafka.advance`
 test_reset.py            `Cluster.reset`
