@@ -3,13 +3,16 @@
 #
 #   docker-compose -f deploy/docker-compose.yml up --build      (or: docker compose -f … up --build)
 #
-# Clients on this machine use   localhost:29092,localhost:39092,localhost:49092
+# Clients on this machine use   localhost:19492,localhost:19592,localhost:19692
 # clients in the network use    broker-4:19092,broker-5:19092,broker-6:19092
-# gRPC on this machine          localhost:29093,localhost:39093,localhost:49093
-# the web console               localhost:29099, with --profile console
-# metrics on this machine       localhost:29094/metrics, 39094, 49094; of brokers 29095, 39095, 49095
+# gRPC on this machine          localhost:19193,localhost:19293,localhost:19393
+# the web console               localhost:19099, with --profile console
+# metrics on this machine       localhost:19194/metrics, 19294 and so on, up to 19694
 #
-# A second cluster, on ports 28092 and so on; any digit but 9 will do:
+# The third digit of a node's ports is its id. All ports are below 20000, so that neither an outgoing
+# connection nor a cluster of Klamm's pytest fixture takes one of them.
+#
+# A second cluster, on ports 18492 and so on; any digit but 9 will do:
 #
 #   KLAMM_COPY=8 docker-compose -p klamm8 -f deploy/docker-compose.yml up
 #
@@ -68,7 +71,7 @@ services:
       dockerfile: deploy/Dockerfile
       network: host
     container_name: klamm${KLAMM_COPY:-}-controller-1
-    ports: ["2${KLAMM_COPY:-9}093:9093", "2${KLAMM_COPY:-9}094:9464"]
+    ports: ["1${KLAMM_COPY:-9}193:9093", "1${KLAMM_COPY:-9}194:9464"]
     volumes: ["controller-1:/var/lib/klamm"]
     environment:
       <<: *controller
@@ -77,7 +80,7 @@ services:
   controller-2:
     <<: *node
     container_name: klamm${KLAMM_COPY:-}-controller-2
-    ports: ["3${KLAMM_COPY:-9}093:9093", "3${KLAMM_COPY:-9}094:9464"]
+    ports: ["1${KLAMM_COPY:-9}293:9093", "1${KLAMM_COPY:-9}294:9464"]
     volumes: ["controller-2:/var/lib/klamm"]
     environment:
       <<: *controller
@@ -86,7 +89,7 @@ services:
   controller-3:
     <<: *node
     container_name: klamm${KLAMM_COPY:-}-controller-3
-    ports: ["4${KLAMM_COPY:-9}093:9093", "4${KLAMM_COPY:-9}094:9464"]
+    ports: ["1${KLAMM_COPY:-9}393:9093", "1${KLAMM_COPY:-9}394:9464"]
     volumes: ["controller-3:/var/lib/klamm"]
     environment:
       <<: *controller
@@ -97,37 +100,37 @@ services:
     <<: *node
     container_name: klamm${KLAMM_COPY:-}-broker-4
     depends_on: [controller-1, controller-2, controller-3]
-    ports: ["2${KLAMM_COPY:-9}092:9092", "2${KLAMM_COPY:-9}095:9464"]
+    ports: ["1${KLAMM_COPY:-9}492:9092", "1${KLAMM_COPY:-9}494:9464"]
     volumes: ["broker-4:/var/lib/klamm"]
     environment:
       <<: *broker
       KAFKA_NODE_ID: 4
       KAFKA_BROKER_RACK: rack-1
-      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://broker-4:19092,PLAINTEXT_HOST://localhost:2${KLAMM_COPY:-9}092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://broker-4:19092,PLAINTEXT_HOST://localhost:1${KLAMM_COPY:-9}492
 
   broker-5:
     <<: *node
     container_name: klamm${KLAMM_COPY:-}-broker-5
     depends_on: [controller-1, controller-2, controller-3]
-    ports: ["3${KLAMM_COPY:-9}092:9092", "3${KLAMM_COPY:-9}095:9464"]
+    ports: ["1${KLAMM_COPY:-9}592:9092", "1${KLAMM_COPY:-9}594:9464"]
     volumes: ["broker-5:/var/lib/klamm"]
     environment:
       <<: *broker
       KAFKA_NODE_ID: 5
       KAFKA_BROKER_RACK: rack-2
-      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://broker-5:19092,PLAINTEXT_HOST://localhost:3${KLAMM_COPY:-9}092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://broker-5:19092,PLAINTEXT_HOST://localhost:1${KLAMM_COPY:-9}592
 
   broker-6:
     <<: *node
     container_name: klamm${KLAMM_COPY:-}-broker-6
     depends_on: [controller-1, controller-2, controller-3]
-    ports: ["4${KLAMM_COPY:-9}092:9092", "4${KLAMM_COPY:-9}095:9464"]
+    ports: ["1${KLAMM_COPY:-9}692:9092", "1${KLAMM_COPY:-9}694:9464"]
     volumes: ["broker-6:/var/lib/klamm"]
     environment:
       <<: *broker
       KAFKA_NODE_ID: 6
       KAFKA_BROKER_RACK: rack-3
-      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://broker-6:19092,PLAINTEXT_HOST://localhost:4${KLAMM_COPY:-9}092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://broker-6:19092,PLAINTEXT_HOST://localhost:1${KLAMM_COPY:-9}692
 
   # The web console: docker-compose --profile console up
   console:
@@ -136,7 +139,7 @@ services:
     profiles: [console]
     container_name: klamm${KLAMM_COPY:-}-console
     depends_on: [broker-4]
-    ports: ["2${KLAMM_COPY:-9}099:9099"]
+    ports: ["1${KLAMM_COPY:-9}099:9099"]
     healthcheck: {disable: true}
     restart: on-failure
     command:

@@ -10,7 +10,6 @@ from hypothesis import settings
 
 from klamm.common.collector import YOUNG_OBJECTS_MAX
 from klamm.common.net import descriptors
-from klamm.local_cluster.processes.ports import PortLocks
 from klamm.pytest_fixtures import SHARED
 
 # A machine that others use may stand still in the middle of an example: a property has no deadline,
@@ -22,17 +21,9 @@ collect_ignore = ["kubernetes"]
 """These tests change whatever cluster kubectl reaches, so they run only if they are named."""
 
 
-COMPOSE_PORTS = range(29_092, 29_100)
-"""The ports of the Compose file that a local cluster of another worker could choose."""
-
-
-def pytest_configure(config: pytest.Config) -> None:
+def pytest_configure() -> None:
     """Allow the tests as many files as a node: on macOS, a process begins with 256. Collect garbage
-    as rarely as a node. Keep the ports of containers free."""
-    locks = PortLocks()
-    config.add_cleanup(locks.close)
-    for port in COMPOSE_PORTS:
-        locks.take(port)
+    as rarely as a node."""
     descriptors.raise_limit()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
     # A shell starts background jobs with SIGINT ignored, and `nohup` ignores SIGHUP. Tests send

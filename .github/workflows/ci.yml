@@ -53,10 +53,8 @@ jobs:
         with: {python-version: "3.11", cache: pip, cache-dependency-path: constraints.txt}
       - run: make dev
       - run: GOBIN="$PWD/.venv/bin" go install github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3
-      - name: Allow the test's namespaces, and keep the ports of the containers free
-        run: |
-          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-          sudo sysctl net.ipv4.ip_local_reserved_ports=39092-39095,49092-49095
+      - name: Allow the test's namespaces
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - name: Run the steps. The test skips itself if a tool is missing, which counts as a failure here
         shell: bash
         run: |

@@ -17,10 +17,8 @@ jobs:
       - uses: actions/setup-python@v5
         with: {python-version: "3.11"}
       - run: go install github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3 && echo "$(go env GOPATH)/bin" >> "$GITHUB_PATH"
-      - name: Allow the tests' namespaces, and keep the ports of the containers free
-        run: |
-          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-          sudo sysctl net.ipv4.ip_local_reserved_ports=39092-39095,49092-49095
+      - name: Allow the tests' namespaces
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: make release
       - name: The tag is the version
         if: github.ref_type == 'tag'

@@ -49,7 +49,7 @@ def console(
 
     \b
     klamm console
-    klamm console --controller localhost:29093 --port 8080
+    klamm console --controller localhost:19193 --port 8080
     """
     from klamm.http import listening
 

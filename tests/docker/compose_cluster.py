@@ -18,13 +18,13 @@ from confluent_kafka import (
 from klamm.v1 import metadata_pb2, metadata_pb2_grpc
 from tests.deadline import PROCESSES_S
 
-ON_THE_HOST = "localhost:29092,localhost:39092,localhost:49092"
+ON_THE_HOST = "localhost:19492,localhost:19592,localhost:19692"
 SEND_EVERY_S = 0.01
 
 
 def describe(topic: str, controller_id: int) -> metadata_pb2.DescribeTopicsResponse | None:
     """Ask a controller for a topic. Returns None if it does not respond, or has no quorum."""
-    with grpc.insecure_channel(f"localhost:{controller_id + 1}9093") as channel:
+    with grpc.insecure_channel(f"localhost:19{controller_id}93") as channel:
         request = metadata_pb2.DescribeTopicsRequest(names=[topic])
         try:
             return metadata_pb2_grpc.MetadataServiceStub(channel).DescribeTopics(request, timeout=1)

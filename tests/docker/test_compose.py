@@ -91,7 +91,7 @@ def produce(values: range) -> None:
 def test_the_console_shows_the_cluster(cluster: None) -> None:
     def told() -> bool:
         try:
-            with urllib.request.urlopen("http://localhost:29099/events", timeout=5) as events:
+            with urllib.request.urlopen("http://localhost:19099/events", timeout=5) as events:
                 return '"leader"' in events.readline().decode()
         except OSError:
             return False
@@ -122,7 +122,7 @@ def test_clients_on_the_host_and_in_the_network(cluster: None) -> None:
 
 
 def test_commands_on_the_host_and_in_a_container(cluster: None) -> None:
-    controllers = "localhost:29093,localhost:39093,localhost:49093"
+    controllers = "localhost:19193,localhost:19293,localhost:19393"
     for at in (("--bootstrap-server", ON_THE_HOST), ("--controller", controllers)):
         for words in (("create", "-p", "2"), ("delete",)):
             done = subprocess.run(
@@ -134,7 +134,7 @@ def test_commands_on_the_host_and_in_a_container(cluster: None) -> None:
             )
             assert done.returncode == 0, done.stderr
     assert json.loads(klamm("status", "-o", "json", on="klamm-broker-4"))["leader_id"] in (1, 2, 3)
-    with urllib.request.urlopen("http://localhost:29095/metrics", timeout=5) as answer:
+    with urllib.request.urlopen("http://localhost:19494/metrics", timeout=5) as answer:
         assert b"broker_" in answer.read()
 
 

@@ -1,4 +1,5 @@
 # Three nodes with both roles, the most common layout in Compose files for apache/kafka.
+# They publish the ports of deploy/docker-compose.yml, so that the tests of both share their clients.
 x-environment: &environment
   CLUSTER_ID: 4L6g3nShT-eMCtK--X86sw
   KAFKA_PROCESS_ROLES: broker,controller
@@ -15,24 +16,24 @@ services:
   kafka-1:
     image: klamm
     hostname: kafka-1
-    ports: ["29092:9092", "29093:9093"]
+    ports: ["19492:9092", "19193:9093"]
     environment:
       <<: *environment
       KAFKA_NODE_ID: 1
-      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka-1:19092,HOST://localhost:29092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka-1:19092,HOST://localhost:19492
   kafka-2:
     image: klamm
     hostname: kafka-2
-    ports: ["39092:9092", "39093:9093"]
+    ports: ["19592:9092", "19293:9093"]
     environment:
       <<: *environment
       KAFKA_NODE_ID: 2
-      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka-2:19092,HOST://localhost:39092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka-2:19092,HOST://localhost:19592
   kafka-3:
     image: klamm
     hostname: kafka-3
-    ports: ["49092:9092", "49093:9093"]
+    ports: ["19692:9092", "19393:9093"]
     environment:
       <<: *environment
       KAFKA_NODE_ID: 3
-      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka-3:19092,HOST://localhost:49092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka-3:19092,HOST://localhost:19692
