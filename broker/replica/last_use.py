@@ -9,7 +9,9 @@
     active-brokers          who else may have those records       when the controllers know that
     .kafka_cleanshutdown    that all records were flushed         before the first write to a log
 
-A start may fail at any step, so no file goes before it has served, or another one says the same.
+A start may fail at any step, so a file is removed or replaced only when its evidence is no longer
+needed, or when another file holds the same evidence.
+
 All methods are synchronous, and have to be called in a thread.
 """
 

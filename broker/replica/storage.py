@@ -564,7 +564,7 @@ class PartitionStorage:
         self.on_gone(name)
 
     def on_gone(self, name: TopicPartition) -> None:
-        """The directory to which the recovery point with this name belongs is gone."""
+        """Forget the recovery point of a partition whose directory no longer exists."""
         self._recovery_points.offsets.pop(name, None)
 
     def is_name_free(self, name: TopicPartition) -> bool:
@@ -617,7 +617,8 @@ class PartitionStorage:
     ) -> Checkpoint:
         """To be followed by `write_checkpoint`, in a thread, and then by `end_checkpoint`.
 
-        The marks of the partitions that are `in_use` must have served by now.
+        The checkpoint removes the marks of the partitions that are `in_use`, so the controllers
+        must already know of the losses that these marks stand for.
         """
         marks = {name: marks for name, marks in list(self._marks.items()) if name in in_use}
         self._next_checkpoint += 1

@@ -381,7 +381,8 @@ def _released(run: Run, limits: Limits) -> Run:
 
 
 def _merged(runs: Iterable[Run]) -> list[Run]:
-    """Without runs that say nothing, and with neighbours of the same state put together."""
+    """Drop the runs of available records that were never delivered, and merge adjacent runs that
+    differ only in their offsets."""
     merged: list[Run] = []
     for run in runs:
         if run.state is State.AVAILABLE and not run.deliveries:

@@ -139,8 +139,8 @@ class Segment:
         self.verified = Ranges()
         """Positions of batches that this process has verified or written."""
         self.is_damaged = False
-        """Whether this process has found a damaged batch here, even if only its header was, and has
-        been repaired."""
+        """Whether this process has found a damaged batch in this segment. It stays true even if
+        only the batch's header was damaged, and the header has been repaired."""
 
     @property
     def index_path(self) -> Path:

@@ -1,5 +1,5 @@
-"""Nothing durable depends on something that is not: the power is cut before each operation on the
-disk, and the broker loses at most the end of its log. See decision 57."""
+"""Data on the disk never depends on data that is only in memory: the power is cut before each
+operation on the disk, and the broker loses at most the end of its log. See decision 57."""
 
 import asyncio
 import errno

@@ -46,14 +46,16 @@ def test_records_that_a_follower_would_truncate_become_a_stray(interrupted: Repl
     assert interrupted.partition().fetch_position() is not None
 
 
-def test_they_wait_for_a_leader(interrupted: Replicas) -> None:
+def test_records_become_a_stray_only_once_the_partition_has_a_leader(interrupted: Replicas) -> None:
     interrupted.publish(WENT_ON._replace(leader=NO_NODE, isr=(), leader_epoch=Epoch(4)))
     assert kept(interrupted) == ["orders-0"]
     interrupted.publish(WENT_ON)
     assert kept(interrupted) == [STRAY]
 
 
-async def test_also_if_the_broker_is_restarted_meanwhile(interrupted: Replicas) -> None:
+async def test_records_become_a_stray_if_the_broker_restarts_while_it_waits_for_a_leader(
+    interrupted: Replicas,
+) -> None:
     interrupted.publish(WENT_ON._replace(leader=NO_NODE, isr=(), leader_epoch=Epoch(4)))
     again = await restarted(interrupted)
     register(again, again.broker_epoch)
@@ -61,7 +63,7 @@ async def test_also_if_the_broker_is_restarted_meanwhile(interrupted: Replicas) 
     assert kept(again) == [STRAY]
 
 
-def test_they_are_served_if_this_broker_is_elected(interrupted: Replicas) -> None:
+def test_records_are_served_if_this_broker_is_elected(interrupted: Replicas) -> None:
     interrupted.publish(WENT_ON._replace(leader=NO_NODE, isr=(), leader_epoch=Epoch(4)))
     interrupted.publish(WENT_ON._replace(leader=ME, isr=(ME,)))
     append(interrupted, b"more")

@@ -262,10 +262,11 @@ def test_a_broker_with_an_old_copy_of_its_disk_is_not_eligible(
 
 
 @pytest.mark.parametrize(("is_own", "eligible"), [(True, nodes(2)), (False, nodes())])
-def test_a_start_that_fails_after_its_registration_makes_no_old_copy(
+def test_a_disk_is_not_mistaken_for_an_old_copy_after_a_failed_start(
     is_own: bool, eligible: tuple[NodeId, ...]
 ) -> None:
-    """It has not written its broker epoch, but its incarnation id before it registered."""
+    """The broker failed after it had registered, and before it wrote its new broker epoch. It had
+    written its incarnation id before it registered."""
     view = with_topic(cluster(), ((2, 1), (2, 1), 2))
     config = ConfigRecord(ResourceType.TOPIC, "orders", "min.insync.replicas", "2")
     view = replayed(view, [config])

@@ -182,7 +182,7 @@ async def test_a_bad_file_is_reported_once_and_changes_nothing(
     assert certificates.of(config).material.key != before.key
 
 
-def test_a_renewed_authority_is_used_once_it_has_begun(
+def test_a_renewed_ca_certificate_is_used_once_it_becomes_valid(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = write(tmp_path, [issue("node", ROOT)], [ROOT, FUTURE_ROOT])
