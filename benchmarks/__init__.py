@@ -21,6 +21,16 @@
     security.py         the cost of TLS and ACLs
     yardstick/          which bugs of public projects the sweep finds
 
+These files support the benchmarks:
+
+    systems.py          starts the nodes of Klamm and of Apache Kafka
+    etcd.py             starts a cluster of etcd
+    scale_quorums.py    the controllers and the imitated brokers of `scale.py`
+    wire_client.py      a small client of Kafka's protocol
+    warm_up.py          puts load on a cluster before it is measured
+    figures.py          medians, percentiles and ratios
+    results.py          the results of both systems, and their Markdown tables
+
 Results are medians and ratios from one machine in one run. No test depends on them, except that the
 Helm chart's requests must cover the table of sizing.py.
 """

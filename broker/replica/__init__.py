@@ -28,8 +28,10 @@
     strays         the history that proves a deletion, and what is kept without that proof
     disk_reserve   keeps a part of the disk free, so that a full disk has a way out
     checkpoints    saves offsets, and detects lost records after a start
+    offset_file    one checkpoint file, with an offset for each partition
     flushed_logs   the state of flushed logs, which the next start does not have to read
     maintenance    periodic work: ISRs, retention, compaction, flushing
+    upkeep         keeps an unexpected error in compaction or retention from ending the broker
     topic_configs  the effective configs of topics
     fenced         recently fenced brokers, which Metadata responses still list
     counters       what a partition counts for waiting fetches and metrics; gauges: the metrics

@@ -10,6 +10,7 @@ Pure.
     leaders          elections on request; balances leaders over brokers
     isr              AlterPartition
     losses           replicas that have lost committed records
+    unclean_recovery  elects the longest log after all complete replicas have lost power
     reassignment     moves partitions to other brokers
     assignment       the replicas of a partition that is being moved
     topics           creates and deletes topics

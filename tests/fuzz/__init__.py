@@ -5,4 +5,9 @@
 
 target.py     the interface of a target   growth.py     random valid inputs
 mutation.py   changes of valid inputs     corpus/       inputs that have failed before
+targets.py    all targets, by name        engine.py     the default engine, and limits for inputs
+coverage.py   the engine that is guided by coverage
+
+The targets are in controller_requests.py, kafka_codec.py, log_files.py, metadata_records.py,
+quorum_messages.py, record_batches.py, small_files.py and snapshots.py.
 """

@@ -22,6 +22,7 @@
     timestamps     reads the timestamps of a batch, and corrects its header. Pure
     compression    gzip, snappy, lz4 and zstd, with a limit for the decompressed size. Pure
     cleaner        compaction. Pure
+    fillers        hides from consumers the empty batches that compaction leaves
     snapshot       snapshot files beside a log
     epochs         start offsets of leader epochs, by which two logs are compared. Pure
     epoch_checkpoint  stores these offsets with checksums, to confirm the epochs of batches

@@ -7,4 +7,5 @@
     Klamm's nodes ◀── Kafka's protocol ── Internals.java ◀───┘ what tests read from a server
 
 `classes.txt` lists the test classes. `expected_failures.toml` has each test that fails, and why.
+`verdict.py` compares the results with that list.
 """

@@ -13,6 +13,7 @@ copies         a scenario: applications that consume, transform and produce in t
 groups         a scenario: consumer groups of both protocols
 shares         a scenario: a share group
 outages        scenarios: lost and faltering machines, false alarms, cuts that last, and leases
+power_failures a scenario: machines lose power with records that are not flushed
 throttles      a scenario: moves under replication quotas, with kills and cancellations
 mismatches     the base of scenarios in which disks and metadata do not match:
 restores       controllers that go back in time

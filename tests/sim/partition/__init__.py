@@ -7,4 +7,9 @@
 
 The world acts as controller, producers and network, and does one step at a time. Only compaction
 may be interrupted by other steps. The simulation in `tests/sim/brokers` has whole brokers instead.
+
+cluster   the three brokers, with their controller and their network
+consumer  reads a replica as Kafka's consumer does
+search    the command that runs seeds
+mutants   planted bugs, which the model must find
 """

@@ -7,10 +7,15 @@ disk.py        a controller's disk: what is durable, and what a power cut may ta
 decay.py       further ways in which a disk loses data
 network.py     calls that are delayed, lost or repeated, and streams that break
 clients.py     proposals and reads, and the check that their history is linearizable
+machine.py     the state machine: a few registers
+snapshots.py   snapshots, which are written at random offsets and downloaded in chunks
 members.py     changes of the voters
 faults.py      which faults may happen in a run, drawn from its seed or given by a profile
 fault_schedule.py  causes these faults
 lasting.py     faults that do not end, and the progress that there must be meanwhile
 invariants.py  what must hold after every step
-mutants.py     planted bugs, which the simulator must find
+contact.py     checks that a leader resigns if it hears from no majority
+failover.py    kills one leader after the other, and measures the time until the next commit
+shrink.py      reduces a failing run to a smaller one
+…mutants.py    planted bugs, which the simulator must find
 """
