@@ -253,6 +253,7 @@ async def shut_down(broker: Broker) -> None:
     await broker.replicas.manager.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "work",
     [
