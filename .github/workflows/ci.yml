@@ -27,10 +27,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        os: [ubuntu-latest, macos-latest]
+        os: [ubuntu-latest, macos-latest, ubuntu-24.04-arm]
         python: ["3.11", "3.15"]  # The oldest and the newest that Klamm supports.
-        include:
-          - {os: ubuntu-24.04-arm, python: "3.11"}
+        tests: [tests/unit, tests/process, --ignore tests/unit --ignore tests/process]
+        exclude:
+          - {os: ubuntu-24.04-arm, python: "3.15"}
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     steps:
@@ -41,7 +42,7 @@ jobs:
           python-version: ${{ matrix.python }}
           cache: pip
           cache-dependency-path: constraints.txt
-      - run: make test
+      - run: make test PYTEST_ARGS="${{ matrix.tests }}"
 
   compose:
     name: the README's steps with Docker Compose
