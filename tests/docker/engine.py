@@ -16,13 +16,14 @@ def has_engine() -> bool:
 
 
 def compose_command() -> list[str] | None:
-    """Compose 1.29 or v2; None without it or without an engine."""
+    """`docker compose`, which the pages use, or else `docker-compose`; None if both are missing, or
+    the engine is."""
     if not has_engine():
         return None
-    if shutil.which("docker-compose") is not None:
-        return ["docker-compose"]
     plugin = subprocess.run(["docker", "compose", "version"], capture_output=True, check=False)
-    return ["docker", "compose"] if plugin.returncode == 0 else None
+    if plugin.returncode == 0:
+        return ["docker", "compose"]
+    return None if shutil.which("docker-compose") is None else ["docker-compose"]
 
 
 def docker(*arguments: str, timeout_s: float = 600) -> str:
