@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-import confluent_kafka
 from confluent_kafka import (
     OFFSET_BEGINNING,
     OFFSET_END,
@@ -15,6 +14,7 @@ from confluent_kafka import (
     KafkaException,
     Message,
     TopicPartition,
+    cimpl,
 )
 from confluent_kafka.admin import AdminClient
 
@@ -72,7 +72,7 @@ class Produced:
         self.first_error = self.first_error or error
 
 
-class Producer(confluent_kafka.Producer):
+class Producer(cimpl.Producer):  # A test may have replaced `confluent_kafka.Producer` by a mock.
     """The producer of `klamm produce`, the fixture, the REST API and the tour. It chooses the same
     partition for a key as Java's producer, has batches of the same size, and waits while its queue
     is full."""

@@ -91,14 +91,14 @@ def run_once(programs: Programs, attempt: Attempt, output: IO[bytes] | None) -> 
         status = ended(
             programs.command,
             {**os.environ, **programs.variables},
-            lambda: watch.run(Watch.why_to_stop) or time.monotonic() >= began_s + attempt.limit_s,
+            lambda: watch.read("why_to_stop") or time.monotonic() >= began_s + attempt.limit_s,
             output,
         )
         result.took_s = time.monotonic() - began_s
         result.is_stopped = status is None
         result.output = "" if output is None else _end_of(output)
         if status is None:
-            why = watch.run(Watch.why_to_stop) or f"after {attempt.limit_s:.0f} s"
+            why = watch.read("why_to_stop") or f"after {attempt.limit_s:.0f} s"
             result.error = errors.Error(f"the command was stopped {why}")
         elif status != 0:
             how = f"exit status {status}" if status > 0 else f"killed by signal {-status}"

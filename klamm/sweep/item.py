@@ -76,7 +76,7 @@ class SweptRun:
         self._begin()
         if self.watch is not None:
             # A fault that is set in the test does not see the requests of fixtures.
-            self.result.by_fixtures = self.watch.run(Watch.matches)
+            self.result.by_fixtures = self.watch.read("matches")
         began_s = _now_s()
         with self._limited(self._limit_s, self._why_to_stop):
             yield
@@ -94,7 +94,7 @@ class SweptRun:
             self._end_fixtures()
 
     def _why_to_stop(self) -> str:
-        return "" if self.watch is None else self.watch.run(Watch.why_to_stop)
+        return "" if self.watch is None else str(self.watch.read("why_to_stop"))
 
     def _end_fixtures(self) -> None:
         """If a fixture ends with StillRunning or CancelledError, pytest does not end the others,

@@ -110,12 +110,14 @@ class Watch:
         harness.extra_wait_s = round(attempt.limit_s / 2) if attempt.usual else 0.0
         return watch
 
-    async def matches(self) -> int:
+    @property
+    def matches(self) -> int:
         """How many requests have matched the trial's fault so far."""
         passed_over = self._aiming.passed_over if self._aiming else 0
         return passed_over + (self._injected.matches if self._injected else 0)
 
-    async def why_to_stop(self) -> str:
+    @property
+    def why_to_stop(self) -> str:
         """Why the test need not go on; or empty."""
         applications = self._harness.applications
         is_over = bool(applications) and all(one.is_gone for one in applications)

@@ -5,19 +5,22 @@
     fault.read("hits")
 
 This code must work whatever a test has patched. So it has no event loop, does not sleep, and reads
-no clock: its only timeout is that of a socket, which goes by the real clock. Under gevent, other
-greenlets run while a call waits.
+no clock: its only timeouts are those of system calls, which go by the real clock. Its sockets are
+those of `_socket`, because mocks, pytest-socket and gevent replace the ones of `socket`.
 """
 
+import _socket
 import asyncio
 import os
+import selectors
 import socket
+import struct
 import sys
 import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
@@ -40,7 +43,7 @@ class HostEndedError(CommandError):
 class Link:
     """The control socket of a host. Threads and forks of this process can use it at once."""
 
-    def __init__(self, control: socket.socket, last_words: Callable[[], str] = str) -> None:
+    def __init__(self, control: _socket.socket, last_words: Callable[[], str] = str) -> None:
         """
         Args:
             control: The control socket, which the caller closes.
@@ -65,16 +68,16 @@ class Link:
         return numbers
 
     @contextmanager
-    def connect(self) -> Iterator[socket.socket]:
+    def connect(self) -> Iterator[_socket.socket]:
         """A connection for one call. If the call is still running after the block, it is cancelled.
 
         Raises:
             HostEndedError: The host has ended.
         """
-        ours, theirs = socket.socketpair()
-        with ours, theirs:
+        ours, theirs = _socket.socketpair()
+        with closing(ours), closing(theirs):
             try:
-                socket.send_fds(self._control, [messages.NEW_CALL], [theirs.fileno()])
+                self._control.sendmsg([messages.NEW_CALL], [_passing(theirs)])
             except OSError:
                 raise self._ended() from None
             if sys.platform != "darwin":  # macOS may discard a socket that is closed in transit.
@@ -84,8 +87,9 @@ class Link:
             finally:
                 _hang_up(ours)
 
-    def exchange(self, connection: socket.socket, call: Call) -> Any:
-        """Send a call, and wait for its result. Raises what the function has raised.
+    def exchange(self, connection: _socket.socket, call: Call, *, may_switch: bool = True) -> Any:
+        """Send a call, and wait for its result. Raises what the function has raised. `may_switch`
+        says whether other greenlets may run meanwhile.
 
         Raises:
             HostEndedError: The host has ended.
@@ -96,6 +100,8 @@ class Link:
         try:
             connection.settimeout(OPERATION_TIMEOUT_S)
             connection.sendall(request)
+            if may_switch:
+                _wait_for_response(connection)
             (size,) = SIZE.unpack(_receive(connection, SIZE.size))
             response: Response = messages.decode(_receive(connection, size))
         except TimeoutError:
@@ -130,8 +136,10 @@ class Remote(Generic[Target]):
             weakref.finalize(self, link.release, number)
 
     def read(self, attribute: str) -> Any:
-        """The value of one of the object's attributes."""
-        return self._block(self._call(getattr, (attribute,), {}))
+        """The value of one of the object's attributes. A signal handler can call this, too."""
+        call = self._call(getattr, (attribute,), {})
+        with self._link.connect() as connection:
+            return self._link.exchange(connection, call, may_switch=False)
 
     def run(
         self,
@@ -203,7 +211,24 @@ class Remote(Generic[Target]):
                 _hang_up(connection)
 
 
-def _receive(connection: socket.socket, size: int) -> bytes:
+def _passing(passed: _socket.socket) -> tuple[int, int, bytes]:
+    """The ancillary data that passes a socket to another process; see unix(7)."""
+    return socket.SOL_SOCKET, socket.SCM_RIGHTS, struct.pack("i", passed.fileno())
+
+
+def _wait_for_response(connection: _socket.socket) -> None:
+    """Wait in a selector: gevent replaces that by one that lets other greenlets run meanwhile.
+
+    Raises:
+        TimeoutError: There is no response within `OPERATION_TIMEOUT_S`.
+    """
+    with selectors.DefaultSelector() as selector:
+        selector.register(connection, selectors.EVENT_READ)
+        if not selector.select(OPERATION_TIMEOUT_S):
+            raise TimeoutError
+
+
+def _receive(connection: _socket.socket, size: int) -> bytes:
     data = bytearray()
     while len(data) < size:
         if not (chunk := connection.recv(min(size - len(data), messages.CHUNK_BYTES))):
@@ -212,7 +237,7 @@ def _receive(connection: socket.socket, size: int) -> bytes:
     return bytes(data)
 
 
-def _hang_up(connection: socket.socket) -> None:
+def _hang_up(connection: _socket.socket) -> None:
     """End the call. Closing the socket would neither wake a thread that reads it, nor reach the
     host while a fork has a copy of it."""
     with suppress(OSError):

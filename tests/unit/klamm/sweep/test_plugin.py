@@ -82,7 +82,7 @@ def test_markers_for_the_sweep_and_for_the_cluster_do_not_hide_one_another(
             pass
 
     monkeypatch.setattr("klamm.pytest_fixtures._start_cluster", lambda _, **asked: Asked(asked))
-    watch = SimpleNamespace(run=lambda method, run="": run)  # Its methods change nothing.
+    watch = SimpleNamespace(read=lambda _: "", run=lambda _, result: result)
     monkeypatch.setattr("klamm.sweep.item.begin_watch", lambda *_, **__: watch)
     tests = """
 del kafka
