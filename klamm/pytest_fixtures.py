@@ -18,6 +18,7 @@ the cluster is set up: by the first `pytest_runtest_setup` hook if a wider fixtu
 already, otherwise by one of these fixtures.
 """
 
+import os
 from collections.abc import Collection, Generator, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
@@ -110,9 +111,9 @@ def kafka(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     if held := _held_for(request.config, request.fixturenames):
         yield held.cluster
         return
-    from klamm.local_cluster.visit import Visit
-
     with _borrowed(request.session, _asked(request.node)) as cluster:
+        from klamm.local_cluster.visit import Visit
+
         _note(request.node, cluster)
         yield cluster
         request.node.stash[VISIT].run(Visit.close_applications)
@@ -264,6 +265,11 @@ def _port(config: pytest.Config) -> int:
 
 
 def _start_cluster(pytest_config: pytest.Config, **asked: Any) -> "Cluster":
+    if not os.path.exists(__file__):
+        _fail(
+            "A cluster cannot start while the file system is faked, as by pyfakefs. Request the "
+            "Klamm fixture before the fixture `fs`."
+        )
     from klamm.common.errors import StartError
     from klamm.sweep.watch import notice_reads
     from klamm.testing import Cluster

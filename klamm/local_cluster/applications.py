@@ -8,6 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Self
 
+from klamm.common.errors import StartError
 from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes.application import ApplicationProcess
 
@@ -45,12 +46,17 @@ class Program(NamedTuple):
         """The program for the arguments of `Cluster.application`.
 
         Raises:
+            StartError: This process's working directory is needed, but was deleted.
             ValueError: The command is empty.
         """
         words = shlex.split(command) if isinstance(command, str) else [*map(str, command)]
         if not words:
             raise ValueError("command: must name a program")
-        return cls(words, dict(os.environ), dict(env or {}), Path(cwd or "").absolute())
+        try:
+            directory = Path(cwd or "").absolute()
+        except FileNotFoundError:
+            raise StartError("The working directory was deleted: pass another as `cwd`.") from None
+        return cls(words, dict(os.environ), dict(env or {}), directory)
 
 
 def servers_variables(bootstrap_servers: str) -> dict[str, str]:

@@ -1,13 +1,15 @@
 """Starts the host of this process, and ends it when this process exits."""
 
+import _socket
 import atexit
+import inspect
 import os
 import socket
 import subprocess
 import sys
 import tempfile
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from klamm.common.errors import StartError
@@ -29,8 +31,8 @@ class _Host:
     def __init__(self) -> None:
         self._parent = os.getpid()
         self._output = tempfile.TemporaryFile("ab+")  # noqa: SIM115 - `_end` closes it.
-        self._control, stdin = socket.socketpair()
-        with stdin:
+        self._control, stdin = _socket.socketpair()  # `remote` says why not those of `socket`.
+        with closing(stdin):
             self._process = subprocess.Popen(  # noqa: S603 - this interpreter, our module
                 [sys.executable, "-P", "-m", __package__],
                 stdin=stdin.fileno(),
@@ -59,7 +61,7 @@ class _Host:
 
     def _end(self) -> None:
         """Wait until the host has closed its clusters, so that nothing outlives this process."""
-        with self._control, self._output:
+        with closing(self._control), self._output:
             if not self.is_usable:
                 return
             # After Ctrl-C, the host finishes on its own.
@@ -82,6 +84,11 @@ def clusters() -> "Remote[Clusters]":
     global _host
     with _lock:
         if _host is None or not _host.is_usable:
+            if not inspect.isclass(subprocess.Popen):
+                raise StartError(
+                    "A cluster cannot start while subprocess.Popen is replaced by a mock. Start "
+                    "the cluster, or request its fixture, before the patch."
+                )
             try:
                 _host = _Host()
             except OSError as error:

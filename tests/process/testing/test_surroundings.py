@@ -26,7 +26,8 @@ README = Path(__file__).parents[3] / "README.md"
 MORE_TESTS = """
 import pytest
 
-def test_waits_end(kafka):
+def test_waits_end(kafka, monkeypatch):
+    monkeypatch.setattr("socket.socket", None)  # Much like pytest-socket.
     with pytest.raises(TimeoutError, match="after 0.1 s waiting for group nobody"):
         kafka.wait_for_group("nobody", timeout=0.1)
     with pytest.raises(TimeoutError, match="after 0.1 s waiting for this fault"):
@@ -124,6 +125,7 @@ SURROUNDINGS = {
         autouse("unittest.mock", "patch('asyncio.sleep')")
         + autouse("unittest.mock", "patch('time.sleep')")
     ),
+    "mocked-clients": Surroundings(autouse("unittest.mock", "patch('confluent_kafka.Producer')")),
     "uvloop": Surroundings(
         "import asyncio, uvloop\nasyncio.set_event_loop_policy(uvloop.EventLoopPolicy())\n"
     ),
@@ -146,7 +148,7 @@ SURROUNDINGS = {
 
 COMBINED = (
     ("frozen-future", "mocked-sleep", "long-tmpdir", "comma-in-tmpdir", "metrics"),
-    ("travel-past", "uvloop", "forked-worker", "other-variables"),
+    ("travel-past", "mocked-clients", "uvloop", "forked-worker", "other-variables"),
     ("gevent", "relative-metrics"),
 )
 ALONE = [pytest.param((name,), marks=pytest.mark.long) for name in SURROUNDINGS]
@@ -155,7 +157,7 @@ PYTEST_INI = """
 [pytest]
 addopts = -p klamm.pytest_plugin -p pytest_asyncio.plugin -p no:cacheprovider
 asyncio_default_fixture_loop_scope = function
-klamm_controllers = 1
+klamm_controllers = {controllers}
 
 [coverage:run]
 data_file = {project}/coverage
@@ -172,7 +174,9 @@ def test_the_fixture_works_and_leaves_nothing_behind(tmp_path: Path, names: Sequ
     temporary.mkdir(parents=True)
     (of_readme,) = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
     files = {
-        "pytest.ini": PYTEST_INI.format(project=project),
+        "pytest.ini": PYTEST_INI.format(
+            project=project, controllers=3 if names == COMBINED[0] else 1
+        ),
         "conftest.py": "".join(row.conftest for row in chosen) + CONFTEST,
         "test_shop.py": of_readme + MORE_TESTS,
     }
@@ -198,6 +202,24 @@ def test_the_fixture_works_and_leaves_nothing_behind(tmp_path: Path, names: Sequ
         for pid in processes_with(f"TMPDIR={temporary}") | {*workers}:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize(
+    ("patch", "message"),
+    [
+        ("patch('os.path.exists', return_value=False)", "as by pyfakefs. Request the Klamm"),
+        ("patch('subprocess.Popen')", "subprocess.Popen is replaced by a mock. Start the"),
+    ],
+    ids=["file system", "processes"],
+)
+def test_what_cannot_work_fails_at_once_with_the_way_out(
+    tmp_path: Path, patch: str, message: str
+) -> None:
+    project = tmp_path / "project"
+    project.mkdir()
+    (project / "pytest.ini").write_text(PYTEST_INI.format(project=project, controllers=1))
+    (project / "test_it.py").write_text(autouse("unittest.mock", patch) + "def test(kafka): pass")
+    assert message in run_pytest(project, {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"})
 
 
 def run_pytest(project: Path, environment: Mapping[str, str]) -> str:
