@@ -1,13 +1,16 @@
 """Reads the committed records of a topic, for assertions about them.
 
 A test asks right after a failover or a commit, when a consumer would still get too few records. So
-the controllers name the leaders, and each leader must know its epoch and what is committed.
+the controllers name the leaders, each leader must know its epoch and what is committed, and only a
+transaction that is still open may hide records.
 """
 
 import asyncio
+import time
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import closing, suppress
+from contextlib import closing
 from heapq import merge
+from itertools import chain
 from typing import Any
 
 from klamm.admin_client import offsets, transactions
@@ -24,6 +27,7 @@ from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
+from klamm.common.protocol.messages.list_transactions import ListTransactionsRequest
 from klamm.local_cluster import status
 from klamm.local_cluster.groups import observe
 from klamm.local_cluster.harness import Harness
@@ -33,8 +37,9 @@ READ_S = 2.0
 """After this time without a response, the controllers are asked again who leads, because the broker
 may be paused."""
 
-MARKERS_S = 2.0
-"""How long to wait for the markers of transactions that have ended."""
+SETTLE_S = 5.0
+"""How long a leader may take to learn what is committed, or to commit the marker of a transaction.
+It is longer than a silent follower stays in the ISR of a test's cluster."""
 
 READ_COMMITTED = 1
 TOPIC_NAMES_VERSION = 12
@@ -59,6 +64,10 @@ async def records(harness: Harness, topic: str, *fields: str, text: bool = True)
     """The values, or other fields, of all committed records of a topic: the records that a consumer
     with `read_committed` gets. They are ordered by timestamp, but within a partition by offset.
 
+    Records that are not committed yet are left out, and so is everything in a partition from the
+    first record of an open transaction on. Otherwise the result is never incomplete: if a leader
+    cannot tell within 5 seconds what is committed, an error says why.
+
     Args:
         topic: The topic's name.
         fields: "value" (the default), "key", "headers" (pairs of name and value), "partition",
@@ -67,26 +76,41 @@ async def records(harness: Harness, topic: str, *fields: str, text: bool = True)
         text: Decode values, keys and headers as UTF-8; otherwise they are bytes. Null is None.
 
     Raises:
-        ApiError: The topic does not exist (UNKNOWN_TOPIC_OR_PARTITION).
+        ApiError: The topic does not exist (UNKNOWN_TOPIC_OR_PARTITION). Or committed records may be
+            missing (OFFSET_NOT_AVAILABLE), because a partition has a new leader or lacks the marker
+            of a transaction, and too few brokers are running.
+        TimeoutError: A partition has no leader, or its leader does not respond.
         ValueError: A field does not exist, or a record is not UTF-8.
     """
     fields = fields or ("value",)
     if unknown := [field for field in fields if field not in FIELDS]:
         raise ValueError(f"unknown record field {unknown[0]}; the fields are {', '.join(FIELDS)}")
-    if not await status.topics(harness, topic):
-        raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"topic {topic} does not exist")
-    stored: list[StoredRecord] = []
     layout = harness.local.layout
     brokers = {broker.node_id: parse_address(broker.address) for broker in layout.brokers}
+    settle_s = SETTLE_S + harness.extra_wait_s
+    stored: list[StoredRecord] = []
+    failure: ApiError | None = None  # `until` would retry after it.
 
     async def read() -> bool:
+        nonlocal stored, failure
+        described = await status.topics(harness, topic)
+        if not described:
+            why = f"topic {topic} does not exist"
+            failure = ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, why)
+            return True
         client = KafkaClient(layout.bootstrap_servers, READ_S, harness.security, client_id=OBSERVER)
         with closing(client):
-            for described in await status.topics(harness, topic):
-                stored.extend(await _read_topic(client, described, brokers))
+            try:
+                stored = await _read_topic(client, described[0], brokers, settle_s)
+            except ApiError as error:
+                if error.code is not ErrorCode.OFFSET_NOT_AVAILABLE:
+                    raise
+                failure = error
         return True
 
     await status.until(harness, read, f"the records of {topic}")
+    if failure is not None:
+        raise failure
     try:
         return [_selected(record, fields, is_text=text) for record in stored]
     except UnicodeDecodeError as error:
@@ -116,7 +140,7 @@ async def delete_records(harness: Harness, places: Iterable[Place]) -> None:
 
 
 async def _read_topic(
-    client: KafkaClient, topic: metadata_pb2.Topic, brokers: Mapping[int, Address]
+    client: KafkaClient, topic: metadata_pb2.Topic, brokers: Mapping[int, Address], settle_s: float
 ) -> list[StoredRecord]:
     """All committed records of a topic, ordered by timestamp, but within a partition by offset.
 
@@ -124,8 +148,10 @@ async def _read_topic(
         client: A client of the brokers.
         topic: The topic as a controller has just described it.
         brokers: The addresses of all brokers, by id.
+        settle_s: How long to wait for a leader that cannot tell what is committed.
 
     Raises:
+        ApiError: That time has passed (OFFSET_NOT_AVAILABLE).
         KlammError: A leader is not ready, or has been replaced. The caller should retry.
     """
     logs = []
@@ -133,8 +159,8 @@ async def _read_topic(
         if partition.leader_id not in brokers:
             why = f"{topic.name}-{partition.partition} has no leader"
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, why)
-        leader = _Leader(client, brokers[partition.leader_id], topic.name, partition)
-        logs.append(await leader.read())
+        leader = _Leader(client, brokers, topic.name, partition)
+        logs.append(await leader.read(settle_s))
     return list(merge(*logs, key=lambda stored: stored.record.timestamp_ms))
 
 
@@ -142,47 +168,137 @@ class _Leader:
     """Sends requests to the leader of a partition, in one leader epoch."""
 
     def __init__(
-        self, client: KafkaClient, address: Address, topic: str, partition: metadata_pb2.Partition
+        self,
+        client: KafkaClient,
+        brokers: Mapping[int, Address],
+        topic: str,
+        partition: metadata_pb2.Partition,
     ) -> None:
         self._client = client
-        self._address = address
+        self._brokers = brokers
+        self._address = brokers[partition.leader_id]
         self._topic = topic
         self._partition = partition
+        self._name = f"{topic}-{partition.partition}"
 
-    async def read(self) -> list[StoredRecord]:
-        if len(self._partition.isr) > 1:
-            # A new leader refuses this until its followers have told it what is committed
-            # (KIP-207). One without followers would never learn more.
-            await self._list_offset(Timestamp.LATEST)
+    async def read(self, settle_s: float) -> list[StoredRecord]:
+        """The committed records of the partition.
+
+        Raises:
+            KlammError: As `_read_topic`.
+        """
+        high_watermark = await self._wait_for_high_watermark(settle_s)
+        end = await self._wait_for_markers(high_watermark, settle_s)
         position = await self._list_offset(Timestamp.EARLIEST)
-        data = await self._fetch(position)
-        if data.last_stable_offset < data.high_watermark:
-            await _wait_for_markers(self._client)
-            data = await self._fetch(position)
         found: list[StoredRecord] = []
-        end = data.last_stable_offset
-        while data.records:
-            records, position = decode_batches(data.records, position, data.aborted_transactions)
-            found += (StoredRecord(self._partition.partition, record) for record in records)
-            if position >= end:
-                break
+        while position < end:
             data = await self._fetch(position)
+            fetched = decode_batches(data.records or b"", position, data.aborted_transactions)
+            if fetched.end <= position:
+                why = f"{self._name} has returned no records at offset {position}, before its end"
+                raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, why)
+            found += (StoredRecord(self._partition.partition, record) for record in fetched.records)
+            position = fetched.end
         return found
 
-    async def _list_offset(self, timestamp: Timestamp) -> int:
+    async def _wait_for_high_watermark(self, settle_s: float) -> int:
+        """The high watermark. A new leader refuses to tell it until enough followers have confirmed
+        the records that it began with (KIP-207).
+
+        Raises:
+            KlammError: As `_read_topic`.
+        """
+        deadline_s = time.monotonic() + settle_s
+        is_late = False
+        while not is_late:
+            is_late = time.monotonic() >= deadline_s
+            try:
+                return await self._list_offset(Timestamp.LATEST)
+            except ApiError as error:
+                if error.code is not ErrorCode.OFFSET_NOT_AVAILABLE:
+                    raise
+            await asyncio.sleep(RETRY_PAUSE_S)
+        raise self._incomplete(
+            f"its new leader, broker-{self._partition.leader_id}, does not know yet which records "
+            "are committed. To learn that, it needs as many replicas in sync as min.insync.replicas"
+        )
+
+    async def _wait_for_markers(self, high_watermark: int, settle_s: float) -> int:
+        """The last stable offset, once it has reached `high_watermark` or an open transaction. A
+        producer learns that its transaction has ended before the partitions have its markers.
+
+        Raises:
+            KlammError: As `_read_topic`.
+        """
+        deadline_s = time.monotonic() + settle_s
+        stable = await self._list_offset(Timestamp.LATEST, READ_COMMITTED)
+        while stable < high_watermark:
+            is_late = time.monotonic() >= deadline_s
+            is_open = await self._is_open_at(stable)
+            # If the offset has moved meanwhile, the open transaction may be the producer's next.
+            before = stable
+            stable = await self._list_offset(Timestamp.LATEST, READ_COMMITTED)
+            if stable == before:
+                if is_open:
+                    break
+                if is_late:
+                    raise self._incomplete(
+                        f"the transaction at offset {stable} may have ended, but its marker is not "
+                        "committed. That needs the transaction's coordinator, and as many replicas "
+                        "in sync as min.insync.replicas"
+                    )
+                await asyncio.sleep(RETRY_PAUSE_S)
+        return stable
+
+    async def _is_open_at(self, offset: int) -> bool:
+        """Whether a coordinator confirms that the transaction at this offset is not ending."""
+        place = (self._topic, self._partition.partition)
+        producers = (await transactions.producers(self._client, [place], self._address))[place]
+        ids = [it.producer_id for it in producers if 0 <= it.current_txn_start_offset <= offset]
+        if not ids:  # The marker is written, but not committed.
+            return False
+        request = ListTransactionsRequest(state_filters=[], producer_id_filters=ids)
+
+        async def states_at(broker: Address) -> list[str]:
+            try:
+                response = await self._client.ask(
+                    broker, ApiKey.LIST_TRANSACTIONS, request, replaceable=True
+                )
+            except KlammError:  # Only the coordinator has to respond.
+                return []
+            return [listed.transaction_state for listed in response.transaction_states]
+
+        states = [*chain(*await asyncio.gather(*map(states_at, self._brokers.values())))]
+        return bool(states) and not any(state.startswith("Prepare") for state in states)
+
+    def _incomplete(self, why: str) -> ApiError:
+        return ApiError(
+            ErrorCode.OFFSET_NOT_AVAILABLE,
+            f"the records of {self._name} cannot be read completely: {why}. Read them when the "
+            "brokers are back and in sync, or let more brokers run.",
+        )
+
+    async def _list_offset(self, timestamp: Timestamp, isolation_level: int = 0) -> int:
         partition = ListOffsetsPartition(
             partition_index=self._partition.partition,
             current_leader_epoch=self._partition.leader_epoch,
             timestamp=timestamp,
         )
         topic = ListOffsetsTopic(name=self._topic, partitions=[partition])
-        request = ListOffsetsRequest(replica_id=CLIENT_REPLICA_ID, topics=[topic])
+        request = ListOffsetsRequest(
+            replica_id=CLIENT_REPLICA_ID, isolation_level=isolation_level, topics=[topic]
+        )
         response = await self._client.ask(self._address, ApiKey.LIST_OFFSETS, request)
         (row,) = response.topics[0].partitions
         check(row)
         return int(row.offset)
 
     async def _fetch(self, offset: int) -> Any:
+        """The partition's part of a fetch response.
+
+        Raises:
+            KlammError: The fetch has failed, or was throttled.
+        """
         partition = FetchPartition(
             partition=self._partition.partition,
             current_leader_epoch=self._partition.leader_epoch,
@@ -195,21 +311,12 @@ class _Leader:
             self._address, ApiKey.FETCH, request, version_max=TOPIC_NAMES_VERSION
         )
         check(response)
+        if not response.responses:
+            why = f"a quota has throttled the fetch from {self._name}"
+            raise ApiError(ErrorCode.THROTTLING_QUOTA_EXCEEDED, why)
         data = response.responses[0].partitions[0]
         check(data)
         return data
-
-
-async def _wait_for_markers(client: KafkaClient) -> None:
-    """Wait until the partitions have the markers of ended transactions. A producer learns earlier
-    that its transaction has ended. With too few brokers, the markers are never written."""
-    with suppress(TimeoutError, KlammError):
-        async with asyncio.timeout(MARKERS_S):
-            while any(  # noqa: ASYNC110 - other processes set no Event
-                listed.state.startswith("Prepare")
-                for listed in await transactions.list_transactions(client)
-            ):
-                await asyncio.sleep(RETRY_PAUSE_S)
 
 
 def _selected(stored: StoredRecord, fields: tuple[str, ...], *, is_text: bool) -> Any:

@@ -5,6 +5,7 @@ test_surroundings.py     the same beside freezegun, gevent, unusual variables, â
 test_application.py      the code under test as a process
 test_advance.py          `kafka.advance`
 test_reset.py            `Cluster.reset`
+test_records.py          `kafka.records` with too few replicas
 test_request_faults.py   faults of requests
 test_consumer_faults.py  faults for consumers
 test_delivery.py         what a killed application processes again
