@@ -58,8 +58,8 @@ def explain_no_leader(
             "`kafka-storage format --standalone`"
         )
     needed = f"{len(voters) // 2 + 1} of {len(voters)} voters are needed"
+    names = ", ".join(f"{peer.node_id} at {peer.address}" for peer in unreachable)
     if 2 * len(unreachable) >= len(voters):
-        names = ", ".join(f"{peer.node_id} at {peer.address}" for peer in unreachable)
         advice = f"if they are lost permanently, {_RECOVER}" if has_log else NOT_BEGUN
         return (
             f"{NO_MAJORITY}: {needed}, and controller {me} cannot reach {names}. "
@@ -68,11 +68,16 @@ def explain_no_leader(
     if not has_log:
         advice = NOT_BEGUN if unreachable else LOGS_LOST
         return f"the quorum has not elected a leader yet: {advice}"
-    return (
-        f"the quorum has not elected a leader yet: {needed}. If this lasts, too many of them are "
-        "paused or have no vote, which their /readyz shows; if their disks are lost permanently, "
-        f"{_RECOVER}"
+    advice = (
+        f"{needed}. If this lasts, too many of them are paused or have no vote, which their "
+        f"/readyz shows; if their disks are lost permanently, {_RECOVER}"
     )
+    if unreachable:
+        return (
+            f"controller {me} knows no leader, and cannot reach {names}. If the leader is among "
+            f"them, repair the network or its advertised.listeners. To elect another one, {advice}"
+        )
+    return f"the quorum has not elected a leader yet: {advice}"
 
 
 def advise_without_leader(state: RaftState) -> str:

@@ -1,5 +1,6 @@
 """Whether a controller is ready, and which of its services can be used."""
 
+from controller.quorum.explanations import explain_no_leader
 from controller.server.readiness import ADMIN, CONTROLLER, METADATA, NODE, QUORUM, Readiness
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
 from tests.unit.controller.fake_quorum import FakeQuorum
@@ -101,3 +102,11 @@ async def test_unchanged_health_is_not_reported_again() -> None:
     said = health.times
     await serving._update()
     assert health.times == said
+
+
+def test_a_controller_that_misses_a_voter_does_not_claim_that_none_leads() -> None:
+    voters = FakeQuorum().peers
+    why = explain_no_leader(NodeId(1), voters, voters[2:], None, has_log=True)
+    assert why.startswith("controller 1 knows no leader, and cannot reach 3 at c3:9093. If the")
+    why = explain_no_leader(NodeId(1), voters, (), None, has_log=True)
+    assert why.startswith("the quorum has not elected a leader yet")
