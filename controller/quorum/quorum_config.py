@@ -4,7 +4,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from controller.quorum.disk.known_voters import HasPeers, IsVoter, peers_of, voter_if_named
-from controller.quorum.wire.peers import FIRST_BOOTSTRAP
+from controller.quorum.wire.addresses import FIRST_BOOTSTRAP
 from controller.raft.state import RaftConfig
 from controller.raft.voters import Voter, VoterSet
 from klamm.common.config.controller import ControllerConfig

@@ -9,6 +9,7 @@ within a millisecond. If a machine is lost, the stream is ended here, once the p
 and a fetch has had no response for LEADER_SILENCE_MS (`klamm/common/rpc/liveness.py`).
 Connections are opened in advance: elections do not wait for handshakes. A connection is replaced
 when the peer's host name has a new IP address, and when another node responds on it.
+While a voter has no connection, its other addresses are tried as well (`addresses.py`).
 
 Long because all three kinds of call share the connection to a peer, and its address.
 """
@@ -16,12 +17,14 @@ Long because all three kinds of call share the connection to a peer, and its add
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Any, TypeVar
 
 import grpc
 import grpc.aio
 
 from controller.quorum.control_records import endpoint_from_wire, endpoint_to_wire
+from controller.quorum.wire.addresses import Addresses
 from controller.quorum.wire.messages import (
     WireRequest,
     WireResponse,
@@ -54,20 +57,21 @@ from klamm.v1 import quorum_pb2_grpc as pb_grpc
 
 _log = logs.logger("controller.quorum")
 
-FIRST_BOOTSTRAP = -2
-"""The stand-in id of the first bootstrap server. The others count down from it, as in Kafka."""
-
 ADDRESS_TIMEOUT_S = 1.0
-"""How long to try one of a voter's two addresses before trying the other."""
+"""How long a voter may be without a connection before its other addresses are tried."""
 
 WRONG_PEER_PAUSE_S = 0.25
 """Between the response of another node and the next connection, which may reach it again."""
 
 UNREACHABLE_LOG_S = 5.0
-"""How long a peer may be unreachable before we check whether TLS is the reason."""
+"""How long a peer may be unreachable before we check whether TLS is the reason. Also the time
+between two checks of a voter's recorded address, while another one is in use."""
 
-LEARNED_ENDPOINTS_MAX = 32
-"""The most endpoints learned from peers, of controllers that the log does not name."""
+LEADS_S = 5.0
+"""How long a peer counts as the leader after it has accepted a fetch."""
+
+WRONG_ADDRESS_LOG_S = 300.0
+"""The least time between two warnings about the address that one voter advertises."""
 
 _WRONG_PEER = {
     Refusal.INCONSISTENT_CLUSTER_ID: "a different cluster is responding at a voter's address",
@@ -104,25 +108,19 @@ class GrpcPeers:
             cluster_id: The id of its cluster.
             request_timeout_ms: Timeout of a unary call.
             endpoint: This controller's own endpoint, sent with requests.
-            bootstrap: `host:port` of bootstrap servers; their ids go down from FIRST_BOOTSTRAP.
+            bootstrap: `host:port` of bootstrap servers; see `addresses.FIRST_BOOTSTRAP` for ids.
             configured: The configured voters. Their addresses are tried as well, if those in the
-                log fail: all nodes may have moved while they were down.
+                log fail: a voter may advertise a wrong one, or all may have moved while down.
             transport: Opens the channels; None for plain text.
             pings: Whether to ping peers, so that a lost machine ends the stream to it.
         """
         self._pings = pings
         self._endpoint = endpoint
-        self._bootstrap = {
-            NodeId(FIRST_BOOTSTRAP - place): address for place, address in enumerate(bootstrap)
-        }
-        self._configured = {} if configured is None else _addresses(configured)
-        self._moved: set[NodeId] = set()
-        """Voters for which the configured address is used at present."""
+        self._addresses = Addresses(configured, bootstrap)
         self._wrong: set[tuple[NodeId, str]] = set()
         """The peers and addresses at which another node has responded; each is logged once."""
-        self._voters: dict[NodeId, str] = {}
-        self._learned: dict[NodeId, str] = {}
-        """Addresses of controllers that our own log does not name yet, such as a new leader."""
+        self._warned_s: dict[NodeId, float] = {}
+        """When the last warning about each voter's advertised address was logged."""
         self._transport = transport or Transport()
         self.connect: Connect = self._transport.open_channel
         self._me = me
@@ -137,10 +135,12 @@ class GrpcPeers:
         self._post = post
 
     def use(self, voters: VoterSet) -> None:
-        """Set the voters, and keep a connection to each of them except this node."""
-        before = self._voters
-        self._voters = _addresses(voters)
-        self._moved = {id_ for id_ in self._moved if before.get(id_) == self._voters.get(id_, "")}
+        """Set the voters, and keep a connection to each of them except this node. That to the
+        leader stays even if it records another address, which nobody has checked."""
+        self._addresses.record(voters)
+        for peer in self._peers.values():
+            if peer.leads:
+                self._addresses.choose(peer.node_id, peer.address)
         self._connect_all()
 
     def add_endpoint(self, node_id: NodeId, endpoint: Endpoint) -> None:
@@ -148,21 +148,14 @@ class GrpcPeers:
         cannot be reached, or another node is in its place: then our log or configuration is
         outdated."""
         address = format_address(endpoint.host, endpoint.port)
-        if node_id in self._voters:
-            peer = self._peers.get(node_id)
-            is_wrong = peer and peer.address != address and (node_id, peer.address) in self._wrong
-            if peer is not None and (is_wrong or not peer.is_connected):
-                self._configured[node_id] = address
-                self._moved.add(node_id)
-        elif self._learned.get(node_id) != address:
-            if len(self._learned) >= LEARNED_ENDPOINTS_MAX:
-                del self._learned[next(iter(self._learned))]
-            self._learned[node_id] = address
+        self._addresses.name(node_id, address)
+        peer = self._peers.get(node_id)
+        if peer is not None and (not peer.is_connected or (node_id, peer.address) in self._wrong):
+            self._addresses.choose(node_id, address)
         self._connect_all()
 
     def _connect_all(self) -> None:
-        wanted = {**self._bootstrap, **self._learned, **self._voters}
-        wanted.update({node_id: self._configured[node_id] for node_id in self._moved})
+        wanted = self._addresses.in_use()
         wanted.pop(self._me.node_id, None)
         for node_id, peer in list(self._peers.items()):
             if wanted.get(node_id) != peer.address:
@@ -170,23 +163,25 @@ class GrpcPeers:
                 self._spawn(peer.close())
         for node_id, address in wanted.items():
             if node_id not in self._peers:
-                peer = self._peers[node_id] = _Peer(
-                    node_id, address, self.connect(address), self._post, self.add_endpoint
-                )
-                works = [self._keep_connected, self._follow_name, self._leave_wrong_peer]
-                peer.tasks = [self._spawn(work(peer)) for work in (*works, self._log_unreachable)]
-                if self._pings:
-                    peer.tasks.append(self._spawn(peer.keep_pinging(self._transport)))
+                self._add_peer(node_id, address, self.connect(address))
+        for peer in self._peers.values():
+            if not peer.has_fallbacks and self._addresses.fallbacks(peer.node_id, peer.address):
+                peer.has_fallbacks = True
+                peer.tasks += [self._spawn(work(peer)) for work in (self._fall_back, self._go_back)]
 
-    def _has_other_address(self, node_id: NodeId) -> bool:
-        known = self._voters.get(node_id)
-        return known is not None and self._configured.get(node_id, known) != known
+    def _add_peer(self, node_id: NodeId, address: str, channel: grpc.aio.Channel) -> None:
+        peer = _Peer(node_id, address, channel, self._post, self.add_endpoint)
+        self._peers[node_id] = peer
+        works = [self._keep_connected, self._follow_name, self._leave_wrong_peer]
+        peer.tasks = [self._spawn(work(peer)) for work in (*works, self._log_unreachable)]
+        if self._pings:
+            peer.tasks.append(self._spawn(peer.keep_pinging(self._transport)))
 
     def unreachable(self) -> tuple[NodeId, ...]:
         """The voters without an open connection, by id."""
         return tuple(
             voter
-            for voter in sorted(self._voters)
+            for voter in sorted(self._addresses.recorded)
             if voter in self._peers and not self._peers[voter].is_connected
         )
 
@@ -251,13 +246,70 @@ class GrpcPeers:
         )
 
     async def _keep_connected(self, peer: "_Peer") -> None:
-        if not self._has_other_address(peer.node_id) or await peer.wait_until_connected(
-            ADDRESS_TIMEOUT_S
-        ):
-            await peer.keep_connected(self._transport)
-            self._reconnect(peer)
-        else:
-            self._reconnect(peer, to_other_address=True)
+        await peer.keep_connected(self._transport)
+        self._reconnect(peer)
+
+    async def _fall_back(self, peer: "_Peer") -> None:
+        """While a voter has no connection, look for it at its other addresses. The present one is
+        kept until the voter responds elsewhere, so a voter that comes back is found at once."""
+        while True:
+            await peer.wait_until_disconnected()
+            if not await peer.wait_until_connected(ADDRESS_TIMEOUT_S):
+                for address in self._addresses.fallbacks(peer.node_id, peer.address):
+                    await self._try_address(peer, address, unless=lambda: peer.is_connected)
+
+    async def _go_back(self, peer: "_Peer") -> None:
+        """Return to a voter's recorded address once it responds there, and warn until then. The
+        node at another address may have the voter's former disk. A stream from the leader is kept,
+        because its loss could cause an election."""
+        voter = peer.node_id
+        while True:
+            await asyncio.sleep(UNREACHABLE_LOG_S)
+            recorded = self._addresses.recorded.get(voter, peer.address)
+            if recorded == peer.address or not peer.is_connected:
+                continue
+            responds = await self._try_address(peer, recorded, unless=lambda: peer.leads)
+            now_s = asyncio.get_running_loop().time()
+            is_due = now_s >= self._warned_s.get(voter, -inf) + WRONG_ADDRESS_LOG_S
+            if not responds and is_due:
+                self._warned_s[voter] = now_s
+                _log.warning(
+                    "a voter cannot be reached at the address that it advertises, so another one "
+                    "is used; unless the voter has just moved, correct its advertised.listeners "
+                    "and restart it",
+                    voter=voter,
+                    advertised=recorded,
+                    used=peer.address,
+                )
+
+    async def _try_address(
+        self, peer: "_Peer", address: str, *, unless: Callable[[], bool]
+    ) -> bool:
+        """Whether the voter responds at `address`. If so, that connection replaces the present one,
+        `unless` this is true by then."""
+        channel = self.connect(address)
+        is_used = False
+        try:
+            responds = await self._responds(peer.node_id, channel)
+            if responds and not unless() and self._remove(peer):
+                is_used = True
+                self._addresses.choose(peer.node_id, address)
+                self._add_peer(peer.node_id, address, channel)
+                self._connect_all()
+            return responds
+        finally:
+            if not is_used:
+                await channel.close()
+
+    async def _responds(self, voter: NodeId, channel: grpc.aio.Channel) -> bool:
+        """Whether this voter of this cluster responds on a channel."""
+        # The receiver checks that it is meant, and then rejects a caller without an id. So the
+        # request has no effect, and unlike DescribeQuorum it needs no further permission.
+        caller = pb.Caller(cluster_id=self._cluster_id, node_id=NO_NODE, receiver_id=voter)
+        stub: pb_grpc.QuorumServiceAsyncStub = pb_grpc.QuorumServiceStub(channel)
+        call = stub.ReadIndex(pb.ReadIndexRequest(caller=caller), timeout=self._timeout_ms / 1_000)
+        response = await _unless_failed(call)
+        return response is not None and response.error == pb.QUORUM_ERROR_INVALID_REQUEST
 
     async def _follow_name(self, peer: "_Peer") -> None:
         await names.wait_moved(
@@ -273,17 +325,23 @@ class GrpcPeers:
                 _WRONG_PEER[refusal], voter=peer.node_id, address=peer.address, refusal=refusal.name
             )
         await asyncio.sleep(WRONG_PEER_PAUSE_S)
-        self._reconnect(peer, to_other_address=self._has_other_address(peer.node_id))
-
-    def _reconnect(self, peer: "_Peer", *, to_other_address: bool = False) -> None:
-        """Replace the connection by a new one, which looks up the host name anew."""
-        if self._peers.get(peer.node_id) is peer:
-            del self._peers[peer.node_id]
-            if to_other_address:
-                self._moved ^= {peer.node_id}
-            peer.lose_stream()
-            self._spawn(peer.close())
+        if self._remove(peer):
+            self._addresses.choose(peer.node_id, self._addresses.after(peer.node_id, peer.address))
             self._connect_all()
+
+    def _reconnect(self, peer: "_Peer") -> None:
+        """Replace the connection by a new one, which looks up the host name anew."""
+        if self._remove(peer):
+            self._connect_all()
+
+    def _remove(self, peer: "_Peer") -> bool:
+        """Close a connection. Returns False if it has been replaced already."""
+        if self._peers.get(peer.node_id) is not peer:
+            return False
+        del self._peers[peer.node_id]
+        peer.lose_stream()
+        self._spawn(peer.close())
+        return True
 
     async def _log_unreachable(self, peer: "_Peer") -> None:
         """Log if TLS is the reason why a controller cannot be reached for some time."""
@@ -334,14 +392,6 @@ def _ends_fetch(event: Event) -> bool:
     return isinstance(event, StreamLost)
 
 
-def _addresses(voters: VoterSet) -> dict[NodeId, str]:
-    return {
-        voter.node_id: format_address(voter.endpoint.host, voter.endpoint.port)
-        for voter in voters.voters
-        if voter.endpoint is not None
-    }
-
-
 class _Peer:
     """A connection to another controller."""
 
@@ -371,6 +421,10 @@ class _Peer:
         """Done when a response shows that another node is at this address."""
         self.tasks: list[asyncio.Task[None]] = []
         """They end with the connection."""
+        self.has_fallbacks = False
+        """Whether the tasks include those that try the voter's other addresses."""
+        self._accepted_s = -inf
+        """When it last accepted a fetch."""
         self.earlier_leader: tuple[NodeId, Epoch] | None = None
         """The leader and epoch in its last response, if that epoch is earlier than this node's."""
 
@@ -438,9 +492,11 @@ class _Peer:
         self._post(ResponseReceived(self.node_id, request, response))
 
     def _post(self, event: Event) -> None:
+        refusal = event.response.refusal if isinstance(event, ResponseReceived) else None
         if _ends_fetch(event):
             self._asked_s = None
-        refusal = event.response.refusal if isinstance(event, ResponseReceived) else None
+            is_accepted = refusal is Refusal.NONE
+            self._accepted_s = asyncio.get_running_loop().time() if is_accepted else -inf
         if refusal in _WRONG_PEER and not self.wrong_peer.done():
             self.wrong_peer.set_result(refusal)
         self._post_event(event)
@@ -451,6 +507,11 @@ class _Peer:
         if denied and not self._is_denied:
             _log.warning("a voter rejected this node as a peer", reason=error.details())
         self._is_denied = denied
+
+    @property
+    def leads(self) -> bool:
+        """Whether it has recently accepted a fetch, as only a leader does."""
+        return asyncio.get_running_loop().time() - self._accepted_s < LEADS_S
 
     @property
     def is_connected(self) -> bool:
@@ -464,6 +525,11 @@ class _Peer:
         except (TimeoutError, grpc.aio.UsageError):
             return False
         return True
+
+    async def wait_until_disconnected(self) -> None:
+        """Return when there is no connection."""
+        while self.is_connected:
+            await self._channel.wait_for_state_change(grpc.ChannelConnectivity.READY)
 
     async def keep_connected(self, transport: Transport) -> None:
         """Keep the connection open, for when it is needed. Returns when it needs a new channel."""

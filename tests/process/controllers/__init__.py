@@ -2,7 +2,7 @@
 
 test_dynamic_quorum.py          voters that are added and removed with Kafka's commands
 test_growth.py                  a local cluster's quorum grows and shrinks under load
-test_members.py                 controllers that were removed or have lost their disk
+test_members.py                 controllers that were removed, lack their disk, or are misconfigured
 test_hand_over.py               transfers of the leadership
 test_no_vote.py                 a controller without a vote
 test_no_majority.py             what commands and APIs say without a majority

@@ -1,4 +1,4 @@
-"""Controllers that were removed or have lost their disk, each started with its own configuration.
+"""Controllers that were removed, have lost their disk, or advertise a wrong address.
 
 test_growth.py adds and removes voters under load.
 """
@@ -70,3 +70,22 @@ def test_a_removed_controller_that_knows_it_does_not_start_without_its_vote_file
     nodes.start(2)
     until(lambda: nodes.is_observer(2, since_ms=begun_ms), "it to follow")
     assert nodes.voters() == [1]
+
+
+def test_a_leader_that_advertises_a_dead_address_is_reached_at_the_configured_one(
+    nodes: Nodes,
+) -> None:
+    """With two voters, a broker cannot register unless the standby reaches the leader."""
+    nodes.addresses = {1: free_address(), 2: free_address()}
+    voters = ",".join(f"{node}@{address}" for node, address in nodes.addresses.items())
+    common = (f"cluster.id={nodes.cluster_id}", f"controller.quorum.voters={voters}")
+    nodes.configure(1, *common, "advertised.listeners=CONTROLLER://127.0.0.1:1")
+    nodes.configure(2, *common)
+    for node in (1, 2):
+        nodes.start(node)
+    if nodes.leader() != 1:
+        nodes.ask("quorum", "transfer", "--to", "1")
+    nodes.wait_logged(2, "cannot be reached at the address that it advertises")
+    nodes.kill(2)
+    nodes.start(2)
+    nodes.start_broker(11)
