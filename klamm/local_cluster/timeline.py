@@ -22,7 +22,8 @@ async def timeline(harness: Harness, since: float = 0.0) -> str:
     faults that have not affected any request.
 
     Args:
-        since: Omit events before this time, in seconds since the Unix epoch, like `time.time()`.
+        since: Omit events before this time, in seconds since the Unix epoch, like `time.time()`
+            if the test has not frozen its clock.
     """
     events = [*harness.actions, *await _decisions(harness)]
     events += [event for application in harness.applications for event in application.events]

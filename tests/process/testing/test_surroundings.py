@@ -12,16 +12,18 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 
+from klamm.testing import Cluster
 from tests.deadline import PROCESSES_S, until
 from tests.process.running import processes_with
 
 pytestmark = pytest.mark.process
 
 README = Path(__file__).parents[3] / "README.md"
+HOW_TO = README.parent / "docs" / "how-to" / "test-with-pytest.md"
 
 MORE_TESTS = """
 import pytest
@@ -220,6 +222,14 @@ def test_what_cannot_work_fails_at_once_with_the_way_out(
     (project / "pytest.ini").write_text(PYTEST_INI.format(project=project, controllers=1))
     (project / "test_it.py").write_text(autouse("unittest.mock", patch) + "def test(kafka): pass")
     assert message in run_pytest(project, {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"})
+
+
+@pytest.mark.klamm(controllers=1, brokers=1)
+def test_the_example_with_two_clocks(kafka: Cluster) -> None:
+    blocks = re.findall(r"```python\n(.*?)```", HOW_TO.read_text(), re.DOTALL)
+    names: dict[str, Any] = {}
+    exec(next(block for block in blocks if "freeze_time" in block), names)
+    names["test_a_week_passes"](kafka)
 
 
 def run_pytest(project: Path, environment: Mapping[str, str]) -> str:
