@@ -112,11 +112,13 @@ def kafka(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
         yield held.cluster
         return
     with _borrowed(request.session, _asked(request.node)) as cluster:
+        from klamm.local_cluster.host.remote import HostEndedError
         from klamm.local_cluster.visit import Visit
 
         _note(request.node, cluster)
         yield cluster
-        request.node.stash[VISIT].run(Visit.close_applications)
+        with suppress(HostEndedError):  # The applications have ended with the host.
+            request.node.stash[VISIT].run(Visit.close_applications)
 
 
 @pytest.fixture
@@ -239,8 +241,13 @@ def _borrowed(session: pytest.Session, asked: dict[str, Any]) -> Iterator["Clust
         return
     if SHARED not in stash:
         stash[SHARED] = _start_cluster(config)
+    from klamm.local_cluster.host.remote import HostEndedError
+
+    try:
+        stash[SHARED].reset()
+    except HostEndedError:  # Somebody has killed it, which need not fail all later tests.
+        stash[SHARED] = _start_cluster(config)
     cluster = stash[SHARED]
-    cluster.reset()
     del stash[SHARED]
     try:
         yield cluster

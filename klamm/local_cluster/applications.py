@@ -34,7 +34,8 @@ class Program(NamedTuple):
     """The test's environment variables. The cluster's address replaces some of them."""
     added: Mapping[str, str]
     """The variables that the test has given for the application. They replace all others."""
-    directory: Path
+    directory: str
+    """An absolute path. It is text, because pyfakefs replaces the class `Path`."""
 
     @classmethod
     def of(
@@ -53,7 +54,7 @@ class Program(NamedTuple):
         if not words:
             raise ValueError("command: must name a program")
         try:
-            directory = Path(cwd or "").absolute()
+            directory = os.path.abspath(cwd or "")
         except FileNotFoundError:
             raise StartError("The working directory was deleted: pass another as `cwd`.") from None
         return cls(words, dict(os.environ), dict(env or {}), directory)
@@ -83,7 +84,8 @@ async def start(
         **servers_variables(harness.local.bootstrap_servers),
         **program.added,
     }
-    process = ApplicationProcess(program.words, environment, program.directory, faults.end_sessions)
+    directory = Path(program.directory)
+    process = ApplicationProcess(program.words, environment, directory, faults.end_sessions)
     process.outlives_reset = outlives_reset
     harness.applications.append(process)
     await faults.watch_sessions()

@@ -10,7 +10,7 @@ The cluster runs in another process, so it works with any event loop, and outliv
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import update_wrapper
 from pathlib import Path
 from typing import Any, Concatenate, Self
@@ -27,7 +27,7 @@ from klamm.local_cluster import (
     topics,
 )
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
-from klamm.local_cluster.host import blocks
+from klamm.local_cluster.host.blocks import Block
 from klamm.local_cluster.host.remote import Given, Result
 from klamm.testing import waiting
 from klamm.testing.application import AsyncApplication
@@ -69,11 +69,12 @@ def _entering(
     async def method(
         self: "AsyncCluster", /, *given: Given.args, **named: Given.kwargs
     ) -> AsyncIterator[None]:
-        block = await self.remote.keep_async(blocks.enter, operation, given, named)
+        block = await self.remote.keep_async(Block.of)
         try:
+            await block.run_async(Block.enter, operation, *given, **named)
             yield
         finally:
-            await block.run_async(AsyncExitStack.aclose)
+            await block.run_async(Block.leave)
 
     return update_wrapper(method, operation)
 

@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
-    AsyncExitStack,
     ExitStack,
     contextmanager,
     suppress,
@@ -37,7 +36,8 @@ from klamm.local_cluster import (
     topics,
 )
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
-from klamm.local_cluster.host import blocks, clusters, process
+from klamm.local_cluster.host import clusters, process
+from klamm.local_cluster.host.blocks import Block
 from klamm.local_cluster.host.messages import ROOT
 from klamm.local_cluster.host.remote import Given, HostEndedError, Link, Remote, Result
 from klamm.local_cluster.host.server import Server
@@ -82,11 +82,12 @@ def _entering(
 
     @contextmanager
     def method(self: "Cluster", /, *given: Given.args, **named: Given.kwargs) -> Iterator[None]:
-        block = self.remote.keep(blocks.enter, operation, given, named)
+        block = self.remote.keep(Block.of)
         try:
+            block.run(Block.enter, operation, *given, **named)
             yield
         finally:
-            block.run(AsyncExitStack.aclose)
+            block.run(Block.leave)
 
     return update_wrapper(method, operation)
 
@@ -192,7 +193,7 @@ class Cluster(Addresses):
             "secure": secure,
             "can_cut": True,
         }
-        self._directory = directory
+        self._directory = None if directory is None else os.fspath(directory)
         self._started: Started | None = None
         self._cleanup = ExitStack()
 
@@ -203,12 +204,14 @@ class Cluster(Addresses):
             StartError: A node does not start, or an argument of the cluster is invalid.
         """
         is_temporary = self._directory is None
-        directory = Path(self._directory or tempfile.gettempdir()).absolute()
-        harness = process.clusters().keep(
-            clusters.Clusters.open, directory, is_temporary=is_temporary, **self._options
-        )
+        path = os.path.abspath(tempfile.gettempdir() if is_temporary else str(self._directory))
+        block = process.clusters().keep(Block.of)
         with ExitStack() as cleanup:
-            cleanup.callback(_close, harness, os.getpid())
+            cleanup.callback(_close, block, os.getpid())
+            opened = clusters.Clusters.opened
+            harness: Remote[Harness] = block.keep(
+                Block.enter, opened, path, is_temporary=is_temporary, **self._options
+            )
             self._started = Started(harness, harness.run(clusters.start))
             self._cleanup = cleanup.pop_all()
         return self
@@ -386,8 +389,8 @@ class Cluster(Addresses):
     timeline = _blocking(timeline.timeline)
 
 
-def _close(harness: Remote[Harness], owner_pid: int) -> None:
+def _close(block: Remote[Block], owner_pid: int) -> None:
     """Close a cluster, unless this process is only a fork of the one that has started it."""
     if os.getpid() == owner_pid:
         with suppress(HostEndedError):  # The nodes have ended with the host.
-            harness.run(Harness.close)
+            block.run(Block.leave)

@@ -16,7 +16,7 @@ def until(
     harness: Remote[Harness], condition: Callable[[], object], what: str, timeout_s: float
 ) -> None:
     """See `Cluster.until`."""
-    wait = harness.keep(status.begin_wait, what, timeout_s)
+    wait = harness.keep(status.begin_wait, str(what), timeout_s)
     while True:
         why = ""
         try:
@@ -31,5 +31,5 @@ async def until_async(
     harness: Remote[Harness], condition: Callable[[], object], what: str, timeout_s: float
 ) -> None:
     """See `AsyncCluster.until`."""
-    wait = await harness.keep_async(status.begin_wait, what, timeout_s)
+    wait = await harness.keep_async(status.begin_wait, str(what), timeout_s)
     await status.poll(condition, lambda why: wait.run_async(status.Wait.pause, why))

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 import socket
 
 from klamm.common.collector import collect_rarely
@@ -12,7 +13,7 @@ PARENT_CHECK_S = 0.25
 
 
 def main() -> None:
-    """Serve calls until the test's process ends, and then close its clusters."""
+    """Serve calls until the test's process ends or SIGTERM arrives, and then close the clusters."""
     parent = os.getppid()
     collect_rarely()
     fork_server.prepare()  # It takes as long as the other imports, at the same time.
@@ -26,6 +27,7 @@ async def _serve(parent: int) -> None:
     clusters = Clusters()
     # With a copy, standard input stays open until the process ends: the parent waits for that.
     serving = asyncio.create_task(Server(socket.socket(fileno=os.dup(STDIN)), clusters).serve())
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, serving.cancel)
     # The control socket stays open if the test's process is killed while a fork of it lives.
     while os.getppid() == parent and not serving.done():
         await asyncio.wait([serving], timeout=PARENT_CHECK_S)

@@ -1,18 +1,44 @@
-"""Enters and leaves an operation that is a context manager, in two calls."""
+"""An operation that is a context manager, for a `with` block in the test's process.
 
-from collections.abc import Callable, Mapping, Sequence
+    block = remote.keep(Block.of)
+    try:
+        block.run(Block.enter, nodes.killed, "broker-1")
+        …
+    finally:
+        block.run(Block.leave)
+
+The caller has the block before it is entered. So it can also leave the block if it was interrupted
+or cancelled just as the host had entered it.
+"""
+
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from typing import Any, Self
 
-from klamm.local_cluster.harness import Harness
 
+class Block:
+    """One `with` block."""
 
-async def enter(
-    harness: Harness,
-    operation: Callable[..., AbstractAsyncContextManager[None]],
-    arguments: Sequence[object],
-    keywords: Mapping[str, object],
-) -> AsyncExitStack:
-    """Begin the operation's block. The result's `aclose` ends it."""
-    block = AsyncExitStack()
-    await block.enter_async_context(operation(harness, *arguments, **keywords))
-    return block
+    def __init__(self, target: object) -> None:
+        self._target = target
+        self._entered = AsyncExitStack()
+
+    @classmethod
+    async def of(cls, target: object, /) -> Self:
+        """A block whose operation gets `target` as its first argument."""
+        return cls(target)
+
+    async def enter(
+        self,
+        operation: Callable[..., AbstractAsyncContextManager[Any]],
+        /,
+        *arguments: Any,
+        **keywords: Any,
+    ) -> Any:
+        """Enter the operation, and return the value that it yields."""
+        entering = operation(self._target, *arguments, **keywords)
+        return await self._entered.enter_async_context(entering)
+
+    async def leave(self) -> None:
+        """Leave the operation. Does nothing if it was not entered."""
+        await self._entered.aclose()

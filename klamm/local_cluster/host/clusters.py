@@ -2,7 +2,8 @@
 
 import asyncio
 import tempfile
-from contextlib import ExitStack
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -18,18 +19,22 @@ class Clusters:
     def __init__(self) -> None:
         self._open: set[Harness] = set()
 
-    async def open(self, /, directory: Path, *, is_temporary: bool, **options: Any) -> Harness:
-        """Open a cluster, which `start` then starts. `Harness.close` closes it.
+    @asynccontextmanager
+    async def opened(
+        self, path: str, *, is_temporary: bool, **options: Any
+    ) -> AsyncIterator[Harness]:
+        """Open a cluster for a block, in which `start` starts it.
 
         Args:
-            directory: An absolute path.
-            is_temporary: Whether the cluster gets a new directory in `directory`, which is deleted
+            path: The absolute path of the cluster's directory.
+            is_temporary: Whether the cluster gets a new directory in `path`, which is deleted
                 when the cluster is closed.
             options: The other arguments of `LocalCluster.open`.
 
         Raises:
             StartError: The directory cannot be used, or an option is invalid.
         """
+        directory = Path(path)
         with ExitStack() as cleanup:
             if is_temporary:
                 directory = Path(cleanup.enter_context(_new_directory(directory)))
@@ -38,7 +43,10 @@ class Clusters:
             self._open.add(harness)
             cleanup.callback(self._open.remove, harness)
             harness.after_close.push(cleanup.pop_all())
-        return harness
+        try:
+            yield harness
+        finally:
+            await harness.close()
 
     async def close(self) -> None:
         """Close all clusters."""

@@ -33,6 +33,9 @@ Target = TypeVar("Target", covariant=True)
 Result = TypeVar("Result")
 Given = ParamSpec("Given")
 
+SOCKET_TIMEOUT = "timed out"
+"""The text of the error that a socket raises after its timeout."""
+
 __tracebackhide__ = True  # pytest omits this module from the traceback of a failed test.
 
 
@@ -104,7 +107,9 @@ class Link:
                 _wait_for_response(connection)
             (size,) = SIZE.unpack(_receive(connection, SIZE.size))
             response: Response = messages.decode(_receive(connection, size))
-        except TimeoutError:
+        except TimeoutError as error:
+            if error.args != (SOCKET_TIMEOUT,):
+                raise  # It comes from one of the test's signal handlers.
             raise TimeoutError(
                 f"timed out after {OPERATION_TIMEOUT_S:g} s waiting for the cluster's process to "
                 f"finish {call.function.__name__}"
@@ -225,7 +230,7 @@ def _wait_for_response(connection: _socket.socket) -> None:
     with selectors.DefaultSelector() as selector:
         selector.register(connection, selectors.EVENT_READ)
         if not selector.select(OPERATION_TIMEOUT_S):
-            raise TimeoutError
+            raise TimeoutError(SOCKET_TIMEOUT)
 
 
 def _receive(connection: _socket.socket, size: int) -> bytes:

@@ -6,6 +6,7 @@ it write to the program's files. A broker in a container does not see them eithe
 """
 
 import os
+from contextlib import suppress
 
 _OF_LIBRARIES = (
     "PROMETHEUS_",  # With PROMETHEUS_MULTIPROC_DIR, the program would report the nodes' metrics.
@@ -38,6 +39,9 @@ def helper_environment() -> dict[str, str]:
         for name, value in os.environ.items()
         if not name.startswith(_OF_LIBRARIES + _OF_PYTHON)
     }
+    if paths := kept.get("PYTHONPATH"):  # The processes have other working directories.
+        with suppress(FileNotFoundError):
+            kept["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, paths.split(os.pathsep)))
     return {**kept, "GRPC_VERBOSITY": os.environ.get("GRPC_VERBOSITY", "NONE")}
 
 

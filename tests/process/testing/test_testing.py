@@ -1,11 +1,13 @@
 """`klamm.testing` and its pytest plugin, as other projects use them."""
 
+import asyncio
 import os
 import subprocess
 import sys
 import time
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 from confluent_kafka import OFFSET_END, Consumer, Producer, TopicPartition
@@ -13,6 +15,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from klamm.admin_client.controllers import PAGE_SIZE
 from klamm.common.errors import ApiError, CommandError, StartError
+from klamm.local_cluster.host.remote import Link
 from klamm.testing import AsyncCluster, Cluster
 from tests.deadline import PROCESSES_S
 
@@ -272,6 +275,40 @@ async def test_the_asynchronous_fixture(async_kafka: AsyncCluster) -> None:
     assert await kafka.records("orders") == ["three apples"]
     with pytest.raises(TimeoutError, match="pigs to fly"):
         await kafka.until(lambda: False, "pigs to fly", timeout=0.1)
+
+
+async def test_a_block_that_is_cancelled_just_as_it_is_entered_is_left(
+    async_kafka: AsyncCluster,
+) -> None:
+    async def pause_for_ever() -> None:
+        async with async_kafka.paused("broker-1"):
+            await asyncio.Event().wait()
+
+    pausing = asyncio.create_task(pause_for_ever())
+    # Each check blocks this event loop, so the task has not seen the host's response yet.
+    while async_kafka.nodes["broker-1"] != "paused":
+        await asyncio.sleep(0)
+    pausing.cancel()
+    await asyncio.wait([pausing])
+    assert async_kafka.nodes["broker-1"] == "running"
+
+
+def test_a_start_that_is_interrupted_can_be_repeated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    exchange = Link.exchange
+
+    def interrupted_once_it_is_open(link: Link, *arguments: Any) -> Any:
+        result = exchange(link, *arguments)
+        if (tmp_path / "cluster.json").exists():
+            monkeypatch.undo()
+            raise KeyboardInterrupt
+        return result
+
+    monkeypatch.setattr(Link, "exchange", interrupted_once_it_is_open)
+    with pytest.raises(KeyboardInterrupt):
+        Cluster(directory=tmp_path).start()
+    Cluster(directory=tmp_path).start().close()
 
 
 def test_the_messages_for_mistakes_list_valid_values(kafka: Cluster) -> None:

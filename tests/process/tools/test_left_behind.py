@@ -20,6 +20,8 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
 ]
 
+PYTEST = [sys.executable, "-m", "pytest", "-p", "klamm.pytest_plugin"]
+
 PAUSES_AND_IS_KILLED = """
 import os, pathlib, signal, sys
 from klamm.testing import Cluster
@@ -45,19 +47,23 @@ def test_waits(kafka):
 """
 
 LOSES_ITS_HOST = """
-import pathlib, sys
+import pathlib
 import pytest
 from klamm.common.errors import CommandError
-from klamm.testing import Cluster
 
-with Cluster(directory=sys.argv[1]) as kafka:
-    kafka.application(["sh", "-c", "read _ < fifo; kill -9 $PPID"])
+def test_signals_the_host(kafka):
+    kafka.application(["sh", "-c", "read _ < fifo; kill -s {signal} $PPID"])
     pathlib.Path("fifo").write_text("")
     with pytest.raises(CommandError, match="The process that runs the cluster has ended"):
         kafka.until(lambda: False, timeout=1000)
-with Cluster() as kafka:
+
+def test_gets_another_cluster(kafka):
     kafka.create_topic("orders")
 """
+
+
+def environment(temporary: Path) -> dict[str, str]:
+    return {**os.environ, "TMPDIR": str(temporary), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 
 
 def is_running(pid: int) -> bool:
@@ -96,9 +102,7 @@ def test_the_cluster_ends_with_pytest_although_a_fork_of_it_lives(
     tmp_path: Path, pids: list[int], number: signal.Signals
 ) -> None:
     (tmp_path / "test_it.py").write_text(WAITS_WITH_A_WORKER)
-    own = {"TMPDIR": str(tmp_path), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", "pytest", "-p", "klamm.pytest_plugin"]
-    with subprocess.Popen(command, cwd=tmp_path, env={**os.environ, **own}) as process:
+    with subprocess.Popen(PYTEST, cwd=tmp_path, env=environment(tmp_path)) as process:
         until((tmp_path / "worker").exists, "the worker")
         worker = int((tmp_path / "worker").read_text())
         pids += processes_with(f"TMPDIR={tmp_path}")
@@ -108,16 +112,18 @@ def test_the_cluster_ends_with_pytest_although_a_fork_of_it_lives(
     assert not any(tmp_path.glob("klamm-*"))
 
 
-def test_if_the_host_is_killed_its_clusters_end_and_others_can_start(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["TERM", "KILL"])
+def test_the_clusters_end_with_their_host_and_later_tests_get_another(
+    tmp_path: Path, name: str
+) -> None:
     os.mkfifo(tmp_path / "fifo")
+    (tmp_path / "test_it.py").write_text(LOSES_ITS_HOST.format(signal=name))
+    small = ["-o", "klamm_controllers=1", "-o", "klamm_brokers=1"]
     subprocess.run(
-        [sys.executable, "-c", LOSES_ITS_HOST, str(tmp_path / "cluster")],
-        cwd=tmp_path,
-        env={**os.environ, "TMPDIR": str(tmp_path)},
-        timeout=PROCESSES_S,
-        check=True,
+        [*PYTEST, *small], cwd=tmp_path, env=environment(tmp_path), timeout=PROCESSES_S, check=True
     )
     until(lambda: not processes_with(f"TMPDIR={tmp_path}"), "all processes to end")
+    assert any(tmp_path.glob("klamm-*")) == (name == "KILL")
 
 
 def test_a_cluster_ends_when_its_directory_is_deleted(tmp_path: Path, pids: list[int]) -> None:

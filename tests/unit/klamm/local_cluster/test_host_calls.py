@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from itertools import count
 from types import FrameType
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -146,6 +147,16 @@ def test_a_call_that_takes_too_long_is_named_and_cancelled(
         with pytest.raises(TimeoutError, match=r"after 0\.01 s .* to finish wait_for_ever"):
             remote.run(Shop.wait_for_ever)
     assert shop.is_cancelled.wait(DEADLINE_S)
+
+
+def test_a_timeout_that_the_test_raises_itself_keeps_its_text(
+    remote: Remote[Shop], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As a handler of SIGALRM does."""
+    interrupted = Mock(side_effect=TimeoutError("the test's own alarm"))
+    monkeypatch.setattr("klamm.local_cluster.host.remote._wait_for_response", interrupted)
+    with pytest.raises(TimeoutError, match="own alarm"):
+        remote.run(Shop.wait_for_ever)
 
 
 async def test_many_calls_wait_at_once_and_are_cancelled_with_their_callers(
