@@ -36,8 +36,8 @@ from confluent_kafka import (
 )
 
 from benchmarks.systems import cpu_s
+from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from broker.replica.producer_state_manager import ProducerStateManager
-from broker.replica.storage import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from klamm.common.log.files import SystemFiles
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import assign_offsets, build_batch

@@ -10,7 +10,7 @@
     groups/         consumer groups        transactions/  transactions
        └─── coordination/ ─────────────────────┘          state in a partition of an internal topic
                 │
-    replica/        partitions: leaders, followers, storage
+    replica/        partitions: leaders, followers, the log directory
     control/        registration, heartbeats and metadata, from the controllers
     quotas/         clients' quotas
 

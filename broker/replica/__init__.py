@@ -9,10 +9,7 @@
                          isr ──AlterPartition──▶ broker/control
 
     manager        gives each replica its role, leader or follower, by the metadata
-    directory_state  the states of a replica's directory, and what happens to it next
-    local_partitions  owns the directories: opens, creates, renames and removes them
-    directory_files  keeps threads away from the files of a later topic with the same name
-    pending_partitions  new partitions whose creation is deferred
+    disk/          the log directory: what is in it, and what a start finds out from it
     partition      one replica: its role, its ISR, and the requests that wait for it
     partition_log  what a replica stores: its log and the state of producers; retention, flushes
     admission      validates the batches of producers
@@ -23,13 +20,7 @@
     fetch_sessions clients that fetch the same partitions repeatedly (KIP-227)
     fetchers       one fetcher for each leader; link: its connection
     throttles      replication quotas, for followers that are not in sync (KIP-73)
-    storage        the files of the data directory
-    last_use       what shows an old copy of the disk, a power failure, or a clean shutdown
-    strays         the history that proves a deletion, and what is kept without that proof
     disk_reserve   keeps a part of the disk free, so that a full disk has a way out
-    checkpoints    saves offsets, and detects lost records after a start
-    offset_file    one checkpoint file, with an offset for each partition
-    flushed_logs   the state of flushed logs, which the next start does not have to read
     maintenance    periodic work: ISRs, retention, compaction, flushing
     upkeep         keeps an unexpected error in compaction or retention from ending the broker
     topic_configs  the effective configs of topics

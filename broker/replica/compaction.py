@@ -24,9 +24,9 @@ from typing import NamedTuple, ParamSpec, TypeVar
 
 from broker import records_thread
 from broker.replica import upkeep
+from broker.replica.disk.log_directory import read_cleaned, read_expiry, write_cleaned
 from broker.replica.disk_reserve import Priority
 from broker.replica.partition import Partition
-from broker.replica.storage import read_cleaned, read_expiry, write_cleaned
 from klamm.common.clock import Clock
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.keys import LONG_MAX

@@ -13,7 +13,7 @@ from uuid import UUID
 
 from crc32c import crc32c
 
-from broker.replica.last_use import parse_epoch
+from broker.replica.disk.last_use import parse_epoch
 from broker.replica.producer_state import ProducedBatch, Producer
 from broker.replica.producer_state_manager import ProducerStateManager
 from controller.quorum.disk.bounds import Bounds

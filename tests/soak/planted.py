@@ -12,7 +12,7 @@ from pathlib import Path
 from unittest import mock
 
 from broker.listener.connection import Connection
-from broker.replica.storage import PartitionStorage
+from broker.replica.disk.log_directory import LogDirectory
 from klamm.local_cluster.processes.layout import NodeKind, NodeLayout
 from klamm.local_cluster.processes.node_process import python_module
 
@@ -40,13 +40,13 @@ def run_broker() -> None:
         os.open(os.devnull, os.O_RDONLY)
         connection_lost(self, error)
 
-    def keep_directory_and_a_thread(self: PartitionStorage, path: Path) -> None:
+    def keep_directory_and_a_thread(self: LogDirectory, path: Path) -> None:
         threading.Thread(target=threading.Event().wait, daemon=True).start()
 
     with (
         mock.patch.object(Connection, "_handle", handle_and_keep_memory),
         mock.patch.object(Connection, "connection_lost", lose_connection_and_keep_descriptor),
-        mock.patch.object(PartitionStorage, "remove", keep_directory_and_a_thread),
+        mock.patch.object(LogDirectory, "remove", keep_directory_and_a_thread),
     ):
         runpy.run_module("broker", run_name="__main__", alter_sys=True)
 

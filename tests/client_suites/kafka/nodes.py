@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
-from broker.replica.last_use import BOOT_ID
+from broker.replica.disk.last_use import BOOT_ID
 from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
 
 PORTS = range(20_000, 31_000)

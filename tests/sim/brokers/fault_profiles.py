@@ -13,8 +13,8 @@ from functools import partial
 from itertools import takewhile
 from pathlib import Path
 
-from broker.replica.checkpoints import PERHAPS_LOST
-from broker.replica.storage import HIGH_WATERMARKS
+from broker.replica.disk.checkpoints import PERHAPS_LOST
+from broker.replica.disk.log_directory import HIGH_WATERMARKS
 from klamm.common.directory import META_PROPERTIES
 from klamm.common.ids import NodeId
 from klamm.common.log import checkpoint

@@ -5,7 +5,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from broker.replica import partition_log, retention, storage
+from broker.replica import partition_log, retention
+from broker.replica.disk import log_directory
 from broker.replica.partition_log import _whole_batches
 from klamm.common.errors import CorruptLogError
 from klamm.common.ids import Offset
@@ -18,7 +19,7 @@ from klamm.common.log.segment import Segment
 from klamm.common.log.segment_reader import SegmentReader
 from tests.sim.planting import Mutant, Patch
 
-_close = storage.PartitionStorage._close
+_close = log_directory.LogDirectory._close
 
 
 def _with_any_epochs(records: memoryview, at: Offset) -> Any:
@@ -35,12 +36,14 @@ def _end_of_the_log(self: partition_log.PartitionLog, _fetch_offset: Offset) -> 
     return self.log.end_offset
 
 
-def _only_certain_losses(log: Log) -> storage.Mark | None:
-    return storage.Mark.LOST if log.recovery.lost_something else None
+def _only_certain_losses(log: Log) -> log_directory.Mark | None:
+    return log_directory.Mark.LOST if log.recovery.lost_something else None
 
 
-def _with_a_snapshot(self: storage.PartitionStorage, name: Any, stored: storage.Stored) -> bool:
-    storage.write_producers(stored.log, stored.producers.snapshot(stored.log.epochs))
+def _with_a_snapshot(
+    self: log_directory.LogDirectory, name: Any, stored: log_directory.Stored
+) -> bool:
+    log_directory.write_producers(stored.log, stored.producers.snapshot(stored.log.epochs))
     return _close(self, name, stored)
 
 
@@ -90,26 +93,27 @@ MUTANTS = (
         "longer batch is a torn write",
         "a last batch whose length is too large is cut off, and the replica counts as complete",
         _patches(
-            (damage, "extent_of_last", _nothing), (storage.PartitionStorage, "_mark_cut", _nothing)
+            (damage, "extent_of_last", _nothing),
+            (log_directory.LogDirectory, "_mark_cut", _nothing),
         ),
         "all killed/leader/last length",
     ),
     Mutant(
         "damaged replica is elected",
         "a replica with a damaged abort marker leads, although others are complete",
-        _patches((storage, "_loss_of", _only_certain_losses)),
+        _patches((log_directory, "_loss_of", _only_certain_losses)),
         "all killed/leader/middle payload",
     ),
     Mutant(
         "snapshot of a damaged log",
         "the producer state of a damaged log is saved, and used again after the repair",
-        _patches((storage.PartitionStorage, "_close", _with_a_snapshot)),
+        _patches((log_directory.LogDirectory, "_close", _with_a_snapshot)),
         "all killed/leader/middle payload",
     ),
     Mutant(
         "topic id without a checksum",
         "a log with a damaged topic id is deleted, as if its topic had been",
-        _patches((storage, "_intact_copy", _without_the_checksum)),
+        _patches((log_directory, "_intact_copy", _without_the_checksum)),
         "killed/only replica/partition.metadata",
     ),
     Mutant(

@@ -7,12 +7,12 @@ from typing import Any
 from uuid import UUID
 
 from broker.control import session
-from broker.replica import directory_state
-from broker.replica.directory_files import DirectoryFiles
-from broker.replica.directory_state import State
-from broker.replica.last_use import BROKER_EPOCH, LastUse
-from broker.replica.storage import PartitionStorage
-from broker.replica.strays import FollowedHistory
+from broker.replica.disk import directory_state
+from broker.replica.disk.directory_files import DirectoryFiles
+from broker.replica.disk.directory_state import State
+from broker.replica.disk.last_use import BROKER_EPOCH, LastUse
+from broker.replica.disk.log_directory import LogDirectory
+from broker.replica.disk.strays import FollowedHistory
 from controller.plan import brokers, more_partitions
 from controller.plan.brokers import NO_BROKER_EPOCH, Registration
 from controller.plan.partition_leaders import Changes, Update
@@ -115,7 +115,7 @@ MUTANTS = (
     Mutant(
         "unreadable topic id counts as absent",
         "an empty log leads in place of records whose topic id cannot be read",
-        _patch(PartitionStorage, "_has_records", _returning(False)),
+        _patch(LogDirectory, "_has_records", _returning(False)),
         NEW_DISKS,
     ),
     Mutant(

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, NamedTuple
 
+from broker.replica.disk.log_directory import DELETE_SUFFIX, PARTITION_METADATA
+from broker.replica.disk.strays import HISTORY_ID, STRAY_SUFFIX
 from broker.replica.partition import Partition
-from broker.replica.storage import DELETE_SUFFIX, PARTITION_METADATA
-from broker.replica.strays import HISTORY_ID, STRAY_SUFFIX
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, TopicId, TopicPartition
 from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import NewRecord

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import Any
 
-from broker.replica.checkpoints import Checkpoints
-from broker.replica.last_use import LastUse
+from broker.replica.disk.checkpoints import Checkpoints
+from broker.replica.disk.last_use import LastUse
 from controller.plan import losses, unclean_recovery
 from controller.plan.losses import LostReplica
 from controller.plan.unclean_recovery import Brokers, Length

@@ -6,9 +6,9 @@ from typing import Any
 from uuid import UUID
 
 from broker.replica import compaction
+from broker.replica.disk.log_directory import LogDirectory
 from broker.replica.flushing import Flushing
 from broker.replica.partition_log import PartitionLog
-from broker.replica.storage import PartitionStorage
 from controller.plan import brokers
 from controller.plan.view import View
 from klamm.common import directory
@@ -29,7 +29,7 @@ from tests.sim.planting import Mutant, Patch
 
 _append = PartitionLog.append
 _expire = PartitionLog.expire
-_topic_id = PartitionStorage._topic_id
+_topic_id = LogDirectory._topic_id
 _supersede = LatestOffsets.supersede
 _remove = brokers._remove
 
@@ -46,7 +46,7 @@ class _AnyId(UUID):
     __hash__ = UUID.__hash__
 
 
-def _of_whichever(self: PartitionStorage, path: Any) -> TopicId | None:
+def _of_whichever(self: LogDirectory, path: Any) -> TopicId | None:
     found = _topic_id(self, path)
     return None if found is None else TopicId(_AnyId(int=found.int))
 
@@ -131,7 +131,7 @@ MUTANTS = (
     Mutant(
         "log of a deleted topic is used",
         "a topic gets the log of a deleted one with the same name",
-        _patch(PartitionStorage, "_topic_id", _of_whichever),
+        _patch(LogDirectory, "_topic_id", _of_whichever),
         SUCCESSORS,
     ),
     Mutant(
@@ -209,7 +209,7 @@ MUTANTS = (
     Mutant(
         "topic ids are synced late",
         "the id of a new topic reaches the disk seconds after its first records",
-        _patch(PartitionStorage, "_restore_topic_id", _nothing),
+        _patch(LogDirectory, "_restore_topic_id", _nothing),
         BLACKOUTS,
     ),
 )

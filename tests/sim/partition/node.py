@@ -183,7 +183,7 @@ class Node:
             self._run(self.manager.save_log_starts())
 
     async def _checkpoint(self) -> None:
-        storage = self.manager._storage
+        storage = self.manager._log_directory
         await self.manager.save_log_starts()
         await maintenance._checkpoint_each(iter(self.manager), Turns(), storage)
         storage.write_recovery_points()

@@ -10,7 +10,7 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.strays import HISTORY_ID
+from broker.replica.disk.strays import HISTORY_ID
 from klamm.common.errors import StartError, UnknownRecordError
 from klamm.common.ids import DirectoryId, Offset
 from klamm.common.log.checkpoint import read_whole

@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from broker.replica.last_use import BROKER_EPOCH
-from broker.replica.storage import (
+from broker.replica.disk.last_use import BROKER_EPOCH
+from broker.replica.disk.log_directory import (
     FLUSHED_LOGS,
     HIGH_WATERMARKS,
     LOG_STARTS,
     PARTITION_METADATA,
     PRODUCERS_SNAPSHOT,
 )
-from broker.replica.strays import HISTORY_ID
+from broker.replica.disk.strays import HISTORY_ID
 from klamm.common.errors import StartError
 from klamm.common.log.checkpoint import CHECKPOINT_BYTES_MAX, CLEAN_SHUTDOWN
 from tests.unit.broker.api.worlds import TOPIC, Replicas, partition_image

@@ -11,9 +11,9 @@ import pytest
 
 from broker.replica import upkeep
 from broker.replica.compaction import Compaction, DirtyPart, dirty_part
+from broker.replica.disk.log_directory import read_cleaned, write_cleaned
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
-from broker.replica.storage import read_cleaned, write_cleaned
 from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import CorruptLogError, ErrorCode
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition

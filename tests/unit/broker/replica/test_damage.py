@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from broker.replica.context import FetchRow
+from broker.replica.disk.log_directory import HIGH_WATERMARKS
 from broker.replica.follower import FetchAnswer
-from broker.replica.storage import HIGH_WATERMARKS
 from klamm.common.errors import ApiError, ErrorCode, StorageError
 from klamm.common.ids import NO_NODE, NodeId, Offset
 from klamm.common.log.checkpoint import write_offsets

@@ -5,7 +5,14 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.directory_state import NOT_CREATED, Action, Assignment, Directory, State, decide
+from broker.replica.disk.directory_state import (
+    NOT_CREATED,
+    Action,
+    Assignment,
+    Directory,
+    State,
+    decide,
+)
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, Offset, TopicId
 from tests.unit.broker.api.worlds import ME, TOPIC_ID, TWO, partition_image
 

@@ -17,11 +17,11 @@ import pytest
 
 from broker.replica import maintenance
 from broker.replica.compaction import Compaction
-from broker.replica.directory_state import State
+from broker.replica.disk.directory_state import State
+from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, last_end
-from broker.replica.storage import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from klamm.common import node
 from klamm.common.errors import ErrorCode, StartError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch

@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.last_use import BROKER_EPOCH
+from broker.replica.disk.last_use import BROKER_EPOCH
 from klamm.common.errors import StartError
 from klamm.common.ids import NO_NODE
 from klamm.common.log.checkpoint import CLEAN_SHUTDOWN

@@ -8,8 +8,8 @@ from uuid import UUID
 
 import pytest
 
+from broker.replica.disk.log_directory import RECOVERY_POINTS, LogDirectory, Stored
 from broker.replica.retention import summaries
-from broker.replica.storage import RECOVERY_POINTS, PartitionStorage, Stored
 from klamm.common.clock import SystemClock
 from klamm.common.config.topic import TopicConfig
 from klamm.common.ids import Epoch, Offset, TopicId, TopicPartition
@@ -44,7 +44,7 @@ def append(log: Log, producer_id: int = -1) -> Offset:
     return log.append(data)
 
 
-def create(storage: PartitionStorage, config: TopicConfig) -> Stored:
+def create(storage: LogDirectory, config: TopicConfig) -> Stored:
     """A new partition, after its first checkpoint."""
     stored = storage.create(NAME, TOPIC_ID, config)
     begun = storage.begin_checkpoint({}, {}, in_use=[NAME])
@@ -55,7 +55,7 @@ def create(storage: PartitionStorage, config: TopicConfig) -> Stored:
 
 def stop(directory: Path, records: int, producer_id: int = -1, epoch: int = EPOCH) -> None:
     """Append some records, and shut down cleanly."""
-    storage = PartitionStorage(SystemFiles(), directory, SystemClock())
+    storage = LogDirectory(SystemFiles(), directory, SystemClock())
     config = TopicConfig.effective({})
     stored = storage.load(config).get(NAME) or create(storage, config)
     for _ in range(records):
@@ -66,7 +66,7 @@ def stop(directory: Path, records: int, producer_id: int = -1, epoch: int = EPOC
 
 def crash(directory: Path, records: int, unflushed: int = 0) -> None:
     """Append and flush some records, append others, and end without a shutdown."""
-    storage = PartitionStorage(SystemFiles(), directory, SystemClock())
+    storage = LogDirectory(SystemFiles(), directory, SystemClock())
     config = TopicConfig.effective({})
     stored = storage.load(config).get(NAME) or create(storage, config)
     for _ in range(records):
@@ -82,7 +82,7 @@ def crash(directory: Path, records: int, unflushed: int = 0) -> None:
 def start(directory: Path) -> tuple[Stored, list[str]]:
     """Returns the partition, and which of its files were opened."""
     files = RecordedFiles()
-    found = PartitionStorage(files, directory, SystemClock()).load(TopicConfig.effective({}))
+    found = LogDirectory(files, directory, SystemClock()).load(TopicConfig.effective({}))
     opened = [name for name in files.opened if (directory / str(NAME) / name).exists()]
     return found[NAME], opened
 
@@ -175,7 +175,7 @@ def test_a_directory_without_files_does_not_count_as_a_partition(tmp_path: Path)
     stop(tmp_path, records=3)
     for path in (tmp_path / str(NAME)).iterdir():
         path.unlink()
-    storage = PartitionStorage(SystemFiles(), tmp_path, SystemClock())
+    storage = LogDirectory(SystemFiles(), tmp_path, SystemClock())
     assert storage.load(TopicConfig.effective({})) == {}
 
 
@@ -199,12 +199,12 @@ def test_no_record_is_lost_in_a_power_cut_after_the_next_start() -> None:
         root = Path("/data")
         files.make_directory(root)
         config = TopicConfig.effective({})
-        storage = PartitionStorage(files, root, SystemClock())
+        storage = LogDirectory(files, root, SystemClock())
         stored = storage.create(NAME, TOPIC_ID, config)
         append(stored.log)
         storage.close([(NAME, stored)], EPOCH)
-        again = PartitionStorage(files, root, SystemClock()).load(config)[NAME]
+        again = LogDirectory(files, root, SystemClock()).load(config)[NAME]
         assert again.log.end_offset == 1
         files.crash(Random(seed))
-        found = PartitionStorage(files, root, SystemClock()).load(config)[NAME]
+        found = LogDirectory(files, root, SystemClock()).load(config)[NAME]
         assert (found.log.end_offset, found.log.recovery.cuts) == (1, ())

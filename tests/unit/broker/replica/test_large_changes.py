@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from broker.control.publications import STEPS_AT_ONCE, AppliedMetadata, Publications
-from broker.replica.pending_partitions import MADE_AT_ONCE
+from broker.replica.disk.pending_partitions import MADE_AT_ONCE
 from klamm.common import node, turns
 from klamm.common.metadata.image import PartitionImage, TopicsImage
 from klamm.common.metadata.loader import MetadataLoader

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from broker.replica import maintenance
+from broker.replica.disk.log_directory import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from broker.replica.partition import Partition
-from broker.replica.storage import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from klamm.common import node
 from klamm.common.ids import Offset, TopicPartition
 from klamm.common.log.checkpoint import read_offsets
@@ -60,7 +60,7 @@ async def compact(replicas: Replicas, partition: Partition) -> None:
 
 
 async def flush(replicas: Replicas, partition: Partition) -> None:
-    await maintenance._checkpoint(partition, replicas.manager._storage)
+    await maintenance._checkpoint(partition, replicas.manager._log_directory)
 
 
 @pytest.mark.parametrize("work", [expire, compact, flush])
@@ -137,7 +137,7 @@ async def assert_is_unaffected(replicas: Replicas) -> None:
     """Append a record to the later topic, kill the broker, and see what it finds."""
     append(replicas, b"new")
     again = await started(replicas)
-    assert again.manager._storage.recovery_point(TopicPartition(TOPIC, 0)) == 0
+    assert again.manager._log_directory.recovery_point(TopicPartition(TOPIC, 0)) == 0
     again.publish(ALONE, topic_id=OTHER_ID)
     assert again.losses.reported == []
     assert again.partition().log_start_offset == 0

@@ -14,8 +14,8 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.pending_partitions import MADE_AT_ONCE
-from broker.replica.storage import PartitionStorage, Stored
+from broker.replica.disk.log_directory import LogDirectory, Stored
+from broker.replica.disk.pending_partitions import MADE_AT_ONCE
 from klamm.common.clock import SystemClock
 from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import ErrorCode
@@ -63,27 +63,27 @@ class CountedFiles(SystemFiles):
         self.meanwhile()
 
 
-def made(storage: PartitionStorage, count: int) -> Partitions:
+def made(storage: LogDirectory, count: int) -> Partitions:
     names = [TopicPartition("orders", number) for number in range(count)]
     return [(name, storage.create(name, TOPIC_ID, CONFIG)) for name in names]
 
 
 def test_stopping_many_empty_partitions_takes_few_syncs(tmp_path: Path) -> None:
     files = CountedFiles()
-    storage = PartitionStorage(files, tmp_path, SystemClock())
+    storage = LogDirectory(files, tmp_path, SystemClock())
     partitions = made(storage, MANY)
     storage.sync_new()
     files.counts.clear()
     storage.close(partitions, EPOCH)
     assert files.counts["syncs"] < 10, files.counts
-    again = PartitionStorage(files, tmp_path, SystemClock())
+    again = LogDirectory(files, tmp_path, SystemClock())
     assert len(again.load(CONFIG)) == MANY
     assert again.last_use.clean_shutdown_epoch == EPOCH
 
 
 def test_partitions_with_records_are_synced_in_parallel(tmp_path: Path) -> None:
     files = CountedFiles()
-    storage = PartitionStorage(files, tmp_path, SystemClock())
+    storage = LogDirectory(files, tmp_path, SystemClock())
     partitions = made(storage, 2)
     storage.sync_new()
     for _, stored in partitions:
@@ -109,7 +109,7 @@ def test_all_data_survives_a_power_cut_after_a_clean_shutdown() -> None:
     for seed in range(20):
         files = SimFiles()
         files.make_directory(ROOT)
-        storage = PartitionStorage(files, ROOT, SystemClock())
+        storage = LogDirectory(files, ROOT, SystemClock())
         assert storage.load(CONFIG) == {}
         partitions = made(storage, 4)
         for _, stored in partitions[:2]:
@@ -119,7 +119,7 @@ def test_all_data_survives_a_power_cut_after_a_clean_shutdown() -> None:
             stored.producers.replay(stored.log, Offset(0), 0)
         storage.close(partitions, EPOCH)
         files.crash(Random(seed))
-        again = PartitionStorage(files, ROOT, SystemClock())
+        again = LogDirectory(files, ROOT, SystemClock())
         found = again.load(CONFIG)
         assert again.last_use.clean_shutdown_epoch == EPOCH
         assert {name: stored.log.end_offset for name, stored in found.items()} == {
@@ -133,13 +133,13 @@ def test_flushed_records_of_a_new_partition_survive_a_power_cut() -> None:
     for seed in range(20):
         files = SimFiles()
         files.make_directory(ROOT)
-        storage = PartitionStorage(files, ROOT, SystemClock())
+        storage = LogDirectory(files, ROOT, SystemClock())
         config = TopicConfig.effective({"flush.messages": "1"})
         made = storage.create(TopicPartition("orders", 0), TOPIC_ID, config)
         made.log.append(bytes(batch(b"kept")))
         made.log.flush()
         files.crash(Random(seed))
-        found = PartitionStorage(files, ROOT, SystemClock()).load(CONFIG)
+        found = LogDirectory(files, ROOT, SystemClock()).load(CONFIG)
         assert [replica.log.end_offset for replica in found.values()] == [1], seed
 
 
@@ -148,15 +148,15 @@ def test_the_topic_id_of_a_new_partition_is_synced_after_a_crash() -> None:
     for seed in range(20):
         files = SimFiles()
         files.make_directory(ROOT)
-        PartitionStorage(files, ROOT, SystemClock()).create(
+        LogDirectory(files, ROOT, SystemClock()).create(
             TopicPartition("orders", 0), TOPIC_ID, CONFIG
         )
         files.kill()
-        storage = PartitionStorage(files, ROOT, SystemClock())
+        storage = LogDirectory(files, ROOT, SystemClock())
         assert storage.load(CONFIG)
         storage.sync_new()
         files.crash(Random(seed))
-        assert PartitionStorage(files, ROOT, SystemClock()).load(CONFIG), seed
+        assert LogDirectory(files, ROOT, SystemClock()).load(CONFIG), seed
 
 
 def test_deleting_a_topic_needs_no_sync(tmp_path: Path) -> None:
@@ -175,7 +175,7 @@ def test_deleting_a_topic_needs_no_sync(tmp_path: Path) -> None:
 def test_flushing_a_deleted_partition_does_nothing(tmp_path: Path) -> None:
     """Once, the partition was deleted during a flush in a thread, and an assertion ended the
     broker."""
-    storage = PartitionStorage(SystemFiles(), tmp_path, SystemClock())
+    storage = LogDirectory(SystemFiles(), tmp_path, SystemClock())
     ((name, stored),) = made(storage, 1)
     stored.log.append(bytes(batch(b"gone")))
     storage.set_aside(name, stored)
@@ -254,7 +254,7 @@ def test_partitions_deleted_meanwhile_are_not_created(tmp_path: Path) -> None:
 def test_a_partition_that_is_deleted_while_it_is_flushed(tmp_path: Path) -> None:
     """Otherwise a client that creates and deletes topics in a loop makes each checkpoint fail."""
     files = CountedFiles()
-    storage = PartitionStorage(files, tmp_path, SystemClock())
+    storage = LogDirectory(files, tmp_path, SystemClock())
     name = TopicPartition("t", 0)
     made = storage.create(name, TOPIC_ID, CONFIG)
 

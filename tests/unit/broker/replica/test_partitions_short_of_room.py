@@ -12,10 +12,14 @@ from pathlib import Path
 import pytest
 
 from broker.replica import maintenance
-from broker.replica.checkpoints import offsets_of
 from broker.replica.context import NO_ROOM_MS, FetchRow
+from broker.replica.disk.checkpoints import offsets_of
+from broker.replica.disk.log_directory import (
+    HIGH_WATERMARKS,
+    PARTITION_METADATA,
+    PRODUCERS_SNAPSHOT,
+)
 from broker.replica.follower import FetchAnswer
-from broker.replica.storage import HIGH_WATERMARKS, PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from klamm.common.errors import DISK_FULL, TOO_MANY_OPEN_FILES, ApiError, ErrorCode, StartError
 from klamm.common.ids import Epoch, Offset, TopicPartition
 from klamm.common.log.checkpoint import CLEAN_SHUTDOWN, write_offsets
@@ -183,7 +187,7 @@ async def test_a_producer_snapshot_without_space_leaves_the_partition_online(
     replicas.publish(partition_image(replicas=(ME,)))
     append(replicas, b"1")
     leads = replicas.partition()
-    storage = replicas.manager._storage
+    storage = replicas.manager._log_directory
     files.fail("append", errno.ENOSPC, path=PRODUCERS_SNAPSHOT)
     for recovery_point in (0, 1):
         await maintenance._checkpoint_each(iter([leads]), Turns(), storage)
@@ -240,7 +244,7 @@ async def test_files_that_cannot_be_opened_yet_do_not_take_a_partition_offline(
 def test_new_partitions_are_synced_by_the_next_attempt(replicas: Replicas, files: SimFiles) -> None:
     """Otherwise a power failure could remove them, with records that were synced later."""
     replicas.publish(partition_image(replicas=(ME,)))
-    storage = replicas.manager._storage
+    storage = replicas.manager._log_directory
     files.fail("sync_directory", errno.EMFILE, once=False)
     with pytest.raises(OSError, match="Too many open files"):
         storage.sync_new()
@@ -294,7 +298,10 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     assert again.manager.partition(TOPIC, 0) is None
     assert again.manager.no_room(DISK_FULL)
     await again.manager.checkpoints._write(offsets_of(again.manager))
-    assert again.manager._storage.read_high_watermarks() == {name: 2, TopicPartition(TOPIC, 1): 0}
+    assert again.manager._log_directory.read_high_watermarks() == {
+        name: 2,
+        TopicPartition(TOPIC, 1): 0,
+    }
     files.heal()
     running = asyncio.create_task(again.manager.run())
     await wait_until(lambda: again.manager.partition(TOPIC, 0) is not None)
@@ -324,7 +331,7 @@ async def test_segments_that_expired_without_a_checkpoint_are_not_taken_for_lost
     await maintenance._expire(held)
     files.heal()
     if is_checkpointed:
-        await maintenance._checkpoint(held, replicas.manager._storage)
+        await maintenance._checkpoint(held, replicas.manager._log_directory)
     await replicas.manager.stop()
 
     for _ in range(2):

@@ -12,9 +12,14 @@ from random import Random
 import pytest
 
 from broker.replica import maintenance
+from broker.replica.disk.log_directory import (
+    PARTITION_METADATA,
+    PRODUCERS_SNAPSHOT,
+    RECOVERY_POINTS,
+    Mark,
+)
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
-from broker.replica.storage import PARTITION_METADATA, PRODUCERS_SNAPSHOT, RECOVERY_POINTS, Mark
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import LOG_START, Epoch, Offset, OffsetAndEpoch, TopicPartition
 from klamm.common.log.checkpoint import read_offsets
@@ -84,10 +89,10 @@ class Broker:
         """Do all periodic work on checkpoints once."""
         manager = self.replicas.manager
         await manager.save_log_starts()
-        await maintenance._checkpoint_each(iter([self.partition]), Turns(), manager._storage)
+        await maintenance._checkpoint_each(iter([self.partition]), Turns(), manager._log_directory)
         self.promises.flushed = self._written.copy()
-        manager._storage.write_recovery_points()
-        manager._storage.write_flushed_logs()
+        manager._log_directory.write_recovery_points()
+        manager._log_directory.write_flushed_logs()
 
     def give_up(self, start: int, end: int) -> None:
         """The records in this range of offsets may be deleted from now on."""
@@ -184,7 +189,7 @@ async def truncate_during_a_checkpoint(broker: Broker) -> None:
     broker.lead()
     broker.produce(14)
     await broker.replicas.manager.save_log_starts()
-    storage = broker.replicas.manager._storage
+    storage = broker.replicas.manager._log_directory
     flushing = asyncio.create_task(
         maintenance._checkpoint_each(iter([broker.partition]), Turns(), storage)
     )

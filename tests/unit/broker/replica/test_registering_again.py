@@ -5,7 +5,7 @@ import asyncio
 
 import pytest
 
-from broker.replica.last_use import BROKER_EPOCH, parse_epoch
+from broker.replica.disk.last_use import BROKER_EPOCH, parse_epoch
 from klamm.common import node
 from klamm.common.ids import NO_NODE, Epoch
 from tests.deadline import wait_until

@@ -4,7 +4,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from broker.replica.storage import PartitionStorage
+from broker.replica.disk.log_directory import LogDirectory
 from klamm.common.clock import SystemClock
 from klamm.common.ids import Offset, TopicPartition
 from klamm.common.log.files import SystemFiles
@@ -32,7 +32,7 @@ class SlowFiles(SystemFiles):
 def test_a_shutdown_waits_for_a_periodic_checkpoint(tmp_path: Path) -> None:
     """The task is cancelled, but its thread continues. Once, both wrote the same temporary file."""
     files = SlowFiles()
-    storage = PartitionStorage(files, tmp_path, SystemClock())
+    storage = LogDirectory(files, tmp_path, SystemClock())
     name = TopicPartition("orders", 0)
     periodic, final = (storage.begin_checkpoint({name: Offset(at)}, {}, ()) for at in (5, 7))
     with ThreadPoolExecutor() as threads:

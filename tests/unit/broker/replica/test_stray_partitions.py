@@ -11,8 +11,8 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.storage import HIGH_WATERMARKS, PARTITION_METADATA
-from broker.replica.strays import HISTORY_ID
+from broker.replica.disk.log_directory import HIGH_WATERMARKS, PARTITION_METADATA
+from broker.replica.disk.strays import HISTORY_ID
 from klamm.cli.partition_files import PartitionFiles
 from klamm.common import node
 from klamm.common.errors import StartError

@@ -7,11 +7,11 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.directory_state import State
-from broker.replica.storage import (
+from broker.replica.disk.directory_state import State
+from broker.replica.disk.log_directory import (
     PARTITION_METADATA,
     PRODUCERS_SNAPSHOT,
-    PartitionStorage,
+    LogDirectory,
     write_producers,
 )
 from klamm.common.clock import SystemClock
@@ -28,8 +28,8 @@ TOPIC_ID = TopicId(UUID(int=7))
 CONFIG = TopicConfig.effective({})
 
 
-def storage_on(files: SimFiles) -> PartitionStorage:
-    return PartitionStorage(files, DATA, SystemClock())
+def storage_on(files: SimFiles) -> LogDirectory:
+    return LogDirectory(files, DATA, SystemClock())
 
 
 @pytest.fixture

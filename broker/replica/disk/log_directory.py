@@ -39,15 +39,15 @@ from pathlib import Path
 from typing import NamedTuple, TypeVar
 from uuid import UUID
 
-from broker.replica import flushed_logs
-from broker.replica.directory_files import DirectoryFiles
-from broker.replica.flushed_logs import FlushedPartition
-from broker.replica.last_use import LastUse
-from broker.replica.offset_file import OffsetFile
-from broker.replica.offset_file import Offsets as Offsets
+from broker.replica.disk import flushed_logs
+from broker.replica.disk.directory_files import DirectoryFiles
+from broker.replica.disk.flushed_logs import FlushedPartition
+from broker.replica.disk.last_use import LastUse
+from broker.replica.disk.offset_file import OffsetFile
+from broker.replica.disk.offset_file import Offsets as Offsets
+from broker.replica.disk.strays import FollowedHistory, Strays
 from broker.replica.partition_log import log_config
 from broker.replica.producer_state_manager import ProducerStateManager
-from broker.replica.strays import FollowedHistory, Strays
 from klamm.common.clock import Clock
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
@@ -164,7 +164,7 @@ class Checkpoint(NamedTuple):
     marks: dict[TopicPartition, _Marks]
 
 
-class PartitionStorage:
+class LogDirectory:
     """The partitions in one log directory."""
 
     def __init__(self, files: Files, directory: Path, clock: Clock) -> None:

@@ -1,6 +1,6 @@
 """The owner of the directories of this broker's replicas.
 
-    name, image ──▶ directory_state.decide ──▶ action ──▶ PartitionStorage ──▶ the next state
+    name, image ──▶ directory_state.decide ──▶ action ──▶ LogDirectory ──▶ the next state
 
 `directory_state` has the states, and decides. This module knows the state of each directory, and is
 the only one that has directories opened, created, renamed or removed.
@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from uuid import UUID
 
-from broker.replica import directory_state
-from broker.replica.checkpoints import Checkpoints, offsets_of
 from broker.replica.context import ReplicaContext
-from broker.replica.directory_state import (
+from broker.replica.disk import directory_state
+from broker.replica.disk.checkpoints import Checkpoints, offsets_of
+from broker.replica.disk.directory_state import (
     COMING,
     NOT_CREATED,
     NOT_OPENED,
@@ -27,9 +27,9 @@ from broker.replica.directory_state import (
     State,
     Verdict,
 )
+from broker.replica.disk.log_directory import LogDirectory, Stored, UnknownTopicIdError, Unopened
 from broker.replica.disk_reserve import PARTITION_BYTES, Priority
 from broker.replica.partition import Partition
-from broker.replica.storage import PartitionStorage, Stored, UnknownTopicIdError, Unopened
 from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import (
     RAISE_LIMIT,
@@ -71,13 +71,13 @@ class LocalPartitions:
 
     def __init__(
         self,
-        storage: PartitionStorage,
+        log_directory: LogDirectory,
         checkpoints: Checkpoints,
         context: ReplicaContext,
         unfollow: Callable[[Partition], None],
     ) -> None:
         """`unfollow` stops fetching for a partition."""
-        self._storage = storage
+        self._log_directory = log_directory
         self._checkpoints = checkpoints
         self._context = context
         self._unfollow = unfollow
@@ -193,7 +193,7 @@ class LocalPartitions:
             self.directory(name),
             assignment,
             self._context.me,
-            is_history_followed=self._storage.history.is_followed,
+            is_history_followed=self._log_directory.history.is_followed,
             are_losses_reported=self._checkpoints.losses_reported.is_set(),
         )
 
@@ -235,7 +235,7 @@ class LocalPartitions:
             unused[name] = _Unused(_state_after(unopened.error), unopened.topic_id)
 
         try:
-            logs = self._storage.load(config, boot_id, on_unopened)
+            logs = self._log_directory.load(config, boot_id, on_unopened)
             self._checkpoints.load(logs)
         except (OSError, NoSpaceError) as error:
             if lacks_descriptor(error):
@@ -263,7 +263,7 @@ class LocalPartitions:
         self._by_topic = {}
         is_saved = await asyncio.to_thread(self._checkpoints.close, *offsets)
         in_order = is_saved and are_all_open
-        await asyncio.to_thread(self._storage.close, online, broker_epoch, in_order=in_order)
+        await asyncio.to_thread(self._log_directory.close, online, broker_epoch, in_order=in_order)
 
     # Changes of state.
 
@@ -324,7 +324,7 @@ class LocalPartitions:
     async def reopen(self, name: TopicPartition, config: TopicConfig) -> None:
         """Try again to open a log in the state NO_ROOM_TO_OPEN."""
         self._unused[name].state = State.OPENING
-        opened = await asyncio.to_thread(self._storage.open, name, config)
+        opened = await asyncio.to_thread(self._log_directory.open, name, config)
         if isinstance(opened, Unopened):
             topic_id = opened.topic_id or self.directory(name).topic_id
             self._unused[name] = _Unused(_state_after(opened.error), topic_id)
@@ -333,7 +333,7 @@ class LocalPartitions:
         _log.info("log opened now that disk space is available", partition=name)
         if opened is None:
             del self._unused[name]
-            self._storage.on_gone(name)
+            self._log_directory.on_gone(name)
         else:
             self._unused[name] = _Unused(State.LOADED, opened.topic_id, opened)
             self._checkpoints.on_opened(name, opened)
@@ -345,7 +345,7 @@ class LocalPartitions:
             descriptors.check_not_few()
             self._context.reserve.take(PARTITION_BYTES, Priority.UPKEEP)
             self._checkpoints.forget(name)
-            stored = self._storage.create(name, topic_id, config)
+            stored = self._log_directory.create(name, topic_id, config)
         except (OSError, StorageError) as error:
             state = State.NO_ROOM_TO_CREATE if _is_short_of_room(error) else State.CREATION_FAILED
             self._unused[name] = _Unused(state)
@@ -380,22 +380,26 @@ class LocalPartitions:
                 stored.log.abandon()
             if verdict.action is Action.DELETE:
                 assert stored is not None, "only a log that could be opened is deleted"
-                self._to_remove.put_nowait(self._storage.set_aside(name, stored))
+                self._to_remove.put_nowait(self._log_directory.set_aside(name, stored))
             else:
-                self._storage.keep_as_stray(name, verdict.reason, self._checkpoints.start_of(name))
+                self._log_directory.keep_as_stray(
+                    name, verdict.reason, self._checkpoints.start_of(name)
+                )
         except (OSError, StorageError) as error:
             _log.warning("failed to rename partition directory", partition=name, error=error)
             state = unused.state if stored is None else _state_after(error)
             self._unused[name] = _Unused(state, unused.topic_id)
         else:
             self._checkpoints.forget(name)
-            if not self._storage.is_name_free(name):
+            if not self._log_directory.is_name_free(name):
                 self._unused[name] = _Unused(State.RENAMED)
 
     def free_names(self) -> list[TopicPartition]:
         """Let the names become ABSENT that are RENAMED, and that no thread uses any more. Returns
         them."""
-        names = [name for name in self.unused([State.RENAMED]) if self._storage.is_name_free(name)]
+        names = [
+            name for name in self.unused([State.RENAMED]) if self._log_directory.is_name_free(name)
+        ]
         for name in names:
             del self._unused[name]
         return names
@@ -426,7 +430,7 @@ class LocalPartitions:
         while True:
             path = await self._to_remove.get()
             try:
-                await asyncio.to_thread(self._storage.remove, path)
+                await asyncio.to_thread(self._log_directory.remove, path)
             except OSError as error:
                 _log.warning("failed to delete", path=path, error=error)
 

@@ -6,7 +6,7 @@
 
 A log has lost records if it ends below the high watermark that was written before the start. Until
 the controllers have all reports, all signs of losses stay on the disk: the old high watermarks, the
-old boot id, and the marks of `storage`. If the process ends earlier, its next start finds the same
+old boot id, and the marks of `log_directory`. If the process ends earlier, its next start finds the same
 losses again. The broker epoch, however, is written as soon as it is known (`last_use`).
 
 A loss that a power failure explains is reported as such: from that, the controllers recover by
@@ -17,10 +17,10 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 
-from broker.replica.directory_state import NOT_CREATED, UNCHECKED, Assignment, Directory, State
+from broker.replica.disk.directory_state import NOT_CREATED, UNCHECKED, Assignment, Directory, State
+from broker.replica.disk.log_directory import Checkpoint, LogDirectory, Mark, Offsets, Stored
 from broker.replica.isr import LossReports
 from broker.replica.partition import Partition
-from broker.replica.storage import Checkpoint, Mark, Offsets, PartitionStorage, Stored
 from klamm.common.ids import LOG_START, NO_NODE, NodeId, Offset, TopicId, TopicPartition
 from klamm.common.metadata.image import TopicImage
 from klamm.common.metadata.strays import summarize_by_topic
@@ -52,7 +52,7 @@ class Checkpoints:
 
     def __init__(
         self,
-        storage: PartitionStorage,
+        log_directory: LogDirectory,
         losses: LossReports,
         *,
         interval_ms: int,
@@ -66,7 +66,7 @@ class Checkpoints:
             on_losses_reported: Called after each `report_losses`, when the controllers know of all
                 losses, so that the broker may be unfenced.
         """
-        self._storage = storage
+        self._log_directory = log_directory
         self._losses = losses
         self._interval_ms = interval_ms
         self._broker_epoch = broker_epoch
@@ -101,11 +101,11 @@ class Checkpoints:
 
     def load(self, logs: Mapping[TopicPartition, Stored]) -> None:
         """Read the checkpoint files, once the logs are open. Synchronous."""
-        former = self._storage.read_high_watermarks()
+        former = self._log_directory.read_high_watermarks()
         self._is_new = former is None
         self._former = former or {}
-        self._starts = self._storage.read_log_starts()
-        self._may_lack_writes = self._storage.last_use.may_lack_writes
+        self._starts = self._log_directory.read_log_starts()
+        self._may_lack_writes = self._log_directory.last_use.may_lack_writes
         for name, stored in logs.items():
             self.on_opened(name, stored)
 
@@ -185,7 +185,7 @@ class Checkpoints:
         for name in [*self._former, *self._starts]:
             if directory_of(name).state in NOT_CREATED:
                 self.forget(name)
-                self._storage.on_gone(name)
+                self._log_directory.on_gone(name)
         # The reports are repeated until they arrive, and the disk keeps the signs until then.
         self._is_new = False
         self._may_lack_writes = False
@@ -216,11 +216,11 @@ class Checkpoints:
         is_short = (former & ~PERHAPS_LOST) > end and not is_waiting
         is_unreadable = state in (State.UNREADABLE, State.UNIDENTIFIED)
         is_certain = (is_short or is_unreadable) and not is_of_another
-        has_lost_flushed = bool(former & LOST) or name in self._storage.missing
+        has_lost_flushed = bool(former & LOST) or name in self._log_directory.missing
         is_damaged = is_certain and (is_unreadable or has_lost_flushed)
         if is_damaged:
             self._damaged.add((name, topic_id))
-        has_lost_power = self._storage.last_use.has_lost_power
+        has_lost_power = self._log_directory.last_use.has_lost_power
         is_complete = me in (*image.isr, *image.elr)
         matters = is_complete or image.leader == NO_NODE or state is State.UNIDENTIFIED
         if not matters:
@@ -245,7 +245,7 @@ class Checkpoints:
 
     def _active_before(self, replicas: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
         """Those of the replicas whose brokers may have been active when the last process ended."""
-        active = self._storage.last_use.active_brokers
+        active = self._log_directory.last_use.active_brokers
         return tuple(replica for replica in replicas if active is None or replica in active)
 
     def on_losses_received(self) -> None:
@@ -283,7 +283,7 @@ class Checkpoints:
         If all brokers lose power, the controllers remove them from the ISRs one after the other. So
         only the brokers can tell which replicas were in sync until then.
         """
-        write = self._storage.last_use.write_active_brokers
+        write = self._log_directory.last_use.write_active_brokers
         while True:
             await self._active_brokers_changed.wait()
             await self.losses_reported.wait()
@@ -312,7 +312,7 @@ class Checkpoints:
         """Write the broker epoch if it has changed."""
         if epoch != self._broker_epoch_written:
             try:
-                await asyncio.to_thread(self._storage.last_use.write_broker_epoch, epoch)
+                await asyncio.to_thread(self._log_directory.last_use.write_broker_epoch, epoch)
             except OSError as error:
                 self._failures.failed("broker epoch", error=error)
             else:
@@ -330,24 +330,24 @@ class Checkpoints:
             return False
         begun = self._begin(high_watermarks, starts)
         try:
-            self._storage.write_checkpoint(begun)
+            self._log_directory.write_checkpoint(begun)
         except OSError as error:
             _log.error("checkpoint failed; the next start will run log recovery", error=error)
             return False
-        self._storage.end_checkpoint(begun)
+        self._log_directory.end_checkpoint(begun)
         return True
 
     def _begin(self, high_watermarks: Offsets, starts: Offsets) -> Checkpoint:
         """A checkpoint with these offsets, and the former ones of the logs that are not in use."""
-        return self._storage.begin_checkpoint(
+        return self._log_directory.begin_checkpoint(
             self._former | high_watermarks, self._starts | starts, in_use=high_watermarks
         )
 
     async def _write(self, current: tuple[Offsets, Offsets]) -> None:
         def write() -> None:
-            self._storage.write_checkpoint(begun)
+            self._log_directory.write_checkpoint(begun)
             # Last: the old high watermarks and a new boot id together would be a sign of damage.
-            self._storage.last_use.write_boot_id()
+            self._log_directory.last_use.write_boot_id()
 
         if self._losses.are_all_received:
             begun = self._begin(*current)
@@ -356,5 +356,5 @@ class Checkpoints:
             except OSError as error:
                 self._failures.failed("offsets", error=error)
             else:
-                self._storage.end_checkpoint(begun)
+                self._log_directory.end_checkpoint(begun)
                 self._failures.succeeded("offsets")
