@@ -10,6 +10,8 @@
 
     manager        gives each replica its role, leader or follower, by the metadata
     disk/          the log directory: what is in it, and what a start finds out from it
+    directory_state  the states of a replica's directory, and what happens to it next
+    loss_verdict   whether a replica has lost records, and what is reported about that
     partition      one replica: its role, its ISR, and the requests that wait for it
     partition_log  what a replica stores: its log and the state of producers; retention, flushes
     admission      validates the batches of producers

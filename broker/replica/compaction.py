@@ -24,7 +24,7 @@ from typing import NamedTuple, ParamSpec, TypeVar
 
 from broker import records_thread
 from broker.replica import upkeep
-from broker.replica.disk.log_directory import read_cleaned, read_expiry, write_cleaned
+from broker.replica.disk.checkpoint_files import read_cleaned, read_expiry, write_cleaned
 from broker.replica.disk_reserve import Priority
 from broker.replica.partition import Partition
 from klamm.common.clock import Clock

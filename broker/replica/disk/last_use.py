@@ -100,6 +100,11 @@ class LastUse:
         is_missing = self.broker_epoch == NO_BROKER_EPOCH and not self._incarnation_ids
         self.is_epoch_unknown = is_missing or self.broker_epoch == DAMAGED_EPOCH
 
+    def active_among(self, broker_ids: Iterable[NodeId]) -> tuple[NodeId, ...]:
+        """Those of these brokers that may have been active when the last process ended."""
+        active = self.active_brokers
+        return tuple(broker_id for broker_id in broker_ids if active is None or broker_id in active)
+
     def end_clean_shutdown(self) -> None:
         """Remove the mark of a clean shutdown, durably. To be called before any log is written.
 

@@ -12,10 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from uuid import UUID
 
+from broker.replica import directory_state, loss_verdict
 from broker.replica.context import ReplicaContext
-from broker.replica.disk import directory_state
-from broker.replica.disk.checkpoints import Checkpoints, offsets_of
-from broker.replica.disk.directory_state import (
+from broker.replica.directory_state import (
     COMING,
     NOT_CREATED,
     NOT_OPENED,
@@ -27,8 +26,11 @@ from broker.replica.disk.directory_state import (
     State,
     Verdict,
 )
+from broker.replica.disk.checkpoints import Checkpoints, offsets_of
+from broker.replica.disk.log_checks import LogChecks
 from broker.replica.disk.log_directory import LogDirectory, Stored, UnknownTopicIdError, Unopened
 from broker.replica.disk_reserve import PARTITION_BYTES, Priority
+from broker.replica.loss_verdict import Evidence, Standing
 from broker.replica.partition import Partition
 from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import (
@@ -86,6 +88,7 @@ class LocalPartitions:
         """An index of `_in_use`."""
         self._unused: dict[TopicPartition, _Unused] = {}
         """A name that is neither here nor in `_in_use` is ABSENT."""
+        self.checks = LogChecks(checkpoints, log_directory.last_use, context, self.directory)
         self._to_remove: asyncio.Queue[Path] = asyncio.Queue()
 
     # Lookups.
@@ -150,39 +153,9 @@ class LocalPartitions:
         failed = sum(partition.offline is not None for partition in self)
         return failed + len(self._offline(image))
 
-    def hand_over_offline(self, image: MetadataImage) -> None:
-        """Let other brokers lead the partitions whose directories cannot be used here. To be
-        repeated, because they may not be in sync yet."""
-        for topic_id, partition in self._offline(image):
-            if partition.leader == self._context.me:
-                self._context.losses.report(topic_id, partition.partition, perhaps=True)
-
-    def report_end(
-        self, name: TopicPartition, assignment: Assignment, broker_epoch: Offset
-    ) -> None:
-        """Tell the controllers where the log of a partition without a leader ends, unless they know
-        it. A log that is about to be opened or created is left for a later call."""
-        me = self._context.me
-        topic_id, image = assignment
-        directory = self.directory(name)
-        reporters = ((end.replica, end.broker_epoch) for end in image.recovery.ends)
-        if (me, broker_epoch) in reporters or directory.state in COMING:
-            return
-        is_damaged = directory.state is not State.NO_ROOM_TO_CREATE
-        end = LogEnd(me, broker_epoch, NO_EPOCH, LOG_START, LOG_START, is_damaged)
-        if directory.topic_id == topic_id:
-            end = end._replace(last_epoch=directory.last_epoch, offset=directory.end_offset)
-        partition = self._in_use.get(name)
-        if partition is not None and partition.usable:
-            end = end._replace(
-                high_watermark=max(partition.high_watermark, partition.former_high_watermark),
-                is_damaged=partition.was_damaged or partition.log.damaged_from is not None,
-            )
-        self._context.losses.report_end(topic_id, name.partition, image.leader_epoch, end)
-
-    def _offline(self, image: MetadataImage) -> list[Assignment]:
-        assignments = (self.assignment(name, image) for name in self.unused(OFFLINE))
-        return [assignment for assignment in assignments if assignment is not None]
+    def _offline(self, image: MetadataImage) -> dict[TopicPartition, Assignment]:
+        assignments = {name: self.assignment(name, image) for name in self.unused(OFFLINE)}
+        return {name: assignment for name, assignment in assignments.items() if assignment}
 
     def decide(self, name: TopicPartition, image: MetadataImage) -> Verdict:
         """What `image` requires of the directory with this name. Changes nothing."""
@@ -219,6 +192,46 @@ class LocalPartitions:
         One that cannot be opened now may be repaired, and has to be checked then."""
         has_others = bool(self.unused(set(State) - NOT_CREATED))
         return not has_others and all(partition.has_role for partition in self)
+
+    # Lost records; `loss_verdict` decides what is reported.
+
+    def hand_over_offline(self, image: MetadataImage) -> None:
+        """Let other brokers lead the partitions whose directories cannot be used here. To be
+        repeated, because they may not be in sync yet."""
+        for name, assignment in self._offline(image).items():
+            self._report_loss(name, assignment)
+
+    def _report_loss(self, name: TopicPartition, assignment: Assignment) -> None:
+        standing = Standing.of(assignment.partition, self._context.me)
+        self._context.report_loss(name, assignment.topic_id, self._evidence(name), standing)
+
+    def _evidence(self, name: TopicPartition) -> Evidence:
+        """The evidence about a log that has been checked."""
+        state = self.directory(name).state
+        if state is State.IN_USE:
+            return self._in_use[name].loss_evidence
+        return Evidence(state, is_checked=True)
+
+    def report_end(
+        self, name: TopicPartition, assignment: Assignment, broker_epoch: Offset
+    ) -> None:
+        """Tell the controllers where the log of a partition without a leader ends, unless they know
+        it. A log that is about to be opened or created is left for a later call."""
+        me = self._context.me
+        topic_id, image = assignment
+        directory = self.directory(name)
+        reporters = ((end.replica, end.broker_epoch) for end in image.recovery.ends)
+        if (me, broker_epoch) in reporters or directory.state in COMING:
+            return
+        is_damaged = loss_verdict.is_end_damaged(self._evidence(name))
+        end = LogEnd(me, broker_epoch, NO_EPOCH, LOG_START, LOG_START, is_damaged)
+        if directory.topic_id == topic_id:
+            end = end._replace(last_epoch=directory.last_epoch, offset=directory.end_offset)
+        partition = self._in_use.get(name)
+        if partition is not None and partition.usable:
+            highest = max(partition.high_watermark, partition.former_high_watermark)
+            end = end._replace(high_watermark=highest)
+        self._context.losses.report_end(topic_id, name.partition, image.leader_epoch, end)
 
     # Start and stop.
 
@@ -307,7 +320,7 @@ class LocalPartitions:
             case Action.CREATE:
                 return self._create(name, assignment.topic_id, config_of(name.topic))
             case Action.REPORT_LOSS:
-                self._context.losses.report(assignment.topic_id, name.partition, perhaps=True)
+                self._report_loss(name, assignment)
             case Action.WAIT if verdict.reason:
                 _log.error("partition offline", partition=name, error=verdict.reason, help=_RESTORE)
         return None
@@ -333,7 +346,7 @@ class LocalPartitions:
         _log.info("log opened now that disk space is available", partition=name)
         if opened is None:
             del self._unused[name]
-            self._log_directory.on_gone(name)
+            self._log_directory.checkpoint_files.forget_recovery_point(name)
         else:
             self._unused[name] = _Unused(State.LOADED, opened.topic_id, opened)
             self._checkpoints.on_opened(name, opened)
@@ -359,12 +372,13 @@ class LocalPartitions:
             stored.topic_id,
             stored.log,
             stored.producers,
-            self._checkpoints.take(name, stored.log.log_start_offset),
+            self._checkpoints.high_watermark_of(name, stored.log.log_start_offset),
             config,
             self._context,
-            self._checkpoints.take_start(name),
+            self._checkpoints.start_of(name),
+            was_damaged=self.checks.take_damage(name, stored.topic_id),
         )
-        partition.was_damaged = self._checkpoints.take_damage(name, stored.topic_id)
+        self._checkpoints.forget(name)
         self._unused.pop(name, None)
         self._in_use[name] = partition
         self._by_topic.setdefault(name.topic, {})[name.partition] = partition

@@ -1,4 +1,4 @@
-"""The files of a broker's data directory.
+"""The files of a broker's log directory.
 
     <log.dir>/
       orders-3/                        the log of one partition
@@ -7,15 +7,15 @@
                                        entries there for its name belong to a deleted topic, and
                                        partition.metadata may not be on the disk yet
         <topic id>.lost                marks a log that has lost records, or `.perhaps-lost`, until
-                                       the controllers know
+                                       the controllers know of the loss; see `marks`
         producers.snapshot             the producer state, and the log end offset that it belongs to
         cleaner-offset-checkpoint      the offset up to which the log was compacted
       orders-3.<topic id>-delete/      a deleted partition, removed soon or at the next start
       orders-3.<number>-stray/         kept until a person removes it; see `strays`
         log-start-offset-checkpoint    its log start offset, if earlier records are in its segments
-      replication-offset-checkpoint    high watermarks
-      recovery-point-offset-checkpoint offsets before which a log needs no check after a crash
-      log-start-offset-checkpoint      log start offsets, if earlier records are still on the disk
+      replication-offset-checkpoint    the high watermarks; see `checkpoint_files`, also for
+      recovery-point-offset-checkpoint the offsets before which a log needs no check after a crash
+      log-start-offset-checkpoint      the log start offsets, if earlier records are on the disk
       history-id                       the history of the metadata that was followed last
       flushed-logs                     the state of each log when it was flushed last
       boot-id, broker-epoch and others the last use of the directory; see `last_use`
@@ -29,22 +29,20 @@ Source: Kafka's LogManager.
 
 import re
 import threading
-from collections.abc import Callable, Container, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from enum import Enum
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
-from uuid import UUID
+from typing import NamedTuple
 
 from broker.replica.disk import flushed_logs
+from broker.replica.disk.checkpoint_files import CheckpointFiles, report_damaged_checkpoint
 from broker.replica.disk.directory_files import DirectoryFiles
 from broker.replica.disk.flushed_logs import FlushedPartition
 from broker.replica.disk.last_use import LastUse
-from broker.replica.disk.offset_file import OffsetFile
-from broker.replica.disk.offset_file import Offsets as Offsets
+from broker.replica.disk.marks import Mark, Marks, younger_topic_ids
+from broker.replica.disk.side_by_side import side_by_side
 from broker.replica.disk.strays import FollowedHistory, Strays
 from broker.replica.partition_log import log_config
 from broker.replica.producer_state_manager import ProducerStateManager
@@ -55,7 +53,6 @@ from klamm.common.errors import CorruptLogError, NoSpaceError, StorageError, lac
 from klamm.common.ids import (
     LOG_START,
     Offset,
-    OffsetAndEpoch,
     TopicId,
     TopicPartition,
     format_uuid,
@@ -63,7 +60,6 @@ from klamm.common.ids import (
 )
 from klamm.common.log import checkpoint
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
-from klamm.common.log.cleaner import Expiry
 from klamm.common.log.files import NO_ROOM, Files, unless_disk_is_full
 from klamm.common.log.log import Log, LogConfig, Truncation
 from klamm.common.log.recovery import Cut
@@ -72,27 +68,13 @@ from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 
-T = TypeVar("T")
-R = TypeVar("R")
-
 PARTITION_METADATA = "partition.metadata"
 PRODUCERS_SNAPSHOT = "producers.snapshot"
-LOG_STARTS = checkpoint.LOG_START_CHECKPOINT
-RECOVERY_POINTS = checkpoint.RECOVERY_POINT_CHECKPOINT
-HIGH_WATERMARKS = checkpoint.REPLICATION_OFFSET_CHECKPOINT
 FLUSHED_LOGS = "flushed-logs"
 DELETE_SUFFIX = "-delete"
 
 TOPIC_CHARACTERS_KEPT = 200
 """How much of a topic's name is in directory names with a suffix: file systems allow 255 bytes."""
-
-CLOSES_AT_ONCE = 16
-"""Partitions that are flushed and closed in parallel: disks handle many syncs at once better than
-one after the other."""
-
-_DAMAGED_CHECKPOINT = (
-    "checkpoint is damaged: the broker will ignore it and write a new one. Check the disk"
-)
 
 _UNREADABLE = "'A partition whose files cannot be read' in docs/how-to/manage-partitions.md"
 
@@ -100,28 +82,11 @@ _PARTITION_DIRECTORY = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249})-(?P<number>
 _DELETED_DIRECTORY = re.compile(rf"(?P<name>.+-[0-9]+)\.[0-9a-f]{{32}}{DELETE_SUFFIX}")
 """Names that match neither are not the broker's, and are left alone."""
 
-_YOUNGER_MARK = re.compile(rf"(?P<id>[0-9a-f]{{32}}){re.escape(checkpoint.RECREATED_SUFFIX)}")
 _OWN_FILE = re.compile(
     r"([0-9]{20}\.(log|index|timeindex)|[0-9a-f]{32}\.[a-z-]+|[a-z-]+-checkpoint"
     r"|partition\.metadata|producers\.snapshot)(\.tmp)?"
 )
 """The names of the files that a broker writes into a partition's directory."""
-
-
-class Mark(Enum):
-    """An empty file in a partition's directory, with what the next start has to know, until the
-    next checkpoint. Its name is the topic id with this suffix. It needs no disk space, and follows
-    the directory."""
-
-    YOUNGER = checkpoint.RECREATED_SUFFIX
-    """The checkpoints' entries for the partition's name belong to a former directory. The mark also
-    stands in for `partition.metadata` until that is synced: it is the first name in the directory,
-    so no segment reaches the disk without it."""
-    LOST = ".lost"
-    """Durable records are missing. Once recovery has truncated the log, nothing else shows that."""
-    PERHAPS_LOST = ".perhaps-lost"
-    """The log cannot prove that it is complete: it has a damaged batch, or recovery has cut off
-    what looked like an unfinished write."""
 
 
 @dataclass(slots=True)
@@ -132,36 +97,19 @@ class Stored:
     log: Log
     producers: ProducerStateManager
     marks: frozenset[Mark] = frozenset()
-    """Those that it had once it was opened."""
+    """The marks that the partition had after it was opened."""
 
 
 class Unopened(NamedTuple):
     """A partition whose log could not be opened. Its directory is unchanged."""
 
     topic_id: TopicId | None
-    """None if it could not be read."""
+    """None if the topic id could not be read."""
     error: OSError | StorageError
 
 
 class UnknownTopicIdError(StorageError):
     """A directory has records, but its topic id cannot be read."""
-
-
-class _Marks(NamedTuple):
-    """The marks in one directory."""
-
-    files: Files
-    paths: tuple[Path, ...]
-
-
-class Checkpoint(NamedTuple):
-    """The offsets of all partitions at one moment, and what is superfluous once they are on the
-    disk."""
-
-    number: int
-    """Later checkpoints have higher ones."""
-    high_watermarks: Offsets
-    marks: dict[TopicPartition, _Marks]
 
 
 class LogDirectory:
@@ -172,18 +120,17 @@ class LogDirectory:
         self._directory = directory
         self._clock = clock
         self._files_of: dict[TopicPartition, DirectoryFiles] = {}
-        """Through these, logs and threads reach the directories of partitions."""
+        """Logs and threads reach the directory of each partition through these objects."""
         self._revoked: list[tuple[TopicPartition, DirectoryFiles]] = []
-        """Those of renamed directories, while a call may be under way."""
+        """The same objects for renamed directories, as long as a call may be under way."""
         self._unsynced: list[Path] = []
         self._has_sync_failed = False
-        """Whether the last attempt to sync them has failed."""
-        self._marks: dict[TopicPartition, _Marks] = {}
-        self._next_checkpoint = 1
-        self._written_checkpoint = 0
+        """Whether the last attempt to sync the directories in `_unsynced` has failed."""
         self._writing = threading.Lock()
-        """Held while checkpoint files are written. When the broker stops, the thread of the
-        cancelled periodic task may still be writing."""
+        """This lock is held while new directories are synced, and while checkpoint files are
+        written. When the broker stops, the thread of a cancelled task may still be writing."""
+        self._marks = Marks(files, directory, self._files_in)
+        self.checkpoint_files = CheckpointFiles(files, directory, self._marks, self._writing)
         self._flushed: dict[str, bytes] = {}
         """The lines of `flushed-logs`, by directory."""
         self._flushed_written: tuple[bytes, ...] | None = ()
@@ -191,16 +138,21 @@ class LogDirectory:
         the file has nothing to write."""
         self.missing: frozenset[TopicPartition] = frozenset()
         """The logs that had flushed records, and whose directories `load` has not found."""
-        self.progress = ""
-        """How far `load` has come, as a phrase for people."""
+        self._opening: tuple[int, int] | None = None
+        """While `load` runs: how many directories it has opened, and how many there are."""
         self._checked_bytes = 0
-        self._high_watermarks = OffsetFile(files, directory / HIGH_WATERMARKS)
-        self._log_starts = OffsetFile(files, directory / LOG_STARTS)
-        self._recovery_points = OffsetFile(files, directory / RECOVERY_POINTS)
-        """The offsets up to which logs are flushed. After a crash, only what follows is checked."""
         self.last_use = LastUse(files, directory)
         self.history = FollowedHistory(files, directory)
         self.strays = Strays(files, directory)
+
+    @property
+    def progress(self) -> str:
+        """How far `load` has come, as a phrase for people; empty before and after it."""
+        if (opening := self._opening) is None:
+            return ""
+        opened, total = opening
+        checked_mib = self._checked_bytes >> 20
+        return f"{opened} of {total} directories opened, {checked_mib} MiB checked after a crash"
 
     def room(self) -> tuple[int, int]:
         """Free bytes and total bytes of the disk.
@@ -218,8 +170,8 @@ class LogDirectory:
     ) -> dict[TopicPartition, Stored]:
         """Open all partitions. After a crash, incomplete batches at the end of logs are cut off.
 
-        `boot_id` identifies this boot of the machine. If it is that of the last process, nothing
-        that this one has written can be missing.
+        `boot_id` identifies this boot of the machine. If the last process had the same boot id, no
+        record that it has written can be missing.
 
         Partitions that were being deleted are removed. `on_unopened` is called for each directory
         whose log cannot be opened.
@@ -229,8 +181,7 @@ class LogDirectory:
         """
         entries = self._files.list(self._directory)
         self._load_last_use(boot_id, entries)
-        _read_offsets(self._log_starts)
-        _read_offsets(self._recovery_points)
+        self.checkpoint_files.load()
         found: dict[TopicPartition, Stored] = {}
         self.strays.load(entries)
         flushed = self._read_flushed()
@@ -238,8 +189,7 @@ class LogDirectory:
         self._flushed_written = None
         self._forget_absent(entries)
         for at, entry in enumerate(entries):
-            self.progress = f"{at} of {len(entries)} directories opened, "
-            self._on_checked(0)
+            self._opening = (at, len(entries))
             path = self._directory / entry
             if _DELETED_DIRECTORY.fullmatch(entry):
                 self._remove_left(path)
@@ -263,24 +213,27 @@ class LogDirectory:
                 _log.error("failed to open log", partition=name, error=error, help=_UNREADABLE)
                 on_unopened(name, opened)
             elif opened is None:
-                self.on_gone(name)
+                self.checkpoint_files.forget_recovery_point(name)
             else:
                 found[name] = opened
-        self.progress = ""
+        self._opening = None
         return found
 
     def _forget_absent(self, entries: Sequence[str]) -> None:
         """Drop the recovery points of logs without a directory, and note which are `missing`."""
         present = set(entries)
         deleted = {match["name"] for match in map(_DELETED_DIRECTORY.fullmatch, entries) if match}
-        absent = [name for name in self._recovery_points.offsets if str(name) not in present]
+        absent = [
+            name for name in self.checkpoint_files.recovery_points if str(name) not in present
+        ]
         self.missing = frozenset(
             name
             for name in absent
-            if self.recovery_point(name) > LOG_START and _short_name(name) not in deleted
+            if self.checkpoint_files.recovery_point(name) > LOG_START
+            and _short_name(name) not in deleted
         )
         for name in absent:
-            self.on_gone(name)
+            self.checkpoint_files.forget_recovery_point(name)
 
     def _load_last_use(self, boot_id: str, entries: Sequence[str]) -> None:
         has_logs = any(map(_PARTITION_DIRECTORY.fullmatch, entries))
@@ -323,8 +276,8 @@ class LogDirectory:
         return topic_id
 
     def _restore_topic_id(self, name: TopicPartition) -> TopicId | None:
-        """Write `partition.metadata` again if a power failure has lost it before it was synced.
-        Returns the topic id; None if that is not what has happened.
+        """Write `partition.metadata` again if a power failure has lost the file before it was
+        synced. Returns the topic id, or None if the file is missing or damaged for another reason.
 
         Raises:
             OSError.
@@ -332,8 +285,7 @@ class LogDirectory:
         if self.last_use.is_all_durable:
             return None
         path = self._path(name)
-        matches = map(_YOUNGER_MARK.fullmatch, self._files.list(path))
-        topic_ids = [TopicId(UUID(hex=match["id"])) for match in matches if match is not None]
+        topic_ids = younger_topic_ids(self._files.list(path))
         if len(topic_ids) != 1 or _intact_copy(self._read(path, PARTITION_METADATA) or b""):
             return None
         self._write(path, PARTITION_METADATA, _metadata(name, topic_ids[0]))
@@ -341,11 +293,9 @@ class LogDirectory:
 
     def _load_checked(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Stored:
         path = self._path(name)
-        for mark in Mark:
-            if self._files.exists(self._mark_path(name, topic_id, mark)):
-                self._note_mark(name, self._mark_path(name, topic_id, mark))
-        if self._has_mark(name, topic_id, Mark.YOUNGER):
-            self.on_gone(name)
+        self._marks.find(name, topic_id)
+        if Mark.YOUNGER in self._marks.of(name, topic_id):
+            self.checkpoint_files.forget_recovery_point(name)
         self._unsynced.append(path)  # The last process may have ended before it synced it.
         stored = self._open(name, topic_id, config)
         try:
@@ -353,29 +303,29 @@ class LogDirectory:
         except OSError:
             stored.log.abandon()
             raise
-        marks = {mark for mark in Mark if self._has_mark(name, topic_id, mark)}
+        marks = self._marks.of(name, topic_id)
         if (loss := _loss_of(stored.log)) is not None:
             marks.add(loss)
             with suppress(OSError):  # The next start will probably find the same damage.
-                self._mark(name, topic_id, loss)
+                self._marks.add(name, topic_id, loss)
         stored.marks = frozenset(marks)
         return stored
 
     def _accept_end(self, name: TopicPartition, stored: Stored) -> None:
-        """Lower the offsets on the disk that are beyond the end of a log that was just opened: they
-        must not apply to the records that will take these offsets.
+        """Lower the saved offsets that are beyond the end of a log that was just opened. Otherwise
+        they would apply to the new records that get these offsets.
 
         Raises:
             OSError.
         """
         end_offset = stored.log.end_offset
-        if end_offset < self.recovery_point(name):  # No crash explains that.
-            self._mark(name, stored.topic_id, Mark.LOST)
+        if end_offset < self.checkpoint_files.recovery_point(name):  # No crash explains that.
+            self._marks.add(name, stored.topic_id, Mark.LOST)
             with unless_disk_is_full():  # Then the next start finds the same loss.
-                self._recovery_points.lower(name, end_offset)
-        if end_offset < self._log_starts.offsets.get(name, LOG_START):
+                self.checkpoint_files.lower_recovery_point(name, end_offset)
+        if end_offset < self.checkpoint_files.log_start(name):
             with unless_disk_is_full():
-                self._log_starts.lower(name, end_offset)
+                self.checkpoint_files.lower_log_start(name, end_offset)
         checkpoint.withdraw_cleaned(self._files_in(name), self._path(name), end_offset)
 
     def _before_truncation(self, name: TopicPartition, truncation: Truncation) -> None:
@@ -386,8 +336,8 @@ class LogDirectory:
             NoSpaceError: The disk is full, or too many files are open.
         """
         try:
-            self._recovery_points.lower(name, truncation.kept_up_to)
-            self._log_starts.lower(name, truncation.end_offset)
+            self.checkpoint_files.lower_recovery_point(name, truncation.kept_up_to)
+            self.checkpoint_files.lower_log_start(name, truncation.end_offset)
             files = self._files_in(name)
             checkpoint.withdraw_cleaned(files, self._path(name), truncation.kept_up_to)
         except OSError as error:
@@ -396,33 +346,10 @@ class LogDirectory:
             raise
 
     def _mark_cut(self, name: TopicPartition, topic_id: TopicId, cut: Cut) -> None:
-        """Recovery is about to remove data, and with it the only sign that it was there."""
+        """Mark a log from which recovery is about to cut data, because nothing else would show
+        afterwards that the data was there."""
         if cut.bytes_cut:
-            self._mark(name, topic_id, Mark.PERHAPS_LOST if cut.unfinished else Mark.LOST)
-
-    def _mark(self, name: TopicPartition, topic_id: TopicId, mark: Mark) -> None:
-        """Create the file that marks a partition.
-
-        Raises:
-            OSError.
-        """
-        path = self._mark_path(name, topic_id, mark)
-        self._files.open(path).close()
-        if mark is Mark.LOST:  # After a power failure, each log is perhaps lost in any case.
-            self._files.sync_directory(path.parent)
-        self._note_mark(name, path)
-
-    def _has_mark(self, name: TopicPartition, topic_id: TopicId, mark: Mark) -> bool:
-        marks = self._marks.get(name)
-        return marks is not None and self._mark_path(name, topic_id, mark) in marks.paths
-
-    def _note_mark(self, name: TopicPartition, path: Path) -> None:
-        others = self._marks[name].paths if name in self._marks else ()
-        if path not in others:
-            self._marks[name] = _Marks(self._files_in(name), (*others, path))
-
-    def _mark_path(self, name: TopicPartition, topic_id: TopicId, mark: Mark) -> Path:
-        return self._path(name) / f"{topic_id.hex}{mark.value}"
+            self._marks.add(name, topic_id, Mark.PERHAPS_LOST if cut.unfinished else Mark.LOST)
 
     def _has_records(self, path: Path) -> bool:
         segments = (path / entry for entry in self._files.list(path) if entry.endswith(".log"))
@@ -434,7 +361,7 @@ class LogDirectory:
             data = self._read(self._directory, FLUSHED_LOGS)
             return {} if data is None else flushed_logs.decode(data)
         except ValueError as error:
-            _report_damaged_checkpoint(file=FLUSHED_LOGS, error=error)
+            report_damaged_checkpoint(file=FLUSHED_LOGS, error=error)
             return {}
 
     def _reopen(
@@ -466,7 +393,8 @@ class LogDirectory:
 
         Raises:
             OSError, StorageError: The disk failed or is full. What was created is removed if
-                possible. Or the file system ignores case, and a topic has the same letters.
+                possible. Or the file system ignores case, and another topic's name differs only in
+                case.
         """
         path = self._path(name)
         if self._files.exists(path):
@@ -481,7 +409,7 @@ class LogDirectory:
                 self.strays.add(path, _short_name(name), "a new partition requires a name")
         try:
             self._files.make_directory(path)
-            self._mark(name, topic_id, Mark.YOUNGER)  # First: nothing may survive without it.
+            self._marks.add(name, topic_id, Mark.YOUNGER)  # First: nothing may survive without it.
             file = self._files.open(path / PARTITION_METADATA)
             try:
                 file.append(_metadata(name, topic_id))
@@ -498,7 +426,8 @@ class LogDirectory:
 
     def _is_leftover(self, name: TopicPartition) -> bool:
         """Whether a directory has only what a crash leaves of a creation or a removal: neither a
-        topic id nor records, nor anybody else's files. Not if it cannot be read."""
+        topic id nor records, nor anybody else's files. A directory that cannot be read is no
+        leftover."""
         try:
             is_own = all(map(_OWN_FILE.fullmatch, self._files.list(self._path(name))))
             return is_own and self._identify(name) is None
@@ -509,13 +438,13 @@ class LogDirectory:
         """Flush the directories and topic ids of new partitions.
 
         Raises:
-            OSError: The next call tries it again.
+            OSError: The disk failed. The next call flushes the same directories again.
         """
         with self._writing:
             new = self._unsynced
             self._unsynced = []
             try:
-                _side_by_side(self._sync_new, new)
+                side_by_side(self._sync_new, new)
                 if new:
                     self._files.sync_directory(self._directory)
             except OSError:
@@ -536,8 +465,8 @@ class LogDirectory:
             pass  # The partition was deleted meanwhile, on the event loop.
 
     def set_aside(self, name: TopicPartition, stored: Stored) -> Path:
-        """Rename a partition's directory so that it no longer counts. Returns the new path, to be
-        removed.
+        """Rename a partition's directory so that it no longer counts. Returns the new path, which
+        the caller passes to `remove` later.
 
         Nothing is flushed, for the reason given in `create`.
         """
@@ -547,7 +476,7 @@ class LogDirectory:
         if self._files.exists(doomed):
             self._remove_tree(doomed)
         self._files.rename(self._path(name), doomed)
-        self.on_gone(name)
+        self.checkpoint_files.forget_recovery_point(name)
         return doomed
 
     def keep_as_stray(self, name: TopicPartition, reason: str, log_start_offset: Offset) -> None:
@@ -561,14 +490,11 @@ class LogDirectory:
         if self._files.exists(self._path(name)):
             label = self.strays.keep_start(self._path(name), name, log_start_offset)
             self.strays.add(self._path(name), _short_name(name), reason, label)
-        self.on_gone(name)
-
-    def on_gone(self, name: TopicPartition) -> None:
-        """Forget the recovery point of a partition whose directory no longer exists."""
-        self._recovery_points.offsets.pop(name, None)
+        self.checkpoint_files.forget_recovery_point(name)
 
     def is_name_free(self, name: TopicPartition) -> bool:
-        """Whether no thread can reach a new directory with the name of one that was renamed."""
+        """Whether a new directory can have this name: no thread still uses the path of a renamed
+        directory that had it."""
         self._revoked = [(former, files) for former, files in self._revoked if not files.is_idle]
         return all(former != name for former, _ in self._revoked)
 
@@ -579,7 +505,7 @@ class LogDirectory:
 
     def _revoke(self, name: TopicPartition) -> None:
         self._flushed.pop(str(name), None)
-        self._marks.pop(name, None)
+        self._marks.forget(name)
         files = self._files_of.pop(name, None)
         if files is not None:
             files.revoke()
@@ -594,82 +520,16 @@ class LogDirectory:
         """
         with unless_disk_is_full():
             # A recovery point without any directory would show that a later topic's log is lost.
-            self._recovery_points.write()
+            self.checkpoint_files.write_recovery_points()
         self._remove_tree(path)
 
-    def read_high_watermarks(self) -> dict[TopicPartition, Offset] | None:
-        """The high watermarks of the last checkpoint; None if there is none. A damaged file counts
-        as empty: followers learn high watermarks from the leaders."""
-        if self._files.stat(self._directory / HIGH_WATERMARKS) is None:
-            return None
-        try:
-            return checkpoint.read_offsets(self._files, self._directory / HIGH_WATERMARKS)
-        except checkpoint.CorruptCheckpointError as error:
-            _report_damaged_checkpoint(error=error)
-            return {}
-
-    def read_log_starts(self) -> Offsets:
-        """Log start offsets that are larger than the first offset on the disk, after `load`."""
-        return self._log_starts.offsets.copy()
-
-    def begin_checkpoint(
-        self, high_watermarks: Offsets, log_starts: Offsets, in_use: Container[TopicPartition]
-    ) -> Checkpoint:
-        """To be followed by `write_checkpoint`, in a thread, and then by `end_checkpoint`.
-
-        The checkpoint removes the marks of the partitions that are `in_use`, so the controllers
-        must already know of the losses that these marks stand for.
-        """
-        marks = {name: marks for name, marks in list(self._marks.items()) if name in in_use}
-        self._next_checkpoint += 1
-        self._log_starts.offsets = log_starts  # A truncation may lower one before they are written.
-        return Checkpoint(self._next_checkpoint - 1, high_watermarks, marks)
-
-    def write_checkpoint(self, begun: Checkpoint) -> None:
-        """Write all offsets that have changed, and then remove the marks.
-
-        Raises:
-            OSError.
-        """
-        self.sync_new()
-        with self._writing:
-            if begun.number < self._written_checkpoint:
-                return  # The shutdown has overtaken this thread.
-            self._written_checkpoint = begun.number
-            self._high_watermarks.offsets = begun.high_watermarks
-            self._high_watermarks.write()
-            self._log_starts.write()
-            self._recovery_points.write()
-            _side_by_side(_remove_marks, begun.marks.values())
-
-    def end_checkpoint(self, written: Checkpoint) -> None:
-        """The checkpoint is on the disk."""
-        for name, marks in written.marks.items():
-            if self._marks.get(name) is marks:
-                del self._marks[name]
-
-    def recovery_point(self, name: TopicPartition) -> Offset:
-        return self._recovery_points.offsets.get(name, LOG_START)
-
-    def note_recovery_point(self, name: TopicPartition, offset: Offset) -> None:
-        """The log is flushed up to this offset."""
-        self._recovery_points.offsets[name] = offset
-
-    def write_recovery_points(self) -> None:
-        """Write the checkpoint of the recovery points.
-
-        Raises:
-            OSError.
-        """
-        self._recovery_points.write()
-
     def is_noted(self, name: TopicPartition, data: Log) -> bool:
-        """Whether everything is on the disk, and `write_flushed_logs` includes that."""
+        """Whether the whole log is on the disk, and `write_flushed_logs` will record that."""
         return data.saved_version == data.version and str(name) in self._flushed
 
     def note_flushed(self, name: TopicPartition, stored: Stored) -> None:
-        """Note that everything about a partition is on the disk, for `write_flushed_logs`. Not to
-        be called while another thread uses its log.
+        """Note that everything about a partition is on the disk, for `write_flushed_logs`. The
+        caller must make sure that no other thread uses the partition's log.
 
         Raises:
             OSError.
@@ -698,11 +558,11 @@ class LogDirectory:
         *,
         in_order: bool = True,
     ) -> None:
-        """Flush and close all logs, and write the files that mark a clean shutdown. Not if a log
-        could not be closed, or if `in_order` is False, because the next start has to check
-        something. Disk errors are logged."""
+        """Flush and close all logs, and write the files that mark a clean shutdown. The shutdown
+        is not marked as clean if a log could not be closed, or if `in_order` is False, because the
+        next start then has to check the logs. Disk errors are logged."""
         partitions = tuple(partitions)
-        closed = _side_by_side(lambda partition: self._close(*partition), partitions)
+        closed = side_by_side(lambda partition: self._close(*partition), partitions)
         try:
             self.sync_new()
             for (name, partition), is_closed in zip(partitions, closed, strict=True):
@@ -747,15 +607,12 @@ class LogDirectory:
 
     def _on_checked(self, size_bytes: int) -> None:
         self._checked_bytes += size_bytes
-        before, _, _ = self.progress.partition(",")
-        if before:  # Not after the start.
-            self.progress = f"{before}, {self._checked_bytes >> 20} MiB checked after a crash"
 
     def _open_as(
         self, name: TopicPartition, topic_id: TopicId, config: TopicConfig, *, clean_shutdown: bool
     ) -> Stored:
         path = self._path(name)
-        recovery_point = self.recovery_point(name)
+        recovery_point = self.checkpoint_files.recovery_point(name)
         data = Log.open(
             self._files_in(name),
             path,
@@ -767,7 +624,10 @@ class LogDirectory:
             before_cut=partial(self._mark_cut, name, topic_id),
         )
         data.before_truncation = partial(self._before_truncation, name)
-        if data.end_offset == self._recovery_points.offsets.get(name) and not data.recovery.cuts:
+        if (
+            data.end_offset == self.checkpoint_files.recovery_points.get(name)
+            and not data.recovery.cuts
+        ):
             data.saved_version = data.version
         for cut in data.recovery.cuts:
             _log.warning(
@@ -834,41 +694,11 @@ class LogDirectory:
 def write_producers(log: Log, snapshot: bytes, *, durably: bool = True) -> None:
     """Write a snapshot of the producer state beside a log; see `ProducerStateManager.snapshot`.
 
-    Not for a damaged log: its state may lack a transaction marker, and the snapshot would fit the
-    log again after its repair.
+    Do not call this for a damaged log. Its producer state may lack a transaction marker, and the
+    snapshot would seem to fit the log again after the log's repair.
     """
     path = log.directory / PRODUCERS_SNAPSHOT
     checkpoint.write_atomically(log.files, path, snapshot, durably=durably)
-
-
-def read_cleaned(log: Log) -> OffsetAndEpoch | None:
-    """The offset up to which a log was compacted, and the epoch of the record before it; None if it
-    never was.
-
-    Raises:
-        OSError.
-    """
-    try:
-        return checkpoint.read_cleaned(log.files, log.directory)
-    except checkpoint.CorruptCheckpointError as error:
-        _report_damaged_checkpoint(error=error)
-        return None
-
-
-def read_expiry(log: Log) -> Expiry | None:
-    """When the next tombstone or marker of the compacted part expires; None if there is none.
-
-    Raises:
-        OSError.
-    """
-    with suppress(checkpoint.CorruptCheckpointError):  # `read_cleaned` reports it.
-        return checkpoint.read_expiry(log.files, log.directory)
-    return None
-
-
-def write_cleaned(log: Log, end: OffsetAndEpoch, expiry: Expiry | None = None) -> None:
-    """Write what `read_cleaned` and `read_expiry` read."""
-    checkpoint.write_cleaned(log.files, log.directory, end, expiry)
 
 
 def _loss_of(log: Log) -> Mark | None:
@@ -878,45 +708,13 @@ def _loss_of(log: Log) -> Mark | None:
     return None if log.damaged_from is None else Mark.PERHAPS_LOST
 
 
-def _read_offsets(file: OffsetFile) -> None:
-    """Read a checkpoint file; a damaged one counts as empty.
-
-    Raises:
-        OSError.
-    """
-    try:
-        file.read()
-    except checkpoint.CorruptCheckpointError as error:
-        _report_damaged_checkpoint(error=error)
-
-
-def _remove_marks(marks: _Marks) -> None:
-    """Remove the marks of a directory durably, unless it is gone."""
-    with suppress(FileNotFoundError):
-        for path in marks.paths:
-            if marks.files.exists(path):
-                marks.files.remove(path)
-        marks.files.sync_directory(marks.paths[0].parent)
-
-
-def _report_damaged_checkpoint(**fields: object) -> None:
-    metrics.BROKER_LOG_DAMAGE.inc()
-    _log.warning(_DAMAGED_CHECKPOINT, **fields)
-
-
-def _side_by_side(work: Callable[[T], R], of: Iterable[T]) -> list[R]:
-    """Call `work` for each item, in threads. The first error is raised after all have ended."""
-    with ThreadPoolExecutor(CLOSES_AT_ONCE, thread_name_prefix="partitions") as threads:
-        return list(threads.map(work, of))
-
-
 def _short_name(name: TopicPartition) -> str:
     return f"{name.topic[:TOPIC_CHARACTERS_KEPT]}-{name.partition}"
 
 
 def _metadata(name: TopicPartition, topic_id: TopicId) -> bytes:
-    """The content of `partition.metadata`: Kafka's two lines, the partition, and a checksum. All of
-    that twice, because nothing else says to which topic the log belongs."""
+    """The content of `partition.metadata`: Kafka's two lines, the partition, and a checksum. The
+    file has two copies, because nothing else says to which topic the log belongs."""
     text = f"version: 0\ntopic_id: {format_uuid(topic_id)}\npartition: {name.partition}\n"
     return 2 * encode_lines(text.encode())
 

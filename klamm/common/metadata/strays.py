@@ -4,7 +4,7 @@ Controllers that have lost their disks may begin anew with the same cluster id. 
 the id of the broker's log directory nor any of its topic ids, all of which are random. If the
 broker joined them, it would set aside all its partitions, and serve an empty cluster.
 
-`broker/replica/disk/strays.py` has what happens to single partitions that the metadata do not assign to
+`broker/replica/disk/strays.py` handles single partitions that the metadata do not assign to
 the broker. See docs/decisions/051-one-rule-for-deleting.md.
 """
 

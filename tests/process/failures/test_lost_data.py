@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
-from broker.replica.disk.log_directory import HIGH_WATERMARKS
+from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from klamm.v1 import metadata_pb2
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command, klamm

@@ -17,7 +17,7 @@ from typing import Any
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from broker.replica.disk.log_directory import HIGH_WATERMARKS
+from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from klamm.common.log.checkpoint import read_offsets
 from klamm.common.log.files import SystemFiles
 from tests.deadline import PROCESSES_S, until

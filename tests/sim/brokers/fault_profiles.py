@@ -13,8 +13,7 @@ from functools import partial
 from itertools import takewhile
 from pathlib import Path
 
-from broker.replica.disk.checkpoints import PERHAPS_LOST
-from broker.replica.disk.log_directory import HIGH_WATERMARKS
+from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, decode_saved
 from klamm.common.directory import META_PROPERTIES
 from klamm.common.ids import NodeId
 from klamm.common.log import checkpoint
@@ -422,7 +421,7 @@ class Truncation(Decay):
         that. Of a log's last one, records must go that are below the saved high watermark: if the
         last seconds disappear without a trace, nobody can tell."""
         saved = checkpoint.read_offsets(disk, DATA / HIGH_WATERMARKS)
-        ends = {str(name): end % PERHAPS_LOST for name, end in saved.items()}
+        ends = {str(name): decode_saved(end).high_watermark for name, end in saved.items()}
         logs = {path: data for path, data in disk.snapshot().items() if path.suffix == ".log"}
         last = {path.parent: path for path in logs}
         sizes = [

@@ -7,6 +7,7 @@ from typing import Any
 
 from broker.replica import partition_log, retention
 from broker.replica.disk import log_directory
+from broker.replica.disk.marks import Mark
 from broker.replica.partition_log import _whole_batches
 from klamm.common.errors import CorruptLogError
 from klamm.common.ids import Offset
@@ -36,8 +37,8 @@ def _end_of_the_log(self: partition_log.PartitionLog, _fetch_offset: Offset) -> 
     return self.log.end_offset
 
 
-def _only_certain_losses(log: Log) -> log_directory.Mark | None:
-    return log_directory.Mark.LOST if log.recovery.lost_something else None
+def _only_certain_losses(log: Log) -> Mark | None:
+    return Mark.LOST if log.recovery.lost_something else None
 
 
 def _with_a_snapshot(

@@ -7,9 +7,9 @@ from typing import Any
 from uuid import UUID
 
 from broker.control import session
-from broker.replica.disk import directory_state
+from broker.replica import directory_state
+from broker.replica.directory_state import State
 from broker.replica.disk.directory_files import DirectoryFiles
-from broker.replica.disk.directory_state import State
 from broker.replica.disk.last_use import BROKER_EPOCH, LastUse
 from broker.replica.disk.log_directory import LogDirectory
 from broker.replica.disk.strays import FollowedHistory

@@ -7,7 +7,8 @@ Replacements  a frozen broker is replaced by another machine, and wakes up later
 import asyncio
 from uuid import UUID
 
-from broker.replica.disk.log_directory import FLUSHED_LOGS, HIGH_WATERMARKS, PARTITION_METADATA
+from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
+from broker.replica.disk.log_directory import FLUSHED_LOGS, PARTITION_METADATA
 from klamm.common.ids import NO_NODE, NodeId
 from tests.sim.brokers.broker import DATA, SimBroker, new_disk
 from tests.sim.brokers.mismatches import ANOTHER_FORMAT, Mismatches, Place, Written

@@ -132,7 +132,10 @@ class PowerFailures(Scenario):
             for node_id, replica in in_sync.items():
                 manager = self.world.brokers[node_id].replicas
                 assert manager is not None, "it has a replica"
-                end = min(manager._log_directory.recovery_point(place.name), replica.high_watermark)
+                end = min(
+                    manager._log_directory.checkpoint_files.recovery_point(place.name),
+                    replica.high_watermark,
+                )
                 if end > 0 and self._inactive_at_s[node_id] < known_since_s:
                     last_epoch = replica.log.epochs.epoch_at(Offset(end - 1))
                     self._owed.setdefault(place, []).append(OffsetAndEpoch(last_epoch, end))

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from typing import Any
 
-from broker.replica.disk.checkpoints import Checkpoints
 from broker.replica.disk.last_use import LastUse
 from controller.plan import losses, unclean_recovery
 from controller.plan.losses import LostReplica
@@ -63,7 +62,7 @@ MUTANTS = (
     Mutant(
         "fenced replicas are not awaited",
         "the recovery does not wait for replicas that were fenced first in the same blackout",
-        _patch(Checkpoints, "_active_before", lambda *_: ()),
+        _patch(LastUse, "active_among", lambda *_: ()),
         PROFILE,
     ),
     Mutant(

@@ -186,7 +186,7 @@ class Node:
         storage = self.manager._log_directory
         await self.manager.save_log_starts()
         await maintenance._checkpoint_each(iter(self.manager), Turns(), storage)
-        storage.write_recovery_points()
+        storage.checkpoint_files.write_recovery_points()
         storage.write_flushed_logs()
 
     def _run(self, work: Coroutine[Any, Any, None]) -> None:

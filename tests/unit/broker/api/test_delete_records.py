@@ -7,7 +7,7 @@ import pytest
 
 from broker.api import delete_records
 from broker.replica.context import FetchRow
-from broker.replica.disk.log_directory import HIGH_WATERMARKS, LOG_STARTS
+from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, LOG_STARTS
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId, Offset
 from klamm.common.protocol.api import ApiKey

@@ -6,14 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, LOG_STARTS
 from broker.replica.disk.last_use import BROKER_EPOCH
-from broker.replica.disk.log_directory import (
-    FLUSHED_LOGS,
-    HIGH_WATERMARKS,
-    LOG_STARTS,
-    PARTITION_METADATA,
-    PRODUCERS_SNAPSHOT,
-)
+from broker.replica.disk.log_directory import FLUSHED_LOGS, PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from broker.replica.disk.strays import HISTORY_ID
 from klamm.common.errors import StartError
 from klamm.common.log.checkpoint import CHECKPOINT_BYTES_MAX, CLEAN_SHUTDOWN

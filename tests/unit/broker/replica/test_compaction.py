@@ -11,7 +11,7 @@ import pytest
 
 from broker.replica import upkeep
 from broker.replica.compaction import Compaction, DirtyPart, dirty_part
-from broker.replica.disk.log_directory import read_cleaned, write_cleaned
+from broker.replica.disk.checkpoint_files import read_cleaned, write_cleaned
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from klamm.common.config.topic import TopicConfig

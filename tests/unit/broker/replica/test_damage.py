@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from broker.replica.context import FetchRow
-from broker.replica.disk.log_directory import HIGH_WATERMARKS
+from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.follower import FetchAnswer
 from klamm.common.errors import ApiError, ErrorCode, StorageError
 from klamm.common.ids import NO_NODE, NodeId, Offset

@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.disk.directory_state import (
+from broker.replica.directory_state import (
     NOT_CREATED,
     Action,
     Assignment,

@@ -17,7 +17,7 @@ import pytest
 
 from broker.replica import maintenance
 from broker.replica.compaction import Compaction
-from broker.replica.disk.directory_state import State
+from broker.replica.directory_state import State
 from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition

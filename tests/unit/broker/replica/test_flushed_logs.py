@@ -8,11 +8,12 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.disk.log_directory import RECOVERY_POINTS, LogDirectory, Stored
+from broker.replica.disk.checkpoint_files import RECOVERY_POINTS
+from broker.replica.disk.log_directory import LogDirectory, Stored
 from broker.replica.retention import summaries
 from klamm.common.clock import SystemClock
 from klamm.common.config.topic import TopicConfig
-from klamm.common.ids import Epoch, Offset, TopicId, TopicPartition
+from klamm.common.ids import LOG_START, Epoch, Offset, TopicId, TopicPartition
 from klamm.common.log.checkpoint import write_offsets
 from klamm.common.log.files import SystemFile, SystemFiles
 from klamm.common.log.log import Log
@@ -47,9 +48,10 @@ def append(log: Log, producer_id: int = -1) -> Offset:
 def create(storage: LogDirectory, config: TopicConfig) -> Stored:
     """A new partition, after its first checkpoint."""
     stored = storage.create(NAME, TOPIC_ID, config)
-    begun = storage.begin_checkpoint({}, {}, in_use=[NAME])
-    storage.write_checkpoint(begun)
-    storage.end_checkpoint(begun)
+    storage.sync_new()
+    begun = storage.checkpoint_files.begin({NAME: LOG_START}, {}, {})
+    storage.checkpoint_files.write(begun)
+    storage.checkpoint_files.end(begun)
     return stored
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from broker.replica import maintenance
-from broker.replica.disk.log_directory import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
+from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from broker.replica.partition import Partition
 from klamm.common import node
 from klamm.common.ids import Offset, TopicPartition
@@ -137,7 +137,9 @@ async def assert_is_unaffected(replicas: Replicas) -> None:
     """Append a record to the later topic, kill the broker, and see what it finds."""
     append(replicas, b"new")
     again = await started(replicas)
-    assert again.manager._log_directory.recovery_point(TopicPartition(TOPIC, 0)) == 0
+    assert (
+        again.manager._log_directory.checkpoint_files.recovery_point(TopicPartition(TOPIC, 0)) == 0
+    )
     again.publish(ALONE, topic_id=OTHER_ID)
     assert again.losses.reported == []
     assert again.partition().log_start_offset == 0

@@ -13,13 +13,11 @@ import pytest
 
 from broker.replica import maintenance
 from broker.replica.context import NO_ROOM_MS, FetchRow
+from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.disk.checkpoints import offsets_of
-from broker.replica.disk.log_directory import (
-    HIGH_WATERMARKS,
-    PARTITION_METADATA,
-    PRODUCERS_SNAPSHOT,
-)
+from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from broker.replica.follower import FetchAnswer
+from broker.replica.loss_verdict import Saved
 from klamm.common.errors import DISK_FULL, TOO_MANY_OPEN_FILES, ApiError, ErrorCode, StartError
 from klamm.common.ids import Epoch, Offset, TopicPartition
 from klamm.common.log.checkpoint import CLEAN_SHUTDOWN, write_offsets
@@ -191,7 +189,10 @@ async def test_a_producer_snapshot_without_space_leaves_the_partition_online(
     files.fail("append", errno.ENOSPC, path=PRODUCERS_SNAPSHOT)
     for recovery_point in (0, 1):
         await maintenance._checkpoint_each(iter([leads]), Turns(), storage)
-        assert (leads.offline, storage.recovery_point(leads.name)) == (None, recovery_point)
+        assert (leads.offline, storage.checkpoint_files.recovery_point(leads.name)) == (
+            None,
+            recovery_point,
+        )
 
 
 async def test_a_failed_flush_in_the_background_is_repeated(
@@ -298,9 +299,9 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     assert again.manager.partition(TOPIC, 0) is None
     assert again.manager.no_room(DISK_FULL)
     await again.manager.checkpoints._write(offsets_of(again.manager))
-    assert again.manager._log_directory.read_high_watermarks() == {
-        name: 2,
-        TopicPartition(TOPIC, 1): 0,
+    assert again.manager._log_directory.checkpoint_files.read_high_watermarks() == {
+        name: Saved(Offset(2)),
+        TopicPartition(TOPIC, 1): Saved(),
     }
     files.heal()
     running = asyncio.create_task(again.manager.run())

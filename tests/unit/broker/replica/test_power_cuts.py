@@ -12,12 +12,9 @@ from random import Random
 import pytest
 
 from broker.replica import maintenance
-from broker.replica.disk.log_directory import (
-    PARTITION_METADATA,
-    PRODUCERS_SNAPSHOT,
-    RECOVERY_POINTS,
-    Mark,
-)
+from broker.replica.disk.checkpoint_files import RECOVERY_POINTS
+from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
+from broker.replica.disk.marks import Mark
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
@@ -91,7 +88,7 @@ class Broker:
         await manager.save_log_starts()
         await maintenance._checkpoint_each(iter([self.partition]), Turns(), manager._log_directory)
         self.promises.flushed = self._written.copy()
-        manager._log_directory.write_recovery_points()
+        manager._log_directory.checkpoint_files.write_recovery_points()
         manager._log_directory.write_flushed_logs()
 
     def give_up(self, start: int, end: int) -> None:
@@ -198,7 +195,7 @@ async def truncate_during_a_checkpoint(broker: Broker) -> None:
     broker.follow_after_unclean_election(ErrorCode.NONE, 5)
     await flushing
     broker.record_moments()
-    storage.write_recovery_points()
+    storage.checkpoint_files.write_recovery_points()
 
 
 async def truncate_deleted_records(broker: Broker) -> None:

@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
+from broker.replica.disk.checkpoint_files import RECOVERY_POINTS
 from broker.replica.disk.last_use import ACTIVE_BROKERS
-from broker.replica.disk.log_directory import RECOVERY_POINTS
 from klamm.common import node
 from klamm.common.ids import NO_NODE, Offset, TopicPartition
 from klamm.common.log import checkpoint

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from broker.replica.disk.log_directory import LogDirectory
+from broker.replica.loss_verdict import Saved
 from klamm.common.clock import SystemClock
 from klamm.common.ids import Offset, TopicPartition
 from klamm.common.log.files import SystemFiles
@@ -32,14 +33,16 @@ class SlowFiles(SystemFiles):
 def test_a_shutdown_waits_for_a_periodic_checkpoint(tmp_path: Path) -> None:
     """The task is cancelled, but its thread continues. Once, both wrote the same temporary file."""
     files = SlowFiles()
-    storage = LogDirectory(files, tmp_path, SystemClock())
+    checkpoints = LogDirectory(files, tmp_path, SystemClock()).checkpoint_files
     name = TopicPartition("orders", 0)
-    periodic, final = (storage.begin_checkpoint({name: Offset(at)}, {}, ()) for at in (5, 7))
+    periodic, final = (checkpoints.begin({name: Offset(at)}, {}, {}) for at in (5, 7))
     with ThreadPoolExecutor() as threads:
-        writing = threads.submit(storage.write_checkpoint, periodic)
+        writing = threads.submit(checkpoints.write, periodic)
         assert files.begun.wait(DEADLINE_S)
-        storage.write_checkpoint(final)
+        checkpoints.write(final)
         writing.result(DEADLINE_S)
-    assert storage.read_high_watermarks() == {name: 7}
-    storage.write_checkpoint(periodic)
-    assert storage.read_high_watermarks() == {name: 7}, "nor if that thread begins late"
+    assert checkpoints.read_high_watermarks() == {name: Saved(Offset(7))}
+    checkpoints.write(periodic)
+    assert checkpoints.read_high_watermarks() == {name: Saved(Offset(7))}, (
+        "nor if that thread begins late"
+    )

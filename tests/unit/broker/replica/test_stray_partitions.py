@@ -11,7 +11,8 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.disk.log_directory import HIGH_WATERMARKS, PARTITION_METADATA
+from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
+from broker.replica.disk.log_directory import PARTITION_METADATA
 from broker.replica.disk.strays import HISTORY_ID
 from klamm.cli.partition_files import PartitionFiles
 from klamm.common import node

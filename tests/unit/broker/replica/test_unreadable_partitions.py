@@ -7,7 +7,7 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.disk.directory_state import State
+from broker.replica.directory_state import State
 from broker.replica.disk.log_directory import (
     PARTITION_METADATA,
     PRODUCERS_SNAPSHOT,

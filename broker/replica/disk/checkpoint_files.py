@@ -1,0 +1,234 @@
+"""The checkpoint files of a log directory, which have an offset for each partition.
+
+    replication-offset-checkpoint     the high watermarks
+    recovery-point-offset-checkpoint  the offsets before which a log needs no check after a crash
+    log-start-offset-checkpoint       the log start offsets, if earlier records are on the disk
+
+`checkpoints` decides when they are written. A damaged file counts as empty, and is replaced. The
+checkpoint of compaction, which each partition has in its own directory, is here, too.
+"""
+
+from collections.abc import Mapping
+from contextlib import AbstractContextManager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from broker.replica.disk.marks import DirectoryMarks, Marks, remove_files
+from broker.replica.disk.offset_file import OffsetFile, Offsets
+from broker.replica.loss_verdict import Saved
+from klamm.common.ids import LOG_START, Offset, OffsetAndEpoch, TopicPartition
+from klamm.common.log import checkpoint
+from klamm.common.log.cleaner import Expiry
+from klamm.common.log.files import Files
+from klamm.common.log.log import Log
+from klamm.common.telemetry import metrics
+from klamm.common.telemetry.logs import logger
+
+_log = logger(__name__)
+
+LOG_STARTS = checkpoint.LOG_START_CHECKPOINT
+RECOVERY_POINTS = checkpoint.RECOVERY_POINT_CHECKPOINT
+HIGH_WATERMARKS = checkpoint.REPLICATION_OFFSET_CHECKPOINT
+
+_LOST_BIT = 2**62
+_PERHAPS_LOST_BIT = 2**61
+"""In the file of high watermarks, these bits of an offset stand for the marks of a log that is not
+in use. Earlier versions have written only the bits, and no marks."""
+
+
+class Checkpoint(NamedTuple):
+    """The high watermarks of all partitions at one moment, and the marks that are superfluous once
+    the checkpoint is on the disk."""
+
+    number: int
+    """A later checkpoint has a higher number."""
+    high_watermarks: Offsets
+    marks: dict[TopicPartition, DirectoryMarks]
+
+
+class CheckpointFiles:
+    """The checkpoint files of one log directory. All methods are synchronous."""
+
+    def __init__(
+        self, files: Files, directory: Path, marks: Marks, writing: AbstractContextManager[object]
+    ) -> None:
+        """`writing` is the lock that is held while files of the log directory are written."""
+        self._files = files
+        self._directory = directory
+        self._marks = marks
+        self._writing = writing
+        self._next_number = 1
+        self._written_number = 0
+        self._high_watermarks = OffsetFile(files, directory / HIGH_WATERMARKS)
+        self._log_starts = OffsetFile(files, directory / LOG_STARTS)
+        self._recovery_points = OffsetFile(files, directory / RECOVERY_POINTS)
+
+    def load(self) -> None:
+        """Read the log start offsets and the recovery points.
+
+        Raises:
+            OSError.
+        """
+        for file in (self._log_starts, self._recovery_points):
+            try:
+                file.read()
+            except checkpoint.CorruptCheckpointError as error:
+                report_damaged_checkpoint(error=error)
+
+    def read_high_watermarks(self) -> dict[TopicPartition, Saved] | None:
+        """What the last checkpoint says about each log; None if there is no checkpoint. A damaged
+        file counts as empty, because followers learn the high watermarks from their leaders.
+
+        Raises:
+            OSError.
+        """
+        path = self._directory / HIGH_WATERMARKS
+        if self._files.stat(path) is None:
+            return None
+        try:
+            offsets = checkpoint.read_offsets(self._files, path)
+        except checkpoint.CorruptCheckpointError as error:
+            report_damaged_checkpoint(error=error)
+            return {}
+        return {name: decode_saved(offset) for name, offset in offsets.items()}
+
+    def log_starts(self) -> Offsets:
+        """The log start offsets that are larger than the first offset on the disk."""
+        return self._log_starts.offsets.copy()
+
+    def begin(
+        self, high_watermarks: Offsets, log_starts: Offsets, unused: Mapping[TopicPartition, Saved]
+    ) -> Checkpoint:
+        """Begin a checkpoint. The caller then calls `write` in a thread, and `end` after that.
+
+        Args:
+            high_watermarks: The high watermarks of the logs that are in use. The checkpoint removes
+                their marks, so the controllers must already know of their losses.
+            log_starts: The log start offsets of all logs.
+            unused: What was saved about the other logs, and has to be saved again.
+        """
+        marks = self._marks.among(high_watermarks)
+        kept = {name: encode_saved(saved) for name, saved in unused.items()}
+        self._next_number += 1
+        self._log_starts.offsets = log_starts  # A truncation may lower one before they are written.
+        return Checkpoint(self._next_number - 1, kept | high_watermarks, marks)
+
+    def write(self, begun: Checkpoint) -> None:
+        """Write the files whose offsets have changed, and then remove the marks. The directories of
+        new partitions must have been synced before.
+
+        Raises:
+            OSError.
+        """
+        with self._writing:
+            if begun.number < self._written_number:
+                return  # The shutdown has overtaken this thread.
+            self._written_number = begun.number
+            self._high_watermarks.offsets = begun.high_watermarks
+            self._high_watermarks.write()
+            self._log_starts.write()
+            self._recovery_points.write()
+            remove_files(begun.marks.values())
+
+    def end(self, written: Checkpoint) -> None:
+        """Note that a checkpoint is on the disk."""
+        self._marks.on_removed(written.marks)
+
+    @property
+    def recovery_points(self) -> Mapping[TopicPartition, Offset]:
+        """The offset up to which each log is flushed. After a crash, only the rest is checked."""
+        return self._recovery_points.offsets
+
+    def recovery_point(self, name: TopicPartition) -> Offset:
+        """The recovery point of a log; LOG_START if it has none."""
+        return self._recovery_points.offsets.get(name, LOG_START)
+
+    def note_recovery_point(self, name: TopicPartition, offset: Offset) -> None:
+        """Note that a log is flushed up to this offset."""
+        self._recovery_points.offsets[name] = offset
+
+    def forget_recovery_point(self, name: TopicPartition) -> None:
+        """Forget the recovery point of a partition whose directory no longer exists."""
+        self._recovery_points.offsets.pop(name, None)
+
+    def write_recovery_points(self) -> None:
+        """Write the recovery points, if they have changed.
+
+        Raises:
+            OSError.
+        """
+        self._recovery_points.write()
+
+    def lower_recovery_point(self, name: TopicPartition, limit: Offset) -> None:
+        """Make sure that no later start reads a larger recovery point than `limit` for a log.
+
+        Raises:
+            OSError.
+        """
+        self._recovery_points.lower(name, limit)
+
+    def log_start(self, name: TopicPartition) -> Offset:
+        """The saved log start offset of a log; LOG_START if it has none."""
+        return self._log_starts.offsets.get(name, LOG_START)
+
+    def lower_log_start(self, name: TopicPartition, limit: Offset) -> None:
+        """Make sure that no later start reads a larger log start offset than `limit` for a log.
+
+        Raises:
+            OSError.
+        """
+        self._log_starts.lower(name, limit)
+
+
+def decode_saved(offset: Offset) -> Saved:
+    """What an entry in the file of high watermarks says."""
+    return Saved(
+        Offset(offset % _PERHAPS_LOST_BIT),
+        is_marked_lost=bool(offset & _LOST_BIT),
+        is_marked_perhaps_lost=bool(offset & _PERHAPS_LOST_BIT),
+    )
+
+
+def encode_saved(saved: Saved) -> Offset:
+    """The entry for a log in the file of high watermarks."""
+    bits = _LOST_BIT * saved.is_marked_lost | _PERHAPS_LOST_BIT * saved.is_marked_perhaps_lost
+    return Offset(saved.high_watermark | bits)
+
+
+def read_cleaned(log: Log) -> OffsetAndEpoch | None:
+    """The offset up to which a log was compacted, and the epoch of the record before it; None if it
+    never was.
+
+    Raises:
+        OSError.
+    """
+    try:
+        return checkpoint.read_cleaned(log.files, log.directory)
+    except checkpoint.CorruptCheckpointError as error:
+        report_damaged_checkpoint(error=error)
+        return None
+
+
+def read_expiry(log: Log) -> Expiry | None:
+    """When the next tombstone or marker of the compacted part expires; None if there is none.
+
+    Raises:
+        OSError.
+    """
+    with suppress(checkpoint.CorruptCheckpointError):  # `read_cleaned` reports it.
+        return checkpoint.read_expiry(log.files, log.directory)
+    return None
+
+
+def write_cleaned(log: Log, end: OffsetAndEpoch, expiry: Expiry | None = None) -> None:
+    """Write what `read_cleaned` and `read_expiry` read."""
+    checkpoint.write_cleaned(log.files, log.directory, end, expiry)
+
+
+def report_damaged_checkpoint(**fields: object) -> None:
+    """Count and log that a checkpoint file is damaged. `fields` say which file, and how."""
+    metrics.BROKER_LOG_DAMAGE.inc()
+    _log.warning(
+        "checkpoint is damaged: the broker will ignore it and write a new one. Check the disk",
+        **fields,
+    )

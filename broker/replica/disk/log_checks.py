@@ -1,0 +1,77 @@
+"""Checks whether logs have lost records since the broker last used them, and reports the losses.
+
+    checkpoints, directory ──▶ evidence ──▶ loss_verdict ──▶ a report to the controllers
+
+All logs are checked at the first image with a new registration of the broker. A log that could not
+be opened then is checked again when it has been opened.
+"""
+
+from collections.abc import Callable, Iterable
+
+from broker.replica import loss_verdict
+from broker.replica.context import ReplicaContext
+from broker.replica.directory_state import Assignment, Directory
+from broker.replica.disk.checkpoints import Checkpoints
+from broker.replica.disk.last_use import LastUse
+from broker.replica.loss_verdict import LossVerdict, Standing
+from klamm.common.ids import TopicId, TopicPartition
+from klamm.common.metadata.image import TopicImage
+from klamm.common.metadata.strays import summarize_by_topic
+from klamm.common.telemetry.logs import logger
+
+_log = logger(__name__)
+
+
+class LogChecks:
+    """The checks of one broker's logs."""
+
+    def __init__(
+        self,
+        checkpoints: Checkpoints,
+        last_use: LastUse,
+        context: ReplicaContext,
+        directory_of: Callable[[TopicPartition], Directory],
+    ) -> None:
+        self._checkpoints = checkpoints
+        self._last_use = last_use
+        self._context = context
+        self._directory_of = directory_of
+        self._found_damaged: set[tuple[TopicPartition, TopicId]] = set()
+        """The logs whose verdict at the check was DAMAGED, until a replica uses them."""
+
+    def check_all(self, topics: Iterable[TopicImage]) -> None:
+        """Check the logs of all partitions of these topics that are assigned to this broker."""
+        me = self._context.me
+        replaced: list[TopicPartition] = []
+        for topic in topics:
+            for partition in topic.partitions:
+                name = TopicPartition(topic.name, partition.partition)
+                if me not in partition.replicas:
+                    continue
+                self.check(name, Assignment(topic.topic_id, partition))
+                if partition.replicas == (me,) and partition.awaits_unclean_election:
+                    replaced.append(name)
+        if replaced:
+            _log.warning(
+                "this broker's log directory has changed. Partitions with no other replica "
+                "continue with whatever records the new directory holds; those in the old "
+                "directory are lost",
+                topics=summarize_by_topic(replaced),
+            )
+        self._checkpoints.on_checked(self._directory_of)
+
+    def check(self, name: TopicPartition, assignment: Assignment) -> None:
+        """Judge a log by what was saved before the start, and report its loss if that matters."""
+        topic_id, image = assignment
+        evidence = self._checkpoints.evidence(name, assignment, self._directory_of(name))
+        if loss_verdict.judge(evidence) is LossVerdict.DAMAGED:
+            self._found_damaged.add((name, topic_id))
+        active = self._last_use.active_among(image.replicas)
+        standing = Standing.of(image, self._context.me)._replace(active_before=active)
+        self._context.report_loss(name, topic_id, evidence, standing)
+
+    def take_damage(self, name: TopicPartition, topic_id: TopicId) -> bool:
+        """Whether the check has found a log DAMAGED. From now on, the caller remembers that."""
+        is_damaged = (name, topic_id) in self._found_damaged
+        self._found_damaged.discard((name, topic_id))
+        return is_damaged

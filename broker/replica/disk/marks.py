@@ -1,0 +1,130 @@
+"""Marks: empty files in a partition's directory, which tell the next start what it has to know.
+
+A mark's name is the topic id with the mark's suffix. A mark needs no disk space, and it moves with
+its directory. It lasts until a checkpoint has been written that includes the partition.
+"""
+
+import re
+from collections.abc import Callable, Container, Iterable, Mapping
+from contextlib import suppress
+from enum import Enum
+from pathlib import Path
+from typing import NamedTuple
+from uuid import UUID
+
+from broker.replica.disk.side_by_side import side_by_side
+from klamm.common.ids import TopicId, TopicPartition
+from klamm.common.log import checkpoint
+from klamm.common.log.files import Files
+
+_YOUNGER_NAME = re.compile(rf"(?P<id>[0-9a-f]{{32}}){re.escape(checkpoint.RECREATED_SUFFIX)}")
+
+
+class Mark(Enum):
+    """The kinds of marks. Each value is the suffix of the file."""
+
+    YOUNGER = checkpoint.RECREATED_SUFFIX
+    """The checkpoints' entries for the partition's name belong to a former directory. The mark also
+    stands in for `partition.metadata` until that is synced: it is the first name in the directory,
+    so no segment reaches the disk without it."""
+    LOST = ".lost"
+    """Durable records are missing. Once recovery has truncated the log, nothing else shows that."""
+    PERHAPS_LOST = ".perhaps-lost"
+    """The log cannot prove that it is complete: it has a damaged batch, or recovery has cut off
+    what looked like an unfinished write."""
+
+
+class DirectoryMarks(NamedTuple):
+    """The marks in the directory of one partition."""
+
+    files: Files
+    paths: tuple[Path, ...]
+
+
+class Marks:
+    """The marks that are known to be in one log directory."""
+
+    def __init__(
+        self, files: Files, directory: Path, files_in: Callable[[TopicPartition], Files]
+    ) -> None:
+        """`files_in` returns the files through which a thread reaches a partition's directory."""
+        self._files = files
+        self._directory = directory
+        self._files_in = files_in
+        self._marks: dict[TopicPartition, DirectoryMarks] = {}
+
+    def __contains__(self, name: TopicPartition) -> bool:
+        """Whether a partition has any mark."""
+        return name in self._marks
+
+    def find(self, name: TopicPartition, topic_id: TopicId) -> None:
+        """Look for the marks that an earlier process has left in a partition's directory.
+
+        Raises:
+            OSError.
+        """
+        for mark in Mark:
+            if self._files.exists(self._path(name, topic_id, mark)):
+                self._note(name, self._path(name, topic_id, mark))
+
+    def of(self, name: TopicPartition, topic_id: TopicId) -> set[Mark]:
+        """The marks of a partition."""
+        paths = self._marks[name].paths if name in self._marks else ()
+        return {mark for mark in Mark if self._path(name, topic_id, mark) in paths}
+
+    def add(self, name: TopicPartition, topic_id: TopicId, mark: Mark) -> None:
+        """Create the file that marks a partition.
+
+        Raises:
+            OSError.
+        """
+        path = self._path(name, topic_id, mark)
+        self._files.open(path).close()
+        if mark is Mark.LOST:  # After a power failure, each log is perhaps lost in any case.
+            self._files.sync_directory(path.parent)
+        self._note(name, path)
+
+    def forget(self, name: TopicPartition) -> None:
+        """Forget the marks of a partition whose directory is renamed or removed."""
+        self._marks.pop(name, None)
+
+    def among(self, names: Container[TopicPartition]) -> dict[TopicPartition, DirectoryMarks]:
+        """The present marks of these partitions, for `remove_files` and `on_removed`."""
+        return {name: marks for name, marks in list(self._marks.items()) if name in names}
+
+    def on_removed(self, removed: Mapping[TopicPartition, DirectoryMarks]) -> None:
+        """Forget these marks, except in directories that have been marked again meanwhile."""
+        for name, marks in removed.items():
+            if self._marks.get(name) is marks:
+                del self._marks[name]
+
+    def _note(self, name: TopicPartition, path: Path) -> None:
+        others = self._marks[name].paths if name in self._marks else ()
+        if path not in others:
+            self._marks[name] = DirectoryMarks(self._files_in(name), (*others, path))
+
+    def _path(self, name: TopicPartition, topic_id: TopicId, mark: Mark) -> Path:
+        return self._directory / str(name) / f"{topic_id.hex}{mark.value}"
+
+
+def younger_topic_ids(entries: Iterable[str]) -> list[TopicId]:
+    """The topic ids of the marks `Mark.YOUNGER` among the names of a directory's files."""
+    matches = map(_YOUNGER_NAME.fullmatch, entries)
+    return [TopicId(UUID(hex=match["id"])) for match in matches if match is not None]
+
+
+def remove_files(marks: Iterable[DirectoryMarks]) -> None:
+    """Remove marks durably, except from directories that are gone. This function blocks.
+
+    Raises:
+        OSError.
+    """
+    side_by_side(_remove_from_directory, marks)
+
+
+def _remove_from_directory(marks: DirectoryMarks) -> None:
+    with suppress(FileNotFoundError):
+        for path in marks.paths:
+            if marks.files.exists(path):
+                marks.files.remove(path)
+        marks.files.sync_directory(marks.paths[0].parent)

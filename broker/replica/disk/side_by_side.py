@@ -1,0 +1,18 @@
+"""Does the same blocking work for many partitions at once."""
+
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from typing import TypeVar
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+THREADS_MAX = 16
+"""How many partitions are flushed in parallel. Disks handle many syncs at once better than one
+after the other."""
+
+
+def side_by_side(work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
+    """Call `work` for each item, in threads. The first error is raised after all have ended."""
+    with ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="partitions") as threads:
+        return list(threads.map(work, items))

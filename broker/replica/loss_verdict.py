@@ -1,0 +1,258 @@
+"""Whether a replica has lost committed records, and what its broker reports about that. Pure.
+
+    Evidence ──judge──▶ LossVerdict ──report_for──▶ a report to the controllers, or none
+
+The controllers elect only replicas that are in the ISR or are *eligible*, which means that they had
+all committed records when they left the ISR. A replica that is reported is neither any more, so it
+may not lead until it has caught up. There is one exception: a leader keeps leading after its report
+if no running replica could replace it.
+
+    verdict                        what it means                 if no other replica can be elected
+    COMPLETE                       nothing is missing            it leads, if in the ISR or eligible
+    PERHAPS_LOST                   records may be missing        it leads if it was the last leader
+    UNUSABLE                       its log cannot be used now    it leads if it was the last leader
+    PERHAPS_LOST_BY_POWER_FAILURE  unflushed ones may be gone    it leads if its log is the longest
+    LOST_BY_POWER_FAILURE          unflushed records are gone    it leads if its log is the longest
+    LOST                           committed records are gone    only an unclean election takes it
+    DAMAGED                        flushed ones are gone or bad  only an unclean election takes it
+
+Unlike LOST, DAMAGED is never explained by a power failure, and it keeps the recovery from a power
+failure from trusting the end of this log.
+
+`judge` returns the verdict of the first row that applies. A log is *checked* when the broker starts
+or registers again, and when the log could only be opened later. Its high watermark is saved outside
+its directory. Marks are files that recovery leaves in the directory (`disk/marks.py`).
+
+     #  the evidence at a check                                          verdict
+     1  there is no directory, and the loss is accepted (A)              COMPLETE
+     2  the directory belongs to another topic with the same name        PERHAPS_LOST (P)
+     3  the log cannot be opened until the disk has room                 PERHAPS_LOST (P)
+     4  the log cannot be opened, or its topic id cannot be read         DAMAGED
+     5  the log is marked as lost: recovery has missed flushed records   DAMAGED
+     6  the log is missing or empty, and the disk is new or emptied: it  DAMAGED
+        has no checkpoint at all. Not if the loss is accepted (A)
+     7  the directory is missing, but had flushed and committed records  DAMAGED
+     8  the log is missing or ends below its saved high watermark, and   LOST (P)
+        that high watermark is above zero
+     9  there is no directory, but the partition may simply be new       PERHAPS_LOST (P)
+    10  the log is marked as perhaps lost: recovery has found a damaged  PERHAPS_LOST (P)
+        batch, or has cut off what looked like an unfinished write
+    11  the machine went down while the broker ran (a killed process     PERHAPS_LOST (P)
+        does not count), or the disk is a snapshot of a running broker
+    12  none of these                                                    COMPLETE
+
+    (A) The controllers already know that the partition's records are gone, and they wait for an
+        unclean election.
+    (P) The verdict ends in _BY_POWER_FAILURE if the machine went down while the broker ran.
+
+     #  the evidence while the broker runs                               verdict
+    13  the log cannot be opened or created, or a disk error has taken   UNUSABLE
+        the partition offline
+    14  the log is not in use yet, for example because the controllers   PERHAPS_LOST
+        were restored from a backup that does not account for it
+    15  the leader has removed tombstones or markers that the log lacks  LOST
+    16  the log has a damaged batch                                      DAMAGED
+    17  the check has found the log DAMAGED, and since then the replica  DAMAGED
+        has neither led nor fetched from a leader
+    18  none of these                                                    COMPLETE
+
+`report_for` says whether a verdict is reported:
+
+    rows                 reported if                      why
+    1, 12, 17, 18        never                            the controllers would learn nothing
+    2, 3, 9-11, 14, 15   it is in the ISR, or eligible    otherwise it is not elected anyway
+    4-8                  it is in the ISR, or eligible;   as above;
+                         or there is no leader;           an unclean election prefers other logs;
+                         or its topic id cannot be read   its directory is replaced only after that
+    13                   it leads                         another replica has to take over
+    16                   another replica leads; or it     otherwise it may be the last copy, and a
+                         leads, and another could lead    report could take the partition offline
+
+The controllers' side is in `controller/plan/losses.py`. See
+docs/decisions/033-eligible-leader-replicas.md.
+"""
+
+from enum import Enum, auto
+from typing import NamedTuple, Self
+
+from broker.replica.directory_state import NOT_CREATED, OFFLINE, UNCHECKED, State
+from klamm.common.ids import LOG_START, NO_NODE, NodeId, Offset
+from klamm.common.metadata.image import PartitionImage
+
+
+class LossVerdict(Enum):
+    """Whether a replica has all the committed records that it has had; see the table above."""
+
+    COMPLETE = auto()
+    PERHAPS_LOST = auto()
+    UNUSABLE = auto()
+    PERHAPS_LOST_BY_POWER_FAILURE = auto()
+    LOST_BY_POWER_FAILURE = auto()
+    LOST = auto()
+    DAMAGED = auto()
+
+
+CERTAIN = frozenset({LossVerdict.LOST_BY_POWER_FAILURE, LossVerdict.LOST, LossVerdict.DAMAGED})
+"""The verdicts that records are missing."""
+
+BY_POWER_FAILURE = frozenset(
+    {LossVerdict.PERHAPS_LOST_BY_POWER_FAILURE, LossVerdict.LOST_BY_POWER_FAILURE}
+)
+"""The verdicts that a power failure explains, so that the controllers recover by themselves."""
+
+
+class Saved(NamedTuple):
+    """What the last checkpoint and the marks say about a log."""
+
+    high_watermark: Offset = LOG_START
+    is_marked_lost: bool = False
+    is_marked_perhaps_lost: bool = False
+
+
+class Evidence(NamedTuple):
+    """All that a broker knows about whether one of its replicas has lost records."""
+
+    state: State
+    """The state of the replica's directory."""
+    is_checked: bool
+    """Whether the check of the log is over. It says which of the following fields matter."""
+
+    # At a check.
+    end_offset: Offset = LOG_START
+    """The end offset of the log, if the log is open."""
+    saved: Saved | None = None
+    """None if the log is neither in the checkpoint nor marked."""
+    is_of_another_topic: bool = False
+    """The directory has another topic id than the partition."""
+    is_loss_accepted: bool = False
+    """The controllers know that the partition's records are gone, and await an unclean election."""
+    is_disk_new: bool = False
+    """The broker has found no checkpoint of high watermarks at all."""
+    is_flushed_log_missing: bool = False
+    """The log had a recovery point above zero, but the broker has not found its directory."""
+    has_lost_power: bool = False
+    """The boot id has changed since the last process, which did not shut down gracefully."""
+    may_lack_writes: bool = False
+    """Likewise, or the disk is a copy of a running broker's; and that has not been reported yet."""
+
+    # After the check.
+    has_failed: bool = False
+    """A disk error has taken the partition offline."""
+    has_missed_purge: bool = False
+    """The log may have records that the leader knew to be deleted or aborted (decision 58)."""
+    has_damaged_batch: bool = False
+    was_damaged: bool = False
+    """The verdict at the check was DAMAGED, and the replica has neither led nor heard from a leader
+    since."""
+
+
+class Leader(Enum):
+    """Which replica leads a partition."""
+
+    NONE = auto()
+    THIS = auto()
+    ANOTHER = auto()
+
+    @classmethod
+    def of(cls, leader_id: NodeId, me: NodeId) -> "Leader":
+        return cls.NONE if leader_id == NO_NODE else cls.THIS if leader_id == me else cls.ANOTHER
+
+
+class Standing(NamedTuple):
+    """What the controllers believe about a replica and its partition."""
+
+    leader: Leader
+    is_complete: bool
+    """This replica is in the ISR, or is eligible."""
+    is_another_complete: bool
+    active_before: tuple[NodeId, ...] = ()
+    """At a check: the replicas whose brokers may have been active when the last process ended."""
+
+    @classmethod
+    def of(cls, partition: PartitionImage, me: NodeId) -> Self:
+        complete = {*partition.isr, *partition.elr}
+        return cls(Leader.of(partition.leader, me), me in complete, bool(complete - {me}))
+
+
+class Report(NamedTuple):
+    """What to tell the controllers; see `isr.LossReports.report`."""
+
+    perhaps: bool
+    power_failure: tuple[NodeId, ...] | None
+
+
+def judge(evidence: Evidence) -> LossVerdict:
+    """The verdict on a replica, by rows 1 to 18 of the table above."""
+    if evidence.is_checked:
+        return _judge_after_check(evidence)
+    verdict = _judge_at_check(evidence)
+    if verdict is LossVerdict.LOST and evidence.has_lost_power:
+        return LossVerdict.LOST_BY_POWER_FAILURE
+    if verdict is LossVerdict.PERHAPS_LOST and evidence.has_lost_power and evidence.may_lack_writes:
+        return LossVerdict.PERHAPS_LOST_BY_POWER_FAILURE
+    return verdict
+
+
+def _judge_at_check(evidence: Evidence) -> LossVerdict:
+    """Rows 1 to 12, without regard to power failures."""
+    state = evidence.state
+    saved = evidence.saved or Saved()
+    if state in NOT_CREATED and evidence.is_loss_accepted:
+        return LossVerdict.COMPLETE  # A report would keep the partition offline.
+    if evidence.is_of_another_topic or state in (State.NO_ROOM_TO_OPEN, State.OPENING):
+        return LossVerdict.PERHAPS_LOST
+    if state in (State.UNREADABLE, State.UNIDENTIFIED) or saved.is_marked_lost:
+        return LossVerdict.DAMAGED
+    # A log with records may have lost only its checkpoint.
+    has_no_trace = evidence.saved is None and evidence.end_offset == LOG_START
+    if has_no_trace and evidence.is_disk_new and not evidence.is_loss_accepted:
+        return LossVerdict.DAMAGED
+    if evidence.end_offset < saved.high_watermark:
+        return LossVerdict.DAMAGED if evidence.is_flushed_log_missing else LossVerdict.LOST
+    if state not in UNCHECKED or saved.is_marked_perhaps_lost or evidence.may_lack_writes:
+        return LossVerdict.PERHAPS_LOST
+    return LossVerdict.COMPLETE
+
+
+def _judge_after_check(evidence: Evidence) -> LossVerdict:
+    """Rows 13 to 18."""
+    if evidence.state in OFFLINE or evidence.has_failed:
+        return LossVerdict.UNUSABLE
+    if evidence.state is not State.IN_USE:
+        return LossVerdict.PERHAPS_LOST
+    if evidence.has_missed_purge:
+        return LossVerdict.LOST
+    if evidence.has_damaged_batch or evidence.was_damaged:
+        return LossVerdict.DAMAGED
+    return LossVerdict.COMPLETE
+
+
+def report_for(evidence: Evidence, standing: Standing) -> Report | None:
+    """What to report about a replica now, by the module's last table; None if nothing."""
+    verdict = judge(evidence)
+    if not _is_due(verdict, evidence, standing):
+        return None
+    power_failure = standing.active_before if verdict in BY_POWER_FAILURE else None
+    return Report(perhaps=verdict not in CERTAIN, power_failure=power_failure)
+
+
+def _is_due(verdict: LossVerdict, evidence: Evidence, standing: Standing) -> bool:
+    if verdict is LossVerdict.COMPLETE:
+        return False
+    if verdict is LossVerdict.UNUSABLE:
+        return standing.leader is Leader.THIS
+    if verdict in CERTAIN and not evidence.is_checked:
+        is_unidentified = evidence.state is State.UNIDENTIFIED
+        return standing.is_complete or standing.leader is Leader.NONE or is_unidentified
+    if verdict is LossVerdict.DAMAGED:
+        # The last complete replica may have stopped when its report arrives.
+        can_hand_over = standing.leader is Leader.THIS and standing.is_another_complete
+        return evidence.has_damaged_batch and (standing.leader is Leader.ANOTHER or can_hand_over)
+    return standing.is_complete
+
+
+def is_end_damaged(evidence: Evidence) -> bool:
+    """Whether a checked replica reports the end of its log as damaged, while its partition has no
+    leader. A log that could not be created for lack of room is merely empty."""
+    is_complete = judge(evidence) is LossVerdict.COMPLETE
+    return not is_complete and evidence.state is not State.NO_ROOM_TO_CREATE
