@@ -31,7 +31,7 @@ from klamm.common.clock import Clock
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
-from klamm.common.errors import ApiError, CorruptLogError, NoSpaceError, StorageError
+from klamm.common.errors import ApiError, CorruptLogError, NoRoomError, StorageError
 from klamm.common.ids import Offset, OffsetAndEpoch
 from klamm.common.log.cleaner import KEY_BYTES, Cleaner, Expiry, LatestOffsets
 from klamm.common.log.damage import append_damaged
@@ -179,7 +179,7 @@ class Compaction:
             if dirty is not None:
                 await self._compact(partition, closed, dirty, cleaned_up_to)
             self._without_room.succeeded(str(partition.name))
-        except NoSpaceError as error:
+        except NoRoomError as error:
             self._without_room.failed(str(partition.name), partition=partition.name, error=error)
         except CorruptLogError as error:
             _log.warning("failed to compact log", partition=partition.name, error=error)

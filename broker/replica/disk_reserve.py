@@ -117,4 +117,4 @@ class DiskReserve:
 
     def _error(self, free_bytes: int, reserve_bytes: int) -> NoSpaceError:
         detail = f"{free_bytes} bytes are free, and {reserve_bytes} are reserved"
-        return NoSpaceError(self._directory, 0, detail=detail)
+        return NoSpaceError(self._directory, detail=detail)

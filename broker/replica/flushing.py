@@ -7,7 +7,7 @@ Too many open files, or a full disk, does not take a partition offline
 
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
-from klamm.common.errors import NoSpaceError
+from klamm.common.errors import UnflushedError
 from klamm.common.log.log import Log
 
 
@@ -19,14 +19,14 @@ class Flushing:
         self._records = 0
         self._since_ms = 0
 
-    def on_appended(self, records: int, now_ms: int, config: TopicConfig) -> NoSpaceError | None:
+    def on_appended(self, records: int, now_ms: int, config: TopicConfig) -> UnflushedError | None:
         """Count records that were appended. Returns and raises as `flush_if_due`."""
         if not self._records:
             self._since_ms = now_ms
         self._records += records
         return self.flush_if_due(config)
 
-    def flush_if_due(self, config: TopicConfig) -> NoSpaceError | None:
+    def flush_if_due(self, config: TopicConfig) -> UnflushedError | None:
         """Flush if `flush.messages` is reached, before records are acknowledged.
 
         Returns the error if the flush has to be repeated.
@@ -37,7 +37,7 @@ class Flushing:
         if self._records >= config.flush_messages:
             try:
                 self._log.flush()
-            except NoSpaceError as error:
+            except UnflushedError as error:
                 return error
             self._records = 0
         return None

@@ -19,7 +19,12 @@ from broker.replica.producer_state_manager import Aborted, ProducerStateManager
 from broker.replica.retention import Retention
 from klamm.common.clock import Clock
 from klamm.common.config.topic import TopicConfig
-from klamm.common.errors import CorruptLogError, DefiniteError, NoSpaceError
+from klamm.common.errors import (
+    CorruptLogError,
+    DefiniteError,
+    NoSpaceError,
+    UnflushedError,
+)
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
 from klamm.common.log.damaged_batch import is_lost, lost_batch
 from klamm.common.log.fillers import Filtered, slice_without_fillers
@@ -79,7 +84,7 @@ class PartitionLog:
         segment_bytes = min(config.segment_size, self.reserve.segment_bytes_max())
         self.log.config = replace(log_config(config), segment_bytes=segment_bytes)
 
-    def append(self, batch: memoryview, headers: list[BatchHeader]) -> NoSpaceError | None:
+    def append(self, batch: memoryview, headers: list[BatchHeader]) -> UnflushedError | None:
         """Append a batch as the leader. `headers` has only its header, with the offset.
 
         Returns:
@@ -100,7 +105,7 @@ class PartitionLog:
             self.producers.on_appended(header, Offset(header.base_offset), now_ms)
         return self.flushing.on_appended(header.records_count, now_ms, self.config)
 
-    def append_fetched(self, records: bytes | memoryview) -> tuple[int, NoSpaceError | None]:
+    def append_fetched(self, records: bytes | memoryview) -> tuple[int, UnflushedError | None]:
         """Append what the leader has sent. Returns how many bytes that were, and the error if the
         flush has to be repeated.
 

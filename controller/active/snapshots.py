@@ -11,7 +11,6 @@ waits for a large one.
 """
 
 import asyncio
-import errno
 import random
 import time
 from collections.abc import Callable, Iterator
@@ -25,6 +24,7 @@ from klamm.common.clock import Clock
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.errors import KlammError
 from klamm.common.ids import Offset, OffsetAndEpoch
+from klamm.common.log.disk_errors import NO_SPACE
 from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.snapshot import CorruptSnapshotError, PartFile, format_name
 from klamm.common.metadata.snapshot_batches import last_timestamp_ms
@@ -127,7 +127,7 @@ class Snapshots:
                 self._retry_ms = 2 * self._clock.monotonic_ms() - now_ms
                 self._clean_ms = 0  # Next time, the quorum knows the new snapshot.
             except (KlammError, OSError, ValueError) as error:
-                full = isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
+                full = isinstance(error, OSError) and error.errno in NO_SPACE
                 wait_ms = NO_ROOM_RETRY_MS if full else RETRY_MS
                 self._retry_ms = self._clock.monotonic_ms() + wait_ms
                 self._no_room = full

@@ -7,12 +7,15 @@
     │   ├── OverloadedError     a limit is reached; nothing was appended
     │   └── UnreachableError    no active controller was found in time; nothing was sent
     ├── UnknownRecordError    the metadata log has a record that cannot be read; the process ends
-    └── IndefiniteError       it may have happened, or may still happen
-        ├── CommitUnknownError  it was appended, but it is unknown whether it will be committed
-        └── StorageError        reading or writing a file failed; a restart finds out what is there
-            ├── NoSpaceError      the disk is full, or too many files are open; nothing was written
-            └── CorruptLogError   the stored bytes are damaged
-                └── LostRecordsError  so they were on the only complete replica; no copy is left
+    ├── IndefiniteError       it may have happened, or may still happen
+    │   └── CommitUnknownError  it was appended, but it is unknown whether it will be committed
+    └── StorageError          a file cannot be used; each subclass is also definite or indefinite
+        ├── NoRoomError         the disk is full, or too many files are open; the files are intact
+        │   ├── NoSpaceError      definite: nothing was written
+        │   └── UnflushedError    indefinite: it was written, but may not be durable yet
+        ├── CorruptLogError     indefinite: the stored bytes are damaged
+        │   └── LostRecordsError  so they were on the only complete replica; no copy is left
+        └── StorageFailedError  indefinite: the disk has failed; a restart finds out what is there
 
 `StartError` is for nodes that cannot start, because of their configuration or directory.
 """
@@ -196,7 +199,7 @@ NOT_IN_SYNC = "the broker has not been in sync since it started"
 
 def lacks_descriptor(error: BaseException | None) -> bool:
     """Whether something failed only because too many files are open. It can be repeated."""
-    if isinstance(error, NoSpaceError):
+    if isinstance(error, NoRoomError):
         error = error.__cause__
     return isinstance(error, OSError) and error.errno in NO_DESCRIPTOR
 
@@ -267,7 +270,12 @@ class CommitUnknownError(IndefiniteError):
         return f"{str(self).rstrip('.')}. {advice}"
 
 
-class StorageError(IndefiniteError):
+class StorageError(KlammError):
+    """A file cannot be used. Only the subclasses are raised: they say why, and whether the change
+    may have happened. `klamm.common.log.disk_errors` chooses the subclass for an OSError."""
+
+
+class StorageFailedError(StorageError, IndefiniteError):
     """Reading, writing, syncing or renaming a file failed.
 
     After a failed write or sync the content of the file is unknown, and a retry may report success
@@ -278,28 +286,38 @@ class StorageError(IndefiniteError):
 
 DISK_FULL = "disk full"
 TOO_MANY_OPEN_FILES = "too many open files"
-"""The two values of `NoSpaceError.reason`."""
+"""The two values of `NoRoomError.reason`."""
 
 
-class NoSpaceError(StorageError):
-    """The disk is full, or too many files are open. Nothing was written, and writing can continue
-    as soon as there is space."""
+class NoRoomError(StorageError):
+    """The disk is full, or too many files are open. The files are intact, and the operation can be
+    repeated as soon as there is room. Only the subclasses are raised."""
 
     def __init__(
-        self, path: str, needed_bytes: int, error: OSError | None = None, detail: str = ""
+        self, path: str, needed_bytes: int = 0, error: OSError | None = None, detail: str = ""
     ) -> None:
-        """`detail` replaces the number of bytes in the message."""
+        """`needed_bytes` is 0 if the size is unknown. `detail` replaces it in the message."""
         self.reason = TOO_MANY_OPEN_FILES if lacks_descriptor(error) else DISK_FULL
         if lacks_descriptor(error):
             super().__init__(f"too many open files, so {path} cannot be opened. {RAISE_LIMIT}")
-        else:
+        elif detail or needed_bytes:
             detail = detail or f"{needed_bytes} bytes needed"
             super().__init__(f"no space left for {path}: {detail}")
+        else:
+            super().__init__(f"no space left for {path}")
         self.path = path
-        self.needed_bytes = needed_bytes
 
 
-class CorruptLogError(StorageError):
+class NoSpaceError(NoRoomError, DefiniteError):
+    """There was no room for a write, or no file descriptor for a read. Nothing was written."""
+
+
+class UnflushedError(NoRoomError, IndefiniteError):
+    """There was no room to flush a log, or to write its indexes or its checkpoint. The records are
+    in the log, but they may not be durable until a later flush succeeds."""
+
+
+class CorruptLogError(StorageError, IndefiniteError):
     """Stored bytes are damaged in a way that a crash does not explain."""
 
     def __init__(self, path: str, position: int, reason: str) -> None:

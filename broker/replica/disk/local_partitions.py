@@ -35,13 +35,13 @@ from broker.replica.partition import Partition
 from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import (
     RAISE_LIMIT,
-    NoSpaceError,
+    NoRoomError,
     StartError,
     StorageError,
     lacks_descriptor,
 )
 from klamm.common.ids import LOG_START, NO_EPOCH, Offset, TopicId, TopicPartition
-from klamm.common.log.files import NO_ROOM
+from klamm.common.log.disk_errors import Operation, classify, lacks_room
 from klamm.common.log.log import Log
 from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage
 from klamm.common.metadata.records import LogEnd
@@ -250,7 +250,7 @@ class LocalPartitions:
         try:
             logs = self._log_directory.load(config, boot_id, on_unopened)
             self._checkpoints.load(logs)
-        except (OSError, NoSpaceError) as error:
+        except (OSError, NoRoomError) as error:
             if lacks_descriptor(error):
                 why = "The partitions on this broker need more open files than the limit allows."
                 raise StartError(f"{why} {RAISE_LIMIT}.") from error
@@ -360,7 +360,8 @@ class LocalPartitions:
             self._checkpoints.forget(name)
             stored = self._log_directory.create(name, topic_id, config)
         except (OSError, StorageError) as error:
-            state = State.NO_ROOM_TO_CREATE if _is_short_of_room(error) else State.CREATION_FAILED
+            is_full = lacks_room(error, Operation.WRITE)
+            state = State.NO_ROOM_TO_CREATE if is_full else State.CREATION_FAILED
             self._unused[name] = _Unused(state)
             self._report(name, error)
             return None
@@ -432,10 +433,9 @@ class LocalPartitions:
 
     def _report(self, name: TopicPartition, error: OSError | StorageError) -> None:
         """Log why a directory cannot be used."""
-        if isinstance(error, OSError) and error.errno in NO_ROOM:
-            error = NoSpaceError(str(name), 0, error)
-        if isinstance(error, NoSpaceError):
-            self._context.found_no_room(error)
+        classified = classify(error, Operation.WRITE, "use", name)
+        if isinstance(classified, NoRoomError):
+            self._context.found_no_room(classified)
         else:
             _log.error("partition offline", partition=name, error=error)
 
@@ -459,15 +459,7 @@ def _state_after(error: OSError | StorageError) -> State:
     """The state of a directory that could not be opened or renamed."""
     if isinstance(error, UnknownTopicIdError):
         return State.UNIDENTIFIED
-    return State.NO_ROOM_TO_OPEN if _is_short_of_room(error) else State.UNREADABLE
-
-
-def _is_short_of_room(error: OSError | StorageError) -> bool:
-    """Whether the disk is full, or too many files are open, so that nothing is wrong with the
-    data."""
-    if isinstance(error, OSError):
-        return error.errno in NO_ROOM
-    return isinstance(error, NoSpaceError)
+    return State.NO_ROOM_TO_OPEN if lacks_room(error, Operation.WRITE) else State.UNREADABLE
 
 
 def _stored(partition: Partition) -> Stored:

@@ -49,7 +49,12 @@ from broker.replica.producer_state_manager import ProducerStateManager
 from klamm.common.clock import Clock
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
-from klamm.common.errors import CorruptLogError, NoSpaceError, StorageError, lacks_descriptor
+from klamm.common.errors import (
+    CorruptLogError,
+    StorageError,
+    StorageFailedError,
+    lacks_descriptor,
+)
 from klamm.common.ids import (
     LOG_START,
     Offset,
@@ -60,7 +65,8 @@ from klamm.common.ids import (
 )
 from klamm.common.log import checkpoint
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
-from klamm.common.log.files import NO_ROOM, Files, unless_disk_is_full
+from klamm.common.log.disk_errors import Operation, classify, lacks_room
+from klamm.common.log.files import Files, unless_disk_is_full
 from klamm.common.log.log import Log, LogConfig, Truncation
 from klamm.common.log.recovery import Cut
 from klamm.common.telemetry import metrics
@@ -108,7 +114,7 @@ class Unopened(NamedTuple):
     error: OSError | StorageError
 
 
-class UnknownTopicIdError(StorageError):
+class UnknownTopicIdError(StorageFailedError):
     """A directory has records, but its topic id cannot be read."""
 
 
@@ -177,7 +183,7 @@ class LogDirectory:
         whose log cannot be opened.
 
         Raises:
-            OSError, NoSpaceError: The directory cannot be read, or too many files are open.
+            OSError, NoRoomError: The directory cannot be read, or too many files are open.
         """
         entries = self._files.list(self._directory)
         self._load_last_use(boot_id, entries)
@@ -341,8 +347,8 @@ class LogDirectory:
             files = self._files_in(name)
             checkpoint.withdraw_cleaned(files, self._path(name), truncation.kept_up_to)
         except OSError as error:
-            if error.errno in NO_ROOM:
-                raise NoSpaceError(str(self._directory), 0, error) from error
+            if lacks_room(error, Operation.WRITE):
+                raise classify(error, Operation.WRITE, "write to", self._directory) from error
             raise
 
     def _mark_cut(self, name: TopicPartition, topic_id: TopicId, cut: Cut) -> None:
@@ -399,7 +405,7 @@ class LogDirectory:
         path = self._path(name)
         if self._files.exists(path):
             if path.name not in self._files.list(self._directory):
-                raise StorageError(
+                raise StorageFailedError(
                     f"{self._directory} is case-insensitive, and another topic's name differs "
                     "only in case"
                 )

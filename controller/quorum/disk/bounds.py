@@ -24,11 +24,12 @@ from pathlib import Path
 
 from aiofiles.os import wrap
 
-from klamm.common.errors import StorageError
+from klamm.common.errors import StorageFailedError
 from klamm.common.ids import EPOCH_MAX, LOG_START, Epoch, Offset
 from klamm.common.log.checkpoint import read_whole, write_atomically
 from klamm.common.log.checksummed_text import check_version, decode_json, encode_json
-from klamm.common.log.files import FSYNC_THREADS, NO_ROOM, Files
+from klamm.common.log.disk_errors import Operation, lacks_room
+from klamm.common.log.files import FSYNC_THREADS, Files
 
 QUORUM_BOUNDS = "quorum-bounds"
 
@@ -149,8 +150,8 @@ class BoundsFile:
                     await self._write(bounds)
                 except OSError as error:
                     # The old content is still correct, only not up to date.
-                    if error.errno not in NO_ROOM:
-                        raise StorageError(f"cannot write {self._path}: {error}") from error
+                    if not lacks_room(error, Operation.WRITE):
+                        raise StorageFailedError(f"cannot write {self._path}: {error}") from error
 
     async def raise_ceiling(self, epoch: Epoch) -> None:
         """Raise `epoch_ceiling` durably if it is below `epoch`, before a vote in it is saved.

@@ -43,11 +43,16 @@ from controller.raft.effects import (
 from controller.raft.state import HeldSnapshot, SavedState
 from controller.raft.voters import VoterHistory, VoterSet
 from klamm.common.clock import Clock
-from klamm.common.errors import NoSpaceError, StartError, StorageError
+from klamm.common.errors import (
+    StartError,
+    StorageError,
+    StorageFailedError,
+)
 from klamm.common.ids import Offset, OffsetAndEpoch
 from klamm.common.log.checkpoint import put_in_place, write_beside
+from klamm.common.log.disk_errors import Operation, classify, lacks_room
 from klamm.common.log.epochs import EpochChain
-from klamm.common.log.files import FSYNC_THREADS, NO_ROOM, Buffer, Files
+from klamm.common.log.files import FSYNC_THREADS, Buffer, Files
 from klamm.common.log.log import LogConfig
 from klamm.common.log.record_batch import build_batch, iter_batches
 from klamm.common.log.records import CorruptBatchError, NewRecord
@@ -152,7 +157,7 @@ class LogStore:
 
     async def truncate(self, to: Offset) -> None:
         """Remove the records at `to` and after it. Durable on return."""
-        await self._writing(self._bounds.lower_end(to), needed_bytes=1)
+        await self._writing(self._bounds.lower_end(to), Operation.WRITE)
         end = self._log.truncate_to(to)
         assert end == to, f"cannot truncate to {to}, within the batch that begins at {end}"
         self._tail.clear()
@@ -189,7 +194,7 @@ class LogStore:
         try:
             await self.snapshot_scrub.run(found)
         except OSError as error:
-            raise StorageError(f"cannot read {self._log.directory}: {error}") from error
+            raise StorageFailedError(f"cannot read {self._log.directory}: {error}") from error
 
     @property
     def size_bytes(self) -> int:
@@ -292,8 +297,10 @@ class LogStore:
             StorageError: The disk failed. It may contain the old or the new vote.
         """
         data = format_state(effect)
-        await self._writing(self._bounds.raise_ceiling(effect.epoch), len(data))
-        await self._writing(self._replace(self._files, self._path, data), len(data))
+        await self._writing(self._bounds.raise_ceiling(effect.epoch), Operation.WRITE, len(data))
+        await self._writing(
+            self._replace(self._files, self._path, data), Operation.WRITE, len(data)
+        )
         self._epoch = effect.epoch
 
     def close(self) -> None:
@@ -313,19 +320,26 @@ class LogStore:
                 replace(bounds, end_offset=self._log.end_offset, epoch=self._epoch)
             )
         except OSError as error:
-            if error.errno in NO_ROOM:
+            if lacks_room(error, Operation.WRITE):
                 return  # The former bounds stay, as after a kill. They claim less, never more.
-            raise StorageError(f"cannot write next to {self._log.directory}: {error}") from error
+            raise StorageFailedError(
+                f"cannot write next to {self._log.directory}: {error}"
+            ) from error
 
-    async def _writing(self, what: Awaitable[None], needed_bytes: int = 0) -> None:
-        """Await a write, and convert its OSError to StorageError. With `needed_bytes`, a full disk
-        is a NoSpaceError instead, which promises that nothing has changed."""
+    async def _writing(
+        self, what: Awaitable[None], operation: Operation = Operation.OTHER, needed_bytes: int = 0
+    ) -> None:
+        """Await a write.
+
+        Raises:
+            NoSpaceError: The operation is a WRITE, and lacks room. Nothing has changed.
+            StorageError: The disk failed.
+        """
         try:
             await what
         except OSError as error:
-            if needed_bytes and error.errno in NO_ROOM:
-                raise NoSpaceError(str(self._log.directory), needed_bytes, error) from error
-            raise StorageError(f"cannot write to {self._log.directory}: {error}") from error
+            directory = self._log.directory
+            raise classify(error, operation, "write to", directory, needed_bytes) from error
 
     def _append(self, batches: Buffer) -> None:
         with _disk("check", "the free space"):
@@ -371,4 +385,4 @@ def _disk(verb: str, what: OffsetAndEpoch | str) -> Iterator[None]:
         yield
     except OSError as error:
         name = what if isinstance(what, str) else format_name(what)
-        raise StorageError(f"cannot {verb} {name}: {error}") from error
+        raise StorageFailedError(f"cannot {verb} {name}: {error}") from error

@@ -6,6 +6,7 @@
     batches ◀── Log.read            Log.flush: may be called in another thread
 
     log            appends, reads, truncates and flushes a log; log_config: its configuration
+    disk_errors    classifies errors: no room, damaged data, or a failed device. Pure
     failure        refuses all calls after a failed write or fsync
     recovery       repairs a log when it is opened after a crash
     scan           checks a segment batch by batch

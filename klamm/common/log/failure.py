@@ -5,11 +5,15 @@ contents of the disk are unknown. Too many open files is not such a failure: not
 and the call can be repeated.
 """
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from klamm.common.errors import NoSpaceError, StorageError
+from klamm.common.errors import (
+    StorageError,
+    StorageFailedError,
+)
+from klamm.common.log.disk_errors import Operation, classify, lacks_room
 
 
 class Failure:
@@ -23,36 +27,43 @@ class Failure:
         """Check that the disk can still be used.
 
         Raises:
-            StorageError: The disk has failed before.
+            StorageFailedError: The disk has failed before.
         """
         if self.reason is not None:
-            raise StorageError(self.reason)
+            raise StorageFailedError(self.reason)
 
     def record(self, verb: str, error: OSError) -> StorageError:
-        """Record a disk error, and return the exception for it."""
-        self.reason = f"cannot {verb} {self._where()}: {error}"
-        return StorageError(self.reason)
+        """Record that the disk has failed, and return the exception for that."""
+        failure = classify(error, Operation.OTHER, verb, self._where())
+        self.reason = str(failure)
+        return failure
 
     @contextmanager
-    def writing(self, verb: str, unless: Collection[int] = ()) -> Iterator[None]:
-        """Treat an OSError in this context as a failure of the disk, except for error numbers in
-        `unless`."""
+    def writing(self, verb: str, operation: Operation = Operation.OTHER) -> Iterator[None]:
+        """Treat an OSError in this context as a failure of the disk, unless the operation only
+        lacks room.
+
+        Raises:
+            OSError: The operation lacks room.
+            StorageFailedError: The disk has failed.
+        """
         try:
             yield
         except OSError as error:
-            if error.errno in unless:
+            if lacks_room(error, operation):
                 raise
             raise self.record(verb, error) from error
 
     @contextmanager
-    def attempting(self, verb: str, full: Collection[int]) -> Iterator[None]:
+    def attempting(self, verb: str, operation: Operation) -> Iterator[None]:
         """As `writing`, for steps that can be repeated as a whole.
 
         Raises:
-            NoSpaceError: An error number in `full`: there is no space, or too many files are open.
+            NoRoomError: The operation lacks room.
+            StorageFailedError: The disk has failed.
         """
         try:
-            with self.writing(verb, unless=full):
+            with self.writing(verb, operation):
                 yield
         except OSError as error:
-            raise NoSpaceError(str(self._where()), 0, error) from error
+            raise classify(error, operation, verb, self._where()) from error

@@ -19,12 +19,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
 
-from klamm.common.errors import NO_DESCRIPTOR
+from klamm.common.log.disk_errors import NO_SPACE
 
 Buffer = bytes | bytearray | memoryview
-
-NO_ROOM = NO_DESCRIPTOR | {errno.ENOSPC, errno.EDQUOT}
-"""Errors after which the call may succeed later, except for `sync`."""
 
 FSYNC_THREADS = ThreadPoolExecutor(8, thread_name_prefix="fsync")
 """For fsyncs that somebody waits for. asyncio's own threads also look up host names, which takes
@@ -41,7 +38,7 @@ def unless_disk_is_full() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        if error.errno not in NO_ROOM - NO_DESCRIPTOR:
+        if error.errno not in NO_SPACE:
             raise
 
 

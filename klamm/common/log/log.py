@@ -25,17 +25,15 @@ from pathlib import Path
 from typing import NamedTuple
 
 from klamm.common.errors import (
-    NO_DESCRIPTOR,
     ApiError,
     CorruptLogError,
     ErrorCode,
-    NoSpaceError,
-    StorageError,
 )
 from klamm.common.ids import LOG_START, NO_EPOCH, Epoch, Offset, OffsetAndEpoch
+from klamm.common.log.disk_errors import Operation, classify, lacks_room
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.failure import Failure
-from klamm.common.log.files import NO_ROOM, Buffer, Files, FileSlice, unless_disk_is_full
+from klamm.common.log.files import Buffer, Files, FileSlice, unless_disk_is_full
 from klamm.common.log.flushed import FlushedLog, describe, reopen
 from klamm.common.log.log_config import LogConfig as LogConfig
 from klamm.common.log.log_config import OnCorruption
@@ -138,9 +136,7 @@ class Log:
             )
             return cls(files, directory, config, recoverer.run(clean_shutdown=clean_shutdown))
         except OSError as error:
-            if error.errno in NO_ROOM:
-                raise NoSpaceError(str(directory), 0, error) from error
-            raise StorageError(f"cannot open the log in {directory}: {error}") from error
+            raise classify(error, Operation.WRITE, "open the log in", directory) from error
 
     @classmethod
     def reopen(
@@ -260,10 +256,12 @@ class Log:
             else:
                 self._append_with_rolls(memoryview(batches), headers)
         except OSError as error:
-            if error.errno not in NO_ROOM:
+            if not lacks_room(error, Operation.WRITE):
                 raise self._failure.record("append to", error) from error
             self._take_back(active, size_bytes)
-            raise NoSpaceError(str(active.path), len(batches), error) from error
+            raise classify(
+                error, Operation.WRITE, "append to", active.path, len(batches)
+            ) from error
         self.epochs = self.epochs.extend(headers)
         return self.end_offset
 
@@ -281,7 +279,7 @@ class Log:
         """
         self._check()
         if self._segments.active.size_bytes:
-            with self._failure.attempting("roll", NO_ROOM):
+            with self._failure.attempting("roll", Operation.WRITE):
                 self._roll()
             self._segments.seal_closed()
 
@@ -304,12 +302,12 @@ class Log:
             active.write_indexes()
         if durably:
             # A full disk is a failure here: what this sync has lost, the next one would not write.
-            with self._disk, self._failure.writing("sync", unless=NO_DESCRIPTOR):
+            with self._disk, self._failure.writing("sync", Operation.SYNC):
                 self._segments.sync(active.end_offset)
         self._segments.begin(active.end_offset, self.config.index_interval_bytes)
         self._changes += 1
         if durably:
-            with self._failure.writing("sync", unless=NO_DESCRIPTOR):
+            with self._failure.writing("sync", Operation.SYNC):
                 self.files.sync_directory(self.directory)
 
     def _take_back(self, active: Segment, size_bytes: int) -> None:
@@ -414,7 +412,7 @@ class Log:
             log was closed before, nothing is flushed.
 
         Raises:
-            NoSpaceError: Too many files are open to sync the directory; the next flush repeats
+            UnflushedError: Too many files are open to sync the directory; the next flush repeats
                 that.
             StorageError: The disk has failed, now or before. It is unknown what is durable.
         """
@@ -423,7 +421,7 @@ class Log:
                 return self._segments.durable_end
             self._check()
             end = self.end_offset
-            with self._failure.attempting("sync", NO_DESCRIPTOR):
+            with self._failure.attempting("sync", Operation.SYNC):
                 if self._checkpoint is not None:
                     self._checkpoint.sync()
                 if not self._segments.is_synced(end):
@@ -452,12 +450,12 @@ class Log:
         `checkpoint`.
 
         Raises:
-            As `flush`.
+            As `checkpoint`.
         """
         self._check()
         active = self._segments.active
         if active.size_bytes:
-            with self._failure.attempting("write the indexes of", NO_ROOM):
+            with self._failure.attempting("write the indexes of", Operation.CHECKPOINT):
                 active.write_indexes()
             active.unload_indexes()
 
@@ -465,7 +463,7 @@ class Log:
         """Flush, and write down where the log begins. Returns the recovery point for `open`.
 
         Raises:
-            NoSpaceError: The disk is full, or too many files are open.
+            UnflushedError: The disk is full, or too many files are open.
             StorageError: As `flush`.
         """
         end = self.flush()
@@ -473,9 +471,9 @@ class Log:
             if self._closed or self._checkpoint is None:  # A topic may be deleted meanwhile.
                 return end
             self._check()
-            with self._failure.attempting("write a checkpoint of", NO_ROOM):
+            with self._failure.attempting("write a checkpoint of", Operation.CHECKPOINT):
                 self._checkpoint.note_log_start(self.log_start_offset)
-            with self._failure.attempting("sync", NO_DESCRIPTOR):
+            with self._failure.attempting("sync", Operation.SYNC):
                 self._checkpoint.sync()
                 self._segments.remove_replaced()  # Compaction may have lacked a descriptor.
             self._checkpoint.recovery_point = max(self._checkpoint.recovery_point, end)
@@ -617,7 +615,7 @@ class Log:
         Raises:
             As `flush`.
         """
-        with self._disk, self._failure.writing("replace segments of", unless=NO_DESCRIPTOR):
+        with self._disk, self._failure.writing("replace segments of", Operation.SYNC):
             if not self._closed:  # A topic may be deleted meanwhile.
                 self._segments.remove_replaced()
 

@@ -21,9 +21,10 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Protocol
 
-from klamm.common.errors import NO_DESCRIPTOR, CorruptLogError, NoSpaceError, StorageError
+from klamm.common.errors import CorruptLogError
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.damaged_batch import is_placeholder
+from klamm.common.log.disk_errors import Operation, classify, lacks_room
 from klamm.common.log.files import Buffer, File, Files, FileSlice
 from klamm.common.log.index import (
     NO_TIMESTAMP,
@@ -584,7 +585,7 @@ class Segment:
                 file = self._files.open(path)
             except OSError as error:
                 self.indexes_unsynced = True
-                if error.errno in NO_DESCRIPTOR:
+                if lacks_room(error, Operation.SYNC):
                     return
                 raise
             try:
@@ -793,6 +794,4 @@ def reading(segment: Segment) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        if error.errno in NO_DESCRIPTOR:
-            raise NoSpaceError(str(segment.path), 0, error) from error
-        raise StorageError(f"cannot read {segment.path}: {error}") from error
+        raise classify(error, Operation.READ, "read", segment.path) from error

@@ -28,6 +28,7 @@ from klamm.common.errors import (
     KlammError,
     NotControllerError,
     OverloadedError,
+    StorageError,
     UnreachableError,
 )
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset
@@ -152,7 +153,8 @@ def to_status(error: KlammError, leader_address: str = "") -> Any:
             return _status(grpc.StatusCode.OUT_OF_RANGE, error, "COMPACTED", first_offset=first)
         case UnreachableError():
             return _status(grpc.StatusCode.UNAVAILABLE, error, "UNREACHABLE")
-        case CommitUnknownError() | IndefiniteError():
+        case IndefiniteError() | StorageError():
+            # A NoSpaceError is definite only for one write, not for the whole call.
             return _status(grpc.StatusCode.DEADLINE_EXCEEDED, error, "COMMIT_UNKNOWN")
     return _status(grpc.StatusCode.INTERNAL, error, "INTERNAL")
 

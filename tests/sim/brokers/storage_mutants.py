@@ -12,7 +12,10 @@ from broker.replica.partition_log import PartitionLog
 from controller.plan import brokers
 from controller.plan.view import View
 from klamm.common import directory
-from klamm.common.errors import NoSpaceError
+from klamm.common.errors import (
+    NoSpaceError,
+    UnflushedError,
+)
 from klamm.common.ids import NodeId, Offset, TopicId
 from klamm.common.log import log, segment_reader
 from klamm.common.log.cleaner import Cleaner, LatestOffsets
@@ -53,7 +56,7 @@ def _of_whichever(self: LogDirectory, path: Any) -> TopicId | None:
 
 def _room_or_not(
     self: PartitionLog, batch: memoryview, headers: list[BatchHeader]
-) -> NoSpaceError | None:
+) -> UnflushedError | None:
     try:
         return _append(self, batch, headers)
     except NoSpaceError:

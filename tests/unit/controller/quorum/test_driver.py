@@ -29,10 +29,10 @@ from controller.raft.step import step
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.errors import (
     CommitUnknownError,
-    NoSpaceError,
     NotControllerError,
     OverloadedError,
     StorageError,
+    UnflushedError,
 )
 from klamm.common.frozen import replace
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
@@ -263,7 +263,7 @@ async def test_an_fsync_without_a_free_file_descriptor_is_repeated(
     monkeypatch.setattr("controller.quorum.disk.flusher.RETRY_S", 0.0)
     async with leading() as world:
         store = world.store
-        store.broken = NoSpaceError("the log", 0, OSError(errno.EMFILE, "too many"))
+        store.broken = UnflushedError("the log", 0, OSError(errno.EMFILE, "too many"))
         await world.driver.calls.proposals.add(Epoch(1), Offset(2), values(b"a"))
         waiting = asyncio.ensure_future(world.driver.applier.wait(Epoch(1), Offset(3), 60_000))
         await asyncio.sleep(0)

@@ -9,7 +9,7 @@ import pytest
 from controller.quorum.disk.flusher import Flusher
 from controller.quorum.driver_ports import Flushed, Store
 from controller.raft.events import LogFlushed
-from klamm.common.errors import NoSpaceError, StorageError
+from klamm.common.errors import StorageError, UnflushedError
 from klamm.common.ids import Offset
 
 
@@ -75,7 +75,7 @@ async def test_no_fsync_begins_while_the_log_is_truncated(
     fsync."""
     monkeypatch.setattr("controller.quorum.disk.flusher.RETRY_S", 0.0)
     world.flusher.sync()
-    world.store.end(NoSpaceError("log", 0, OSError(errno.EMFILE, "")) if short else Offset(1))
+    world.store.end(UnflushedError("log", 0, OSError(errno.EMFILE, "")) if short else Offset(1))
     async with world.flusher.paused():
         if not short:
             world.flusher.sync()
@@ -110,7 +110,7 @@ async def test_no_fsync_begins_after_the_end(
 ) -> None:
     monkeypatch.setattr("controller.quorum.disk.flusher.RETRY_S", 0.0)
     world.flusher.sync()
-    world.store.end(NoSpaceError("log", 0, OSError(errno.EMFILE, "")))
+    world.store.end(UnflushedError("log", 0, OSError(errno.EMFILE, "")))
     world.flusher.stop()
     await turns()
     world.flusher.sync()

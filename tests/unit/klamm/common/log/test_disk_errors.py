@@ -10,7 +10,11 @@ from random import Random
 
 import pytest
 
-from klamm.common.errors import NoSpaceError, StorageError
+from klamm.common.errors import (
+    NoSpaceError,
+    StorageError,
+    UnflushedError,
+)
 from klamm.common.ids import LOG_START, Offset
 from klamm.common.log.files import SystemFiles
 from klamm.common.log.log import Log, LogConfig
@@ -136,7 +140,7 @@ def test_a_sync_without_a_free_file_descriptor_can_be_repeated(
         files.fail(operation, code, after=after, once=False)
         try:
             action(log)
-        except NoSpaceError as error:
+        except UnflushedError as error:
             assert "too many open files" in str(error)  # noqa: PT017 - not all of them need so many
         append(log)
         files.heal()

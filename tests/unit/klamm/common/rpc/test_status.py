@@ -12,8 +12,10 @@ from klamm.common.errors import (
     ErrorCode,
     IndefiniteError,
     KlammError,
+    NoSpaceError,
     NotControllerError,
     OverloadedError,
+    UnflushedError,
     UnreachableError,
 )
 from klamm.common.ids import Epoch, NodeId, Offset
@@ -60,6 +62,11 @@ def test_errors_can_be_converted_and_restored(error: KlammError) -> None:
     assert type(back) is type(error)
     assert str(back) == str(error)
     assert isinstance(back, IndefiniteError) is isinstance(error, IndefiniteError)
+
+
+@pytest.mark.parametrize("error", [NoSpaceError("a.log"), UnflushedError("a.log")], ids=repr)
+def test_after_a_disk_error_the_outcome_of_a_call_is_unknown(error: KlammError) -> None:
+    assert type(convert(error)) is CommitUnknownError
 
 
 @pytest.mark.parametrize("code", sorted(set(ErrorCode) - {ErrorCode.NOT_CONTROLLER}))
