@@ -19,12 +19,7 @@ from broker.replica.producer_state_manager import Aborted, ProducerStateManager
 from broker.replica.retention import Retention
 from klamm.common.clock import Clock
 from klamm.common.config.topic import TopicConfig
-from klamm.common.errors import (
-    CorruptLogError,
-    DefiniteError,
-    NoSpaceError,
-    UnflushedError,
-)
+from klamm.common.errors import CorruptLogError, DefiniteError, NoSpaceError, UnflushedError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
 from klamm.common.log.damaged_batch import is_lost, lost_batch
 from klamm.common.log.fillers import Filtered, slice_without_fillers

@@ -33,13 +33,7 @@ from broker.replica.disk_reserve import PARTITION_BYTES, Priority
 from broker.replica.loss_verdict import Evidence, Standing
 from broker.replica.partition import Partition
 from klamm.common.config.topic import TopicConfig
-from klamm.common.errors import (
-    RAISE_LIMIT,
-    NoRoomError,
-    StartError,
-    StorageError,
-    lacks_descriptor,
-)
+from klamm.common.errors import RAISE_LIMIT, NoRoomError, StartError, StorageError, lacks_descriptor
 from klamm.common.ids import LOG_START, NO_EPOCH, Offset, TopicId, TopicPartition
 from klamm.common.log.disk_errors import Operation, classify, lacks_room
 from klamm.common.log.log import Log

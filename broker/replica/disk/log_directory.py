@@ -49,12 +49,7 @@ from broker.replica.producer_state_manager import ProducerStateManager
 from klamm.common.clock import Clock
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
-from klamm.common.errors import (
-    CorruptLogError,
-    StorageError,
-    StorageFailedError,
-    lacks_descriptor,
-)
+from klamm.common.errors import CorruptLogError, StorageError, StorageFailedError, lacks_descriptor
 from klamm.common.ids import (
     LOG_START,
     Offset,

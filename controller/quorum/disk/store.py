@@ -43,11 +43,7 @@ from controller.raft.effects import (
 from controller.raft.state import HeldSnapshot, SavedState
 from controller.raft.voters import VoterHistory, VoterSet
 from klamm.common.clock import Clock
-from klamm.common.errors import (
-    StartError,
-    StorageError,
-    StorageFailedError,
-)
+from klamm.common.errors import StartError, StorageError, StorageFailedError
 from klamm.common.ids import Offset, OffsetAndEpoch
 from klamm.common.log.checkpoint import put_in_place, write_beside
 from klamm.common.log.disk_errors import Operation, classify, lacks_room

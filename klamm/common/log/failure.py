@@ -9,10 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from klamm.common.errors import (
-    StorageError,
-    StorageFailedError,
-)
+from klamm.common.errors import StorageError, StorageFailedError
 from klamm.common.log.disk_errors import Operation, classify, lacks_room
 
 

@@ -24,11 +24,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from klamm.common.errors import (
-    ApiError,
-    CorruptLogError,
-    ErrorCode,
-)
+from klamm.common.errors import ApiError, CorruptLogError, ErrorCode
 from klamm.common.ids import LOG_START, NO_EPOCH, Epoch, Offset, OffsetAndEpoch
 from klamm.common.log.disk_errors import Operation, classify, lacks_room
 from klamm.common.log.epochs import EpochChain

@@ -12,10 +12,7 @@ from broker.replica.partition_log import PartitionLog
 from controller.plan import brokers
 from controller.plan.view import View
 from klamm.common import directory
-from klamm.common.errors import (
-    NoSpaceError,
-    UnflushedError,
-)
+from klamm.common.errors import NoSpaceError, UnflushedError
 from klamm.common.ids import NodeId, Offset, TopicId
 from klamm.common.log import log, segment_reader
 from klamm.common.log.cleaner import Cleaner, LatestOffsets

@@ -10,11 +10,7 @@ from random import Random
 
 import pytest
 
-from klamm.common.errors import (
-    NoSpaceError,
-    StorageError,
-    UnflushedError,
-)
+from klamm.common.errors import NoSpaceError, StorageError, UnflushedError
 from klamm.common.ids import LOG_START, Offset
 from klamm.common.log.files import SystemFiles
 from klamm.common.log.log import Log, LogConfig
