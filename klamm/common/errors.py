@@ -276,7 +276,8 @@ class StorageError(KlammError):
 
 
 class StorageFailedError(StorageError, IndefiniteError):
-    """Reading, writing, syncing or renaming a file failed.
+    """Reading, writing, syncing or renaming a file failed; or a file is in a state from which the
+    running process cannot recover, such as a snapshot that no longer verifies while it is loaded.
 
     After a failed write or sync the content of the file is unknown, and a retry may report success
     for pages that the kernel has dropped. So the process stops using the file. A new process finds
