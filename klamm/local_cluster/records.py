@@ -190,6 +190,9 @@ class _Leader:
         high_watermark = await self._wait_for_high_watermark(settle_s)
         end = await self._wait_for_markers(high_watermark, settle_s)
         position = await self._list_offset(Timestamp.EARLIEST)
+        if position >= end:
+            # A sweep calls a record lost only if it has seen a fetch that looked for the record.
+            await self._fetch(position)
         found: list[StoredRecord] = []
         while position < end:
             data = await self._fetch(position)
