@@ -129,9 +129,9 @@ class Link:
 class Remote(Generic[Target]):
     """An object in the host. The host keeps it as long as this one exists.
 
-    A function that is run with it must be one of Klamm's modules, and may be a method of its class.
-    All methods raise what the function raises, and the errors of `Link.exchange`. If the caller is
-    interrupted or cancelled, the function is cancelled, too.
+    A function that is run with the object must be defined in one of Klamm's modules, and may be a
+    method of the object's class. All methods raise what the function raises, and the errors of
+    `Link.exchange`. If the caller is interrupted or cancelled, the function is cancelled, too.
     """
 
     def __init__(self, link: Link, number: int) -> None:
