@@ -1,0 +1,193 @@
+"""What replication promises about one partition, as predicates that know none of its mechanisms.
+
+The sentences are in docs/explanation/guarantees.md, "What replication promises". The search of
+short histories (`tests.sim.replication`) and the simulator of brokers (`tests.sim.brokers`) both
+tell a `Ledger` what an observer can see, and it says which records a leader may not lack:
+
+    committed ──an in-sync replica flushes it──▶ flushed ──a flush interval passes──▶ old
+    may be lost                                  owed, with two exceptions            owed
+
+With `log.flush.interval.messages=1` the flush interval is zero, so a record is old at once.
+
+A record is any value that identifies it, such as its offset and its leader epoch. All values here
+are immutable, so that a search can compare them.
+"""
+
+from collections.abc import Collection, Hashable, Mapping, Sequence
+from enum import Enum
+from typing import NamedTuple, Self
+
+from klamm.common.ids import NodeId
+
+Record = Hashable
+Records = Collection[Record]
+
+
+class Promise(Enum):
+    """The parts of the promise. Each value says how that part is broken."""
+
+    OLD_RECORDS = "a committed record is lost that was older than one flush interval"
+    FLUSHED_RECORDS = "a committed record is lost that an in-sync replica had flushed"
+    OLD_DISKS = "an older or emptied disk leads without a person, and lacks another's records"
+    ELECTIONS = "a person's election passes over a running log that contains all others"
+    AGREEMENT = "replicas that are in sync have different committed records"
+    DELETIONS = "records that were deleted are back"
+    SETTLING = "all brokers are back, but the partition does not settle"
+
+
+class BrokenPromiseError(AssertionError):
+    """A history that users were promised would not happen."""
+
+    def __init__(self, promise: Promise, details: str = "") -> None:
+        super().__init__(f"{promise.value}: {details}" if details else promise.value)
+        self.promise = promise
+
+
+class Debt(NamedTuple):
+    """A committed record, and what has happened to it since."""
+
+    record: Record
+    flushed_by: frozenset[NodeId] = frozenset()
+    """The brokers that have had it on their disks while they were in sync."""
+    is_old: bool = False
+    """It was committed more than one flush interval ago."""
+    is_excused: bool = False
+    """A power failure has come at a moment that guarantees.md names as an exception."""
+
+
+class Ledger(NamedTuple):
+    """The committed records of one partition. Each method returns the ledger after an event."""
+
+    debts: tuple[Debt, ...] = ()
+    replaced: frozenset[NodeId] = frozenset()
+    """The brokers that have got an older or emptied disk, and have not caught up since."""
+
+    def on_committed(self, records: Sequence[Record]) -> Self:
+        """These records are below the leader's high watermark."""
+        known = {debt.record for debt in self.debts}
+        new = (Debt(record) for record in records if record not in known)
+        return self._replace(debts=(*self.debts, *new))
+
+    def on_flushed(self, broker: NodeId, records: Records) -> Self:
+        """This broker is in sync, and has these records on its disk."""
+        debts = (
+            debt._replace(flushed_by=debt.flushed_by | {broker})
+            if broker not in debt.flushed_by and debt.record in records
+            else debt
+            for debt in self.debts
+        )
+        return self._replace(debts=tuple(debts))
+
+    def on_aged(self, records: Records) -> Self:
+        """These records were committed more than one flush interval ago, and no power has failed
+        since a leader was last seen to have them."""
+        debts = (
+            debt._replace(is_old=True) if debt.record in records else debt for debt in self.debts
+        )
+        return self._replace(debts=tuple(debts))
+
+    def on_replicas_dropped(self, dropped: Collection[NodeId]) -> Self:
+        """A move to fewer replicas, or a cancellation, has removed replicas while no other one got
+        in sync. That is the exception "fewer replicas": what only they had flushed is not owed."""
+        debts = (debt._replace(flushed_by=debt.flushed_by - set(dropped)) for debt in self.debts)
+        return self._replace(debts=tuple(debts))
+
+    def on_power_failure(self, serving: Collection[NodeId], contradicted: Records = ()) -> Self:
+        """One or more machines lose power. This excuses some losses, until a leader is seen.
+
+        Args:
+            serving: The brokers that ran and were not fenced until now. The exception "a broker
+                that was down": a young record is not owed if only other brokers had flushed it.
+            contradicted: The exception "a deposed leader that has just returned": the committed
+                records that follow a place where the log of a broker that is not fenced has an
+                uncommitted record with a later leader epoch.
+        """
+        debts = (
+            debt._replace(is_excused=True)
+            if debt.record in contradicted
+            or (not debt.is_old and debt.flushed_by.isdisjoint(serving))
+            else debt
+            for debt in self.debts
+        )
+        return self._replace(debts=tuple(debts))
+
+    def on_disk_replaced(self, broker: NodeId, kept: Records) -> Self:
+        """A broker gets an older or emptied disk. `kept` are the records that any disk or page
+        cache still has afterwards; no replication can save the others."""
+        debts: list[Debt] = []
+        for debt in self.debts:
+            if debt.record in kept:
+                others = debt.flushed_by - {broker}
+                debts.append(debt._replace(flushed_by=others, is_old=debt.is_old and bool(others)))
+        return self._replace(debts=tuple(debts), replaced=self.replaced | {broker})
+
+    def on_caught_up(self, broker: NodeId) -> Self:
+        """A follower has got in sync."""
+        return self._replace(replaced=self.replaced - {broker})
+
+    def on_chosen_by_person(self, leader: NodeId, log: Records) -> Self:
+        """A person, or `unclean.leader.election.enable`, has accepted a leader with this log."""
+        debts = (debt for debt in self.debts if debt.record in log)
+        return self._replace(debts=tuple(debts), replaced=self.replaced - {leader})
+
+    def on_leader(self, leader: NodeId, log: Records, elsewhere: Records) -> Self:
+        """A broker runs, and leads with this log. That the cluster has marked its election as
+        unclean excuses nothing.
+
+        Args:
+            log: Its records, including those before its log start offset.
+            elsewhere: The records in the logs of the other replicas.
+
+        Raises:
+            BrokenPromiseError: The leader lacks a record that is owed.
+        """
+        debts: list[Debt] = []
+        for debt in self.debts:
+            if debt.record in log:
+                debts.append(debt._replace(is_excused=False) if debt.is_excused else debt)
+                continue
+            details = f"broker {leader} leads without {debt.record}"
+            if leader in self.replaced and debt.record in elsewhere:
+                raise BrokenPromiseError(Promise.OLD_DISKS, details)
+            if debt.is_old and not debt.is_excused:
+                raise BrokenPromiseError(Promise.OLD_RECORDS, details)
+            if debt.flushed_by and not debt.is_excused:
+                raise BrokenPromiseError(Promise.FLUSHED_RECORDS, details)
+        return self._replace(debts=tuple(debts), replaced=self.replaced - {leader})
+
+
+def check_election(chosen: NodeId, running: Mapping[NodeId, Sequence[Record]]) -> None:
+    """Check a person's election, after all running brokers have had the time to report their logs.
+
+    Args:
+        running: The whole logs of the replicas on these brokers.
+
+    Raises:
+        BrokenPromiseError: One log contains all others, and the chosen one is shorter.
+    """
+    longest = max(running.values(), key=len)
+    contains_all = all(log == longest[: len(log)] for log in running.values())
+    if contains_all and len(running[chosen]) < len(longest):
+        raise BrokenPromiseError(Promise.ELECTIONS, f"it takes broker {chosen}")
+
+
+def check_agreement(committed: Mapping[NodeId, Sequence[Record]]) -> None:
+    """Check the records below the high watermarks of the replicas that are in sync.
+
+    Raises:
+        BrokenPromiseError: Two of them have different records at the same offset.
+    """
+    longest = max(committed.values(), key=len, default=())
+    if any(log != longest[: len(log)] for log in committed.values()):
+        raise BrokenPromiseError(Promise.AGREEMENT, f"brokers {sorted(committed)}")
+
+
+def check_deletion(deleted_before: int, log_start_offset: int, end_offset: int) -> None:
+    """Check a leader's log after DeleteRecords has succeeded for the offset `deleted_before`.
+
+    Raises:
+        BrokenPromiseError: The leader serves an earlier record.
+    """
+    if log_start_offset < min(deleted_before, end_offset):
+        details = f"the log starts at {log_start_offset}, not at {deleted_before}"
+        raise BrokenPromiseError(Promise.DELETIONS, details)
