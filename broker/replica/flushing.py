@@ -1,14 +1,24 @@
 """When a partition's log is flushed to the disk: `flush.messages` and `flush.ms`. With Kafka's
-defaults, that is left to the operating system.
+defaults, that is left to the operating system. A follower also flushes before it joins the ISR;
+`FlushQueue` does that in threads.
 
 Too many open files, or a full disk, does not take a partition offline
 (klamm/common/log/failure.py): the flush is tried again with the next record, or at the next check.
 """
 
+import asyncio
+from collections.abc import Callable
+
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
-from klamm.common.errors import UnflushedError
+from klamm.common.errors import StorageError, UnflushedError
+from klamm.common.log.files import FSYNC_THREADS
 from klamm.common.log.log import Log
+
+FLUSHES_AT_ONCE = 6
+"""Logs that `FlushQueue` flushes in parallel. That leaves two of FSYNC_THREADS for other work."""
+
+OnFailure = Callable[[OSError | StorageError], None]
 
 
 class Flushing:
@@ -57,3 +67,38 @@ class Flushing:
     def repeat(self) -> None:
         """The flush failed: have it repeated at the next check."""
         self._records = max(1, self._records)
+
+
+async def flush_in_thread(data: Log, on_failure: OnFailure) -> None:
+    """Flush a log without blocking the event loop. An error is passed to `on_failure`."""
+    try:
+        await asyncio.get_running_loop().run_in_executor(FSYNC_THREADS, data.flush)
+    except (OSError, StorageError) as error:
+        on_failure(error)
+
+
+class FlushQueue:
+    """Flushes logs in the order in which they are added. It holds each log at most once."""
+
+    def __init__(self) -> None:
+        self._queue: asyncio.Queue[Log] = asyncio.Queue()
+        self._on_failure: dict[Log, OnFailure] = {}
+        """For the logs that wait in the queue, or are being flushed."""
+
+    def add(self, data: Log, on_failure: OnFailure) -> None:
+        """Have a log flushed, unless that is under way. `Log.is_flushed` shows the result."""
+        if data not in self._on_failure:
+            self._on_failure[data] = on_failure
+            self._queue.put_nowait(data)
+
+    async def run(self) -> None:
+        """Flush the logs that are added, until cancelled."""
+        async with asyncio.TaskGroup() as workers:
+            for _ in range(FLUSHES_AT_ONCE):
+                workers.create_task(self._work())
+
+    async def _work(self) -> None:
+        while True:
+            data = await self._queue.get()
+            await flush_in_thread(data, self._on_failure[data])
+            del self._on_failure[data]

@@ -175,6 +175,11 @@ class Log:
         return self._segments.start_offset
 
     @property
+    def is_flushed(self) -> bool:
+        """Whether all records are known to be durable."""
+        return self.end_offset <= self._segments.durable_end
+
+    @property
     def active_segment(self) -> Segment:
         return self._segments.active
 
