@@ -37,12 +37,10 @@ in use. Earlier versions have written only the bits, and no marks."""
 
 
 class Checkpoint(NamedTuple):
-    """The high watermarks of all partitions at one moment, and the marks that are superfluous once
-    the checkpoint is on the disk."""
+    """A checkpoint that has begun, with the marks that are superfluous once it is on the disk."""
 
     number: int
     """A later checkpoint has a higher number."""
-    high_watermarks: Offsets
     marks: dict[TopicPartition, DirectoryMarks]
 
 
@@ -110,8 +108,10 @@ class CheckpointFiles:
         marks = self._marks.among(high_watermarks)
         kept = {name: encode_saved(saved) for name, saved in unused.items()}
         self._next_number += 1
-        self._log_starts.offsets = log_starts  # A truncation may lower one before they are written.
-        return Checkpoint(self._next_number - 1, kept | high_watermarks, marks)
+        # Already now, because a truncation may lower one of them before they are written.
+        self._high_watermarks.offsets = kept | high_watermarks
+        self._log_starts.offsets = log_starts
+        return Checkpoint(self._next_number - 1, marks)
 
     def write(self, begun: Checkpoint) -> None:
         """Write the files whose offsets have changed, and then remove the marks. The directories of
@@ -124,7 +124,6 @@ class CheckpointFiles:
             if begun.number < self._written_number:
                 return  # The shutdown has overtaken this thread.
             self._written_number = begun.number
-            self._high_watermarks.offsets = begun.high_watermarks
             self._high_watermarks.write()
             self._log_starts.write()
             self._recovery_points.write()
@@ -133,6 +132,18 @@ class CheckpointFiles:
     def end(self, written: Checkpoint) -> None:
         """Note that a checkpoint is on the disk."""
         self._marks.on_removed(written.marks)
+
+    def lower_high_watermark(self, name: TopicPartition, limit: Offset) -> None:
+        """Make sure that no later start takes a truncation to `limit` for a loss of records.
+
+        Before this process begins its first checkpoint, the file stays as it is: it may show losses
+        that the controllers do not know of yet. The broker is not unfenced until then.
+
+        Raises:
+            OSError.
+        """
+        if name in self._high_watermarks.offsets:
+            self._high_watermarks.lower(name, limit)
 
     @property
     def recovery_points(self) -> Mapping[TopicPartition, Offset]:

@@ -339,6 +339,7 @@ class LogDirectory:
         try:
             self.checkpoint_files.lower_recovery_point(name, truncation.kept_up_to)
             self.checkpoint_files.lower_log_start(name, truncation.end_offset)
+            self.checkpoint_files.lower_high_watermark(name, truncation.end_offset)
             files = self._files_in(name)
             checkpoint.withdraw_cleaned(files, self._path(name), truncation.kept_up_to)
         except OSError as error:

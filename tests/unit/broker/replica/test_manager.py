@@ -9,8 +9,9 @@ import pytest
 
 from broker.replica import maintenance
 from broker.replica.isr import IsrAnswer
+from broker.replica.loss_verdict import Saved
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import NO_NODE, Epoch, TopicId, TopicPartition
+from klamm.common.ids import NO_NODE, Epoch, Offset, TopicId, TopicPartition
 from klamm.common.metadata.records import ResourceType
 from klamm.common.persistent_map import Map
 from tests.deadline import DEADLINE_MS, wait_until
@@ -255,6 +256,36 @@ class TestReplication:
             assert 9 not in one.partition().producers.table, (
                 "the producer's state must be removed with its records"
             )
+
+    async def test_a_follower_flushes_its_backlog_before_it_joins_the_isr(
+        self, tmp_path: Path
+    ) -> None:
+        async with two_brokers(tmp_path) as (one, two):
+            image = partition_image(replicas=(ME, TWO), isr=(ME,))
+            one.publish(image)
+            append(one, b"a", b"b")
+            two.publish(image)
+            await wait_until(lambda: two.partition().log.end_offset == 2)
+            await wait_until(lambda: two.partition().log.is_flushed or bool(one.proposals.asked))
+            assert not one.proposals.asked
+            two.clock.now_ms += 1_000
+            await wait_until(lambda: bool(one.proposals.asked))
+
+    async def test_a_truncation_lowers_the_saved_high_watermark(self, tmp_path: Path) -> None:
+        """Otherwise a kill before the next checkpoint would look like a loss of records."""
+        rarely = {"replica_high_watermark_checkpoint_interval_ms": str(10 * DEADLINE_MS)}
+        async with two_brokers(tmp_path, **rarely) as (one, two):
+            one.publish(partition_image(replicas=(ME, TWO), isr=(ME,)))
+            append(one, b"given up")
+            await wait_until(lambda: one.times_ready > 0)
+            await one.manager.checkpoints.save(one.manager)
+            one.partition().log.flush()
+            elected = partition_image(leader=TWO, leader_epoch=2, replicas=(ME, TWO), isr=(TWO,))
+            for replicas in (two, one):
+                replicas.publish(elected._replace(unclean_epoch=Epoch(2)))
+            await wait_until(lambda: one.partition().log.end_offset == 0)
+            saved = one.manager._log_directory.checkpoint_files.read_high_watermarks()
+            assert saved == {one.partition().name: Saved(Offset(0))}
 
     async def test_the_isr_shrinks_and_expands(self, tmp_path: Path) -> None:
         async with two_brokers(tmp_path) as both:
