@@ -251,6 +251,13 @@ def _is_due(verdict: LossVerdict, evidence: Evidence, standing: Standing) -> boo
     return standing.is_complete
 
 
+def is_end_needed(partition: PartitionImage, *, is_active: bool, has_lost_power: bool) -> bool:
+    """Whether a broker reports the end of its log of a partition that has no leader. In an ordinary
+    start of a cluster it does not, because the reports would only delay the start. So it has to ask
+    again when it becomes active."""
+    return is_active or has_lost_power or not (partition.isr or partition.elr)
+
+
 def is_end_damaged(evidence: Evidence) -> bool:
     """Whether a checked replica reports the end of its log as damaged, while its partition has no
     leader. A log that could not be created for lack of room is merely empty."""

@@ -15,7 +15,17 @@ from klamm.common.log import checkpoint
 from klamm.common.metadata.records import UncleanRecovery
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
-from tests.unit.broker.api.worlds import ME, THREE, TWO, Replicas, batch, partition_image
+from tests.unit.broker.api.worlds import (
+    ME,
+    THREE,
+    TWO,
+    Delta,
+    Replicas,
+    batch,
+    partition_image,
+    publish,
+)
+from tests.unit.broker.replica.brokers import fill, restarted
 
 DATA = Path("/data")
 NAME = TopicPartition("orders", 0)
@@ -57,6 +67,21 @@ async def test_a_short_log_is_reported_with_its_end_and_the_brokers_that_ran() -
     replicas.publish(ELIGIBLE)
     assert replicas.losses.power_failures == {0: (ME, TWO)}
     assert replicas.losses.ends[0] == (ME, replicas.broker_epoch, 1, 1, 2, False)
+
+
+async def test_an_end_is_reported_when_the_broker_becomes_active(tmp_path: Path) -> None:
+    """Its unfencing does not change a partition whose only eligible replica is down."""
+    replicas = Replicas(tmp_path)
+    fill(replicas)
+    replicas = await restarted(replicas)
+    active = replicas.image.brokers
+    fenced = active.set(ME, replace(active[ME], fenced=True))
+    replicas.image = replace(replicas.image, brokers=fenced)
+    replicas.publish(ELIGIBLE._replace(elr=(TWO,)))
+    assert not replicas.losses.ends
+    unfenced = replace(replicas.image, brokers=active)
+    publish(replicas.manager, Delta(brokers_changed={ME: active[ME]}), unfenced)
+    assert replicas.losses.ends[0].offset == 1
 
 
 async def test_an_end_that_the_controllers_know_is_not_reported_again() -> None:
