@@ -32,7 +32,7 @@ from typing import NamedTuple
 
 from controller.plan import unclean_recovery
 from controller.plan.assignment import Assignment, excluding
-from controller.plan.unclean_recovery import UNKNOWN_LENGTH, Brokers
+from controller.plan.unclean_recovery import Brokers
 from controller.plan.view import View
 from klamm.common.config.dynamic_keys import MIN_INSYNC, UNCLEAN_ELECTION
 from klamm.common.config.topic import TopicConfig
@@ -241,14 +241,9 @@ def _elect_incomplete(partition: PartitionImage, may_lead: MayLead, brokers: Bro
 
 def _elect_any(partition: PartitionImage, may_lead: MayLead, brokers: Brokers) -> _Election:
     """Elect the best of the replicas that may lead now, whatever it lacks."""
-    lengths = unclean_recovery.lengths(partition, brokers)
-
-    def rank(replica: NodeId) -> tuple[unclean_recovery.Length, bool, bool]:
-        # Without a reported end, a replica that has lost records may have lost all.
-        is_last = replica == partition.last_known_leader
-        return lengths.get(replica, UNKNOWN_LENGTH), replica not in partition.lost, is_last
-
-    leader = max(filter(may_lead, partition.replicas), key=rank, default=NO_NODE)
+    leader = unclean_recovery.best_of(
+        partition, brokers, list(filter(may_lead, partition.replicas))
+    )
     return _Election(leader, is_unclean=leader != NO_NODE)
 
 

@@ -129,11 +129,51 @@ def elect(
         return NO_NODE
     damaged = {end.replica for end in partition.recovery.ends if end.is_damaged}
     intact = {replica: length for replica, length in reported.items() if replica not in damaged}
-    longest = max(intact.values())
+    longest = _longest(partition.recovery, intact)
     for replica in partition.replicas:
         if intact.get(replica) == longest and is_active(replica):
             return replica
     return NO_NODE
+
+
+def _longest(recovery: UncleanRecovery, intact: dict[NodeId, Length]) -> Length:
+    """The length of the log that a recovery elects.
+
+    A later epoch does not prove that a log has all committed records, because a leader commits
+    records of earlier epochs without writing one of its own (figure 8 of the Raft paper). So a
+    broker that was down at the power failure does not win by its epoch, unless all awaited logs are
+    known to lack committed records.
+    """
+    last_epoch, offset = max(intact[replica] for replica in recovery.awaited)
+    if any(offset < end.high_watermark for end in recovery.ends):
+        return max(intact.values())
+    return max(length for length in intact.values() if length[0] <= last_epoch)
+
+
+def best_of(partition: PartitionImage, brokers: Brokers, replicas: Collection[NodeId]) -> NodeId:
+    """The one of these replicas that an unclean election takes; NO_NODE if there is none.
+
+    That is the longest log, so one that contains all others wins. But a log is passed over if
+    another one has committed records at all its offsets: its later epoch is then that of a leader
+    which had lost records, or of records that were never committed.
+    """
+    reported = lengths(partition, brokers)
+    # Records from before such an election may have been given up, and their offsets used again.
+    given_up_before = max(partition.unclean_epoch, partition.recovery_epoch)
+    committed = {
+        reported[end.replica]: min(end.offset, end.high_watermark)
+        for end in sorted(partition.recovery.ends, key=lambda end: end.high_watermark)
+        if end.replica in replicas and end.replica in reported and end.last_epoch >= given_up_before
+    }
+
+    def rank(replica: NodeId) -> tuple[bool, Length, bool, bool]:
+        # Without a reported end, a replica that has lost records may have lost all.
+        own = reported.get(replica, UNKNOWN_LENGTH)
+        is_covered = any(length != own and own[1] <= up_to for length, up_to in committed.items())
+        is_last = replica == partition.last_known_leader
+        return not is_covered, own, replica not in partition.lost, is_last
+
+    return max(replicas, key=rank, default=NO_NODE)
 
 
 def may_last_leader_return(partition: PartitionImage) -> bool:

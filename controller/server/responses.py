@@ -200,8 +200,8 @@ def offline_reason(topic_name: str, of: PartitionImage) -> str:
         return f"broker {of.last_known_leader} was the last leader and is not active: start it"
     names = " and ".join(map(str, unclean_recovery.unfit(of) or of.lost)) or "all"
     return (
-        f"no replica has all committed records: broker {names} lost some because its disk was "
-        f"replaced or damaged. {way_out}"
+        f"no replica is known to have all committed records: broker {names} lost some, or had a "
+        f"disk that was replaced, older or damaged. {way_out}"
     )
 
 

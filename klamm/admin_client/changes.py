@@ -151,7 +151,8 @@ def _end_text(end: "pb.LogEnd") -> str:
         text += f" in epoch {end.last_leader_epoch}"
     if end.high_watermark > end.end_offset:
         text += f" ({end.high_watermark} were committed)"
-    return f"{text} (damaged)" if end.damaged else text
+    # The broker may have got its intact disk back since.
+    return f"{text} (has had damage or an empty disk)" if end.damaged else text
 
 
 def _resource(config: "pb.ConfigRecord") -> Key:

@@ -146,7 +146,7 @@ def test_records_in_another_format_stay_offline_until_they_can_be_read(cluster: 
         cluster.start_node(broker)
         assert str(path) in cluster.log(broker)
         assert not strays(cluster, broker)
-    assert "no replica has all committed records" in described()
+    assert "no replica is known to have all committed records" in described()
 
     for broker, path in zip(cluster.brokers, paths, strict=True):
         cluster.stop(broker)

@@ -108,8 +108,8 @@ def _as_read(self: Log, start: Offset, max_bytes: int, up_to: Offset | None = No
     return self.read(start, max_bytes, up_to)
 
 
-def _still_eligible(view: View, broker: NodeId, **_: Any) -> Any:
-    return _remove(view, broker, is_stale=False, is_replaced=False)
+def _still_eligible(view: View, broker: NodeId, _: Any) -> Any:
+    return _remove(view, broker, brokers._Disk.SAME)
 
 
 def _nothing(*_: Any, **__: Any) -> None:

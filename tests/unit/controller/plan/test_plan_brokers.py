@@ -178,7 +178,8 @@ def test_an_unregistered_broker_can_register_again_and_lead_partitions_that_only
     with pytest.raises(ApiError) as raised:
         brokers.unregister(view, NodeId(1))
     assert raised.value.code is ErrorCode.BROKER_ID_NOT_REGISTERED
-    view = replayed(view, register(view, asked(broker=1, directory=91), alive=True).records)
+    with_its_disk = replace(asked(broker=1, directory=91), previous_broker_epoch=Offset(1))
+    view = replayed(view, register(view, with_its_disk, alive=True).records)
     back = view.image.brokers[NodeId(1)]
     view = replayed(view, brokers.unfence(view, back).records)
     assert standing(view) == ((1,), 1)

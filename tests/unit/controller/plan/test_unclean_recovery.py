@@ -53,7 +53,9 @@ class Cluster:
         restored = _through_codec(tuple(snapshot.records(image)))
         self.view = View().replay(restored, image.provenance)
 
-    def register(self, broker: int, *, disk: int = 90, is_old: bool = False) -> None:
+    def register(
+        self, broker: int, *, disk: int = 90, is_old: bool = False, previous_epoch: int = 0
+    ) -> None:
         end = self.view.image.provenance.offset
         asked = Registration(
             broker_id=NodeId(broker),
@@ -62,7 +64,7 @@ class Cluster:
             rack=None,
             log_dirs=(DirectoryId(UUID(int=disk + broker)),),
             features=features.supported() if is_old else features.of_brokers(),
-            previous_broker_epoch=self.epoch_of(broker),
+            previous_broker_epoch=Offset(previous_epoch) or self.epoch_of(broker),
         )
         self.write(brokers.register(self.view, asked, end, session_alive=False).records)
 
@@ -303,20 +305,70 @@ def test_beside_damage_the_last_known_leader_is_not_preferred_to_a_longer_log() 
     assert world.leader == NO_NODE
 
 
-def test_an_earlier_recovery_does_not_let_an_older_disk_win() -> None:
+@pytest.mark.parametrize("disk", ["older", "another"])
+def test_the_last_known_leader_does_not_return_with_a_disk_that_lacks_records(disk: str) -> None:
     world = blackout()
-    for broker, offset in ((1, 90), (2, 90), (3, 100)):
-        world.boot(broker, (0, offset))
-    world.fence(1, 2, 3)
-    world.register(3, disk=70)
-    for broker in (3, 1):
+    if disk == "older":
+        world.register(3, previous_epoch=1)
+    else:
+        world.register(3, disk=70)
+    for broker, offset in ((3, 50), (1, 100)):
         world.unfence(broker)
-    assert world.leader == 3
-    leaders_end = partition(world.view).leader_epoch, 11
-    world.accuse(1, last_epoch=0)
-    world.report(3, ends=(world.end(3, leaders_end),))
-    world.report(1, ends=(world.end(1, (0, 100), committed=100),))
+        world.report(broker, ends=(world.end(broker, (0, offset), committed=offset),))
     assert world.leader == NO_NODE
+    assert "broker 3 lost some" in world.reason
+    world.elect()
+    assert world.leader == 1
+
+
+def test_an_only_replica_returns_with_an_older_disk() -> None:
+    world = blackout((3,))
+    world.register(3, previous_epoch=1)
+    world.unfence(3)
+    assert world.leader == 3
+
+
+@pytest.mark.parametrize(
+    ("committed", "leader"), [(0, 3), (5, 3), (6, 2)], ids=["none", "all that it has", "more"]
+)
+def test_a_broker_that_was_down_wins_by_its_epoch_only_if_records_are_known_to_be_lost(
+    committed: int, leader: int
+) -> None:
+    """Its later epoch may be that of records which were never committed."""
+    world = blackout()
+    world.boot(2, (1, 9), committed=committed, ran=(2,))
+    world.boot(3, (0, 5), ran=(3,))
+    assert world.leader == leader
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "leader"),
+    [
+        pytest.param((0, 50, 50), (0, 100, 0), 2, id="one contains the other"),
+        pytest.param((0, 50, 50), (1, 100, 0), 2, id="one may contain the other"),
+        pytest.param((0, 100, 40), (1, 51, 51), 2, id="the longer one is not committed"),
+        pytest.param((0, 100, 100), (1, 51, 51), 1, id="a leader had lost records"),
+        pytest.param((0, 50, 50), (1, 50, 49), 1, id="a later record was never committed"),
+    ],
+)
+def test_a_persons_election_compares_logs_that_may_have_diverged(
+    first: tuple[int, int, int], second: tuple[int, int, int], leader: int
+) -> None:
+    """Each log is given by its last epoch, its end offset and its high watermark."""
+    world = blackout()
+    for broker, (epoch, offset, committed) in enumerate((first, second), 1):
+        world.boot(broker, (epoch, offset), committed=committed)
+    world.elect()
+    assert world.leader == leader
+
+
+def test_replicas_that_have_copied_a_short_leader_do_not_take_its_place() -> None:
+    """Each would be deposed in turn, after the other one has copied it."""
+    world = Cluster()
+    world.fence(3)
+    world.unfence(3)
+    world.accuse(3, last_epoch=0)
+    assert (world.leader, partition(world.view).lost) == (NO_NODE, (1, 2))
 
 
 def test_controllers_of_an_earlier_version_see_that_a_short_log_has_lost_records() -> None:
