@@ -99,6 +99,11 @@ def unfit(partition: PartitionImage) -> tuple[NodeId, ...]:
     return tuple(sorted({*damaged.intersection(recovery.awaited), *recovery.unfit}))
 
 
+def silent(recovery: UncleanRecovery) -> tuple[NodeId, ...]:
+    """The awaited replicas that have not reported an end."""
+    return excluding(recovery.awaited, [end.replica for end in recovery.ends])
+
+
 def lengths(partition: PartitionImage, brokers: Brokers) -> dict[NodeId, Length]:
     """The lengths of the logs whose ends count: their brokers have not registered since.
 
@@ -114,8 +119,9 @@ def lengths(partition: PartitionImage, brokers: Brokers) -> dict[NodeId, Length]
     newest = max((end.last_epoch for end in ends), default=NO_EPOCH)
     found: dict[NodeId, Length] = {}
     for end in ends:
-        has_expired = end.last_epoch == NO_EPOCH and end.replica in recovery.awaited
-        found[end.replica] = newest if has_expired else end.last_epoch, end.offset
+        has_expired = end.last_epoch == NO_EPOCH and end.offset > LOG_START
+        is_current = has_expired and end.replica in recovery.awaited
+        found[end.replica] = newest if is_current else end.last_epoch, end.offset
     return found
 
 
@@ -142,10 +148,10 @@ def _longest(recovery: UncleanRecovery, intact: dict[NodeId, Length]) -> Length:
     A later epoch does not prove that a log has all committed records, because a leader commits
     records of earlier epochs without writing one of its own (figure 8 of the Raft paper). So a
     broker that was down at the power failure does not win by its epoch, unless all awaited logs are
-    known to lack committed records.
+    empty, or are known to lack committed records.
     """
     last_epoch, offset = max(intact[replica] for replica in recovery.awaited)
-    if any(offset < end.high_watermark for end in recovery.ends):
+    if offset == LOG_START or any(offset < end.high_watermark for end in recovery.ends):
         return max(intact.values())
     return max(length for length in intact.values() if length[0] <= last_epoch)
 
@@ -178,10 +184,13 @@ def best_of(partition: PartitionImage, brokers: Brokers, replicas: Collection[No
 
 def may_last_leader_return(partition: PartitionImage) -> bool:
     """Whether the last known leader may lead again where the recovery does not apply: nothing shows
-    that it has lost records, such as another replica's longer log after a power failure."""
+    that it has lost records, such as another replica's longer log after a power failure. So the
+    awaited replicas must have reported their ends."""
     last = partition.last_known_leader
     recovery = partition.recovery
     if last not in partition.replicas or last in partition.lost or recovery.witness != NO_NODE:
+        return False
+    if silent(recovery):
         return False
     for own in (end for end in recovery.ends if end.replica == last):
         longest = max((end.last_epoch, end.offset) for end in recovery.ends)

@@ -188,9 +188,8 @@ def offline_reason(topic_name: str, of: PartitionImage) -> str:
         f"--topic {topic_name} --partition {of.partition}` elects another replica; any records it "
         "is missing will be lost"
     )
+    silent = unclean_recovery.silent(of.recovery)
     if unclean_recovery.is_under_way(of):
-        reported = {end.replica for end in of.recovery.ends}
-        silent = [replica for replica in of.recovery.awaited if replica not in reported]
         names = " and ".join(map(str, silent or of.recovery.awaited))
         return (
             "after a power failure, the replica with the longest log will lead. That needs "
@@ -198,6 +197,9 @@ def offline_reason(topic_name: str, of: PartitionImage) -> str:
         )
     if unclean_recovery.may_last_leader_return(of):
         return f"broker {of.last_known_leader} was the last leader and is not active: start it"
+    if silent:
+        names = " and ".join(map(str, silent))
+        way_out = f"Start broker {names}, which may have the longest log. Otherwise {way_out}"
     names = " and ".join(map(str, unclean_recovery.unfit(of) or of.lost)) or "all"
     return (
         f"no replica is known to have all committed records: broker {names} lost some, or had a "

@@ -321,6 +321,26 @@ def test_the_last_known_leader_does_not_return_with_a_disk_that_lacks_records(di
     assert world.leader == 1
 
 
+def test_the_last_known_leader_waits_for_the_logs_that_may_be_longer() -> None:
+    """The recovery does not apply, because one of the awaited brokers has another disk."""
+    world = blackout()
+    world.boot(3, (0, 5))
+    world.register(2, disk=70)
+    assert world.leader == NO_NODE
+    assert "Start broker 1" in world.reason
+    world.boot(1, (0, 5))
+    assert world.leader == 3
+
+
+def test_an_empty_log_is_not_taken_for_one_whose_records_have_expired() -> None:
+    world = blackout()
+    world.register(2)
+    world.report(2, ends=(world.end(2, (1, 1)),))
+    world.boot(3, (-1, 0), ran=(1, 3))
+    world.boot(1, (0, 5), ran=(1, 3))
+    assert world.leader == 1
+
+
 def test_an_only_replica_returns_with_an_older_disk() -> None:
     world = blackout((3,))
     world.register(3, previous_epoch=1)
