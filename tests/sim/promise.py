@@ -88,8 +88,13 @@ class Ledger(NamedTuple):
 
     def on_replicas_dropped(self, dropped: Collection[NodeId]) -> Self:
         """A move to fewer replicas, or a cancellation, has removed replicas while no other one got
-        in sync. That is the exception "fewer replicas": what only they had flushed is not owed."""
-        debts = (debt._replace(flushed_by=debt.flushed_by - set(dropped)) for debt in self.debts)
+        in sync. That is the exception "fewer replicas": what only they had flushed is not owed.
+        It may be of any age if a remaining broker has just lost its disk."""
+        debts: list[Debt] = []
+        for debt in self.debts:
+            others = debt.flushed_by - set(dropped)
+            is_old = debt.is_old and bool(others or not self.replaced)
+            debts.append(debt._replace(flushed_by=others, is_old=is_old))
         return self._replace(debts=tuple(debts))
 
     def on_power_failure(self, serving: Collection[NodeId], contradicted: Records = ()) -> Self:
@@ -146,12 +151,14 @@ class Ledger(NamedTuple):
             if debt.record in log:
                 debts.append(debt._replace(is_excused=False) if debt.is_excused else debt)
                 continue
+            if debt.is_excused:
+                continue
             details = f"broker {leader} leads without {debt.record}"
             if leader in self.replaced and debt.record in elsewhere:
                 raise BrokenPromiseError(Promise.OLD_DISKS, details)
-            if debt.is_old and not debt.is_excused:
+            if debt.is_old:
                 raise BrokenPromiseError(Promise.OLD_RECORDS, details)
-            if debt.flushed_by and not debt.is_excused:
+            if debt.flushed_by:
                 raise BrokenPromiseError(Promise.FLUSHED_RECORDS, details)
         return self._replace(debts=tuple(debts), replaced=self.replaced - {leader})
 
