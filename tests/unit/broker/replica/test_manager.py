@@ -271,6 +271,18 @@ class TestReplication:
             two.clock.now_ms += 1_000
             await wait_until(lambda: bool(one.proposals.asked))
 
+    async def test_a_replica_that_is_elected_from_outside_the_isr_flushes_its_backlog(
+        self, tmp_path: Path
+    ) -> None:
+        async with two_brokers(tmp_path) as (one, two):
+            lead((one, two), ME, 1)
+            append(one, b"a")
+            await wait_until(lambda: one.partition().high_watermark == 1)
+            two.publish(partition_image(leader=NO_NODE, leader_epoch=2, isr=()))
+            assert not two.partition().log.is_flushed
+            two.publish(partition_image(leader=TWO, leader_epoch=3, isr=(TWO,)))
+            await wait_until(lambda: two.partition().log.is_flushed)
+
     async def test_a_truncation_lowers_the_saved_high_watermark(self, tmp_path: Path) -> None:
         """Otherwise a kill before the next checkpoint would look like a loss of records."""
         rarely = {"replica_high_watermark_checkpoint_interval_ms": str(10 * DEADLINE_MS)}
