@@ -1,0 +1,8 @@
+"""An exhaustive search of short histories of one partition, against `tests.sim.promise`.
+
+    search ──▶ histories (events, prepared states) ──▶ world ──▶ broker ──▶ the real rules
+       └─────▶ fingerprint (which states are equal)      └─────▶ the real controller.plan
+
+The decisions are the real ones: `controller.plan`, `leader`, `follower` and `loss_verdict`. Disks,
+logs and the delivery of messages are modelled. docs/explanation/testing.md says what is left out.
+"""

@@ -1,0 +1,259 @@
+"""The events of a history, when each is possible, and the states in which histories begin.
+
+Besides single steps there are events that make several in a row, such as a whole start. They add no
+state that the single steps could not reach, but they let a short history go further.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
+
+from controller.server.responses import offline_reason
+from klamm.common.ids import NodeId
+from tests.sim.promise import BrokenPromiseError, Promise
+from tests.sim.replication import broker
+from tests.sim.replication.world import BROKERS, NAME, Settings, World
+
+ONE, TWO, THREE, FOUR = BROKERS
+TARGETS = ((FOUR,), (TWO,), (TWO, THREE, FOUR))
+"""Of moves."""
+FETCHES_MAX = 20
+"""Enough to truncate and to copy any log of a history."""
+ROUNDS_MAX = 8
+"""In so many rounds of starts, fetches and reports, a partition has to settle."""
+
+
+class Event(NamedTuple):
+    name: str
+    """A key of KINDS."""
+    nodes: tuple[NodeId, ...] = ()
+
+    def __str__(self) -> str:
+        return KINDS[self.name].words.format(", ".join(map(str, self.nodes)))
+
+
+History = tuple[Event, ...]
+
+
+def parse(text: str) -> History:
+    """The events of a text such as "commit, stop 1, move 2 3"."""
+    parts = (part.split() for part in text.split(",") if part.strip())
+    return tuple(Event(name, tuple(NodeId(int(node)) for node in nodes)) for name, *nodes in parts)
+
+
+def apply(world: World, event: Event) -> None:
+    KINDS[event.name].act(world, *event.nodes)
+
+
+def is_possible(world: World, event: Event) -> bool:
+    return bool(KINDS[event.name].is_possible(world, *event.nodes))
+
+
+def possible(world: World) -> Iterator[Event]:
+    """All events that can happen now. Nothing happens to a broker without a replica."""
+    for name, kind in KINDS.items():
+        choices: Sequence[tuple[NodeId, ...]] = [()]
+        if name == "move":
+            choices = TARGETS
+        elif "{}" in kind.words:
+            choices = [(node,) for node in world.partition.replicas]
+        for nodes in choices:
+            if kind.is_possible(world, *nodes):
+                yield Event(name, nodes)
+
+
+# Events of several steps.
+
+
+def _catch_up(world: World, node: NodeId) -> None:
+    for _ in range(FETCHES_MAX):
+        if world.proposal is not None:
+            world.change_isr()
+        if not _follows(world, node):
+            return
+        if broker.waits_for_flush(world.running[node], world.disks[node]):
+            world.flush(node)
+        before = world.disks[node].log
+        world.fetch(node)
+        if world.disks[node].log == before:
+            break
+    if world.proposal is not None:
+        world.change_isr()
+
+
+def _replicate(world: World) -> None:
+    followers = [node for node in world.partition.replicas if _follows(world, node)]
+    for node in followers:
+        _catch_up(world, node)
+    for node in followers[:-1]:  # They learn the high watermark that the last one has raised.
+        if world.can_fetch(node):
+            world.fetch(node)
+
+
+def _commit(world: World) -> None:
+    world.append()
+    _replicate(world)
+
+
+def _die(world: World, node: NodeId) -> None:
+    world.kill(node)
+    world.fence(node)
+
+
+def _follows(world: World, node: NodeId) -> bool:
+    process = world.running.get(node)
+    return world.leader is not None and process is not None and process.following is not None
+
+
+def _leads(world: World) -> bool:
+    return world.leader is not None
+
+
+def _runs(world: World, node: NodeId) -> bool:
+    return node in world.running
+
+
+def _may_replace(world: World, _: NodeId) -> bool:
+    return not world.has_replaced_disk
+
+
+def _has_older_copy(world: World, node: NodeId) -> bool:
+    """A copy from the broker's last registration is an exception of the promise."""
+    backup = world.backups.get(node)
+    return backup is not None and backup.broker_epoch != world.disks[node].broker_epoch
+
+
+class Kind(NamedTuple):
+    words: str
+    act: Callable[..., None]
+    is_possible: Callable[..., object]
+
+
+KINDS = {
+    "append": Kind("the leader appends a record", World.append, _leads),
+    "fetch": Kind("broker {} fetches once", World.fetch, World.can_fetch),
+    "catch-up": Kind("broker {} catches up", _catch_up, _follows),
+    "commit": Kind("the leader appends a record, and all followers catch up", _commit, _leads),
+    "flush": Kind(
+        "broker {} flushes its log",
+        World.flush,
+        lambda world, node: world.disks[node].flushed < world.disks[node].end_offset,
+    ),
+    "checkpoint": Kind(
+        "broker {} saves its high watermark",
+        World.checkpoint,
+        lambda world, node: _runs(world, node) and world.running[node].are_losses_reported,
+    ),
+    "wait": Kind("a flush interval passes", World.wait, _leads),
+    "lag": Kind("replica.lag.time.max.ms passes without a fetch", World.lag, _leads),
+    "isr": Kind("the leader's change of the ISR arrives", World.change_isr, World.proposal.__get__),
+    "kill": Kind("broker {} is killed", World.kill, _runs),
+    "fence": Kind("broker {} is fenced", World.fence, lambda world, node: node in world.active),
+    "die": Kind("broker {} is killed, and fenced", _die, _runs),
+    "stop": Kind("broker {} is stopped", World.stop, _runs),
+    "power": Kind(
+        "broker {} loses power",
+        World.lose_power,
+        lambda world, node: not world.disks[node].is_clean,
+    ),
+    "blackout": Kind(
+        "all brokers lose power", lambda world: world.lose_power(*BROKERS), lambda _: True
+    ),
+    "start": Kind(
+        "broker {} starts, and registers", World.start, lambda world, node: not _runs(world, node)
+    ),
+    "report": Kind("the reports of broker {} arrive", World.report, World.has_report),
+    "unfence": Kind("broker {} is unfenced", World.unfence, World.can_unfence),
+    "serve": Kind(
+        "broker {} comes back",
+        World.serve,
+        lambda world, node: not _runs(world, node) or node not in world.active,
+    ),
+    "back-up": Kind(
+        "the disk of broker {} is backed up",
+        World.back_up,
+        lambda world, node: world.disks[node].is_clean and _may_replace(world, node),
+    ),
+    "restore": Kind("broker {} gets the backup of its disk", World.restore, _has_older_copy),
+    "empty": Kind("the disk of broker {} is emptied", World.empty_disk, _may_replace),
+    "new-disk": Kind("broker {} gets a new disk", World.new_disk, _may_replace),
+    "move": Kind(
+        "a move to broker {} begins", World.move, lambda world, *_: not world.partition.moves
+    ),
+    "cancel": Kind("the move is cancelled", World.move, lambda world: world.partition.moves),
+    "elect": Kind("a person asks for an unclean election", World.elect, World.can_elect),
+}
+
+
+# The end of each history.
+
+
+def settle(world: World, is_known: Callable[[World], bool] = lambda _: False) -> None:
+    """End a history: all brokers come back and catch up. If a replaced disk has left the partition
+    without a leader, a person elects one.
+
+    Args:
+        is_known: Whether a state in which all brokers are back is known to settle.
+
+    Raises:
+        BrokenPromiseError: Also if the partition does not settle, or its reason is not true.
+    """
+    for _ in range(ROUNDS_MAX):
+        before = None
+        while world.metadata is not before:
+            before = world.metadata
+            for node in BROKERS:
+                world.serve(node)
+        if is_known(world):
+            return
+        if world.leader is None:
+            reason = offline_reason(NAME, world.partition)
+            if not world.has_replaced_disk or "start" in reason.lower() or "running" in reason:
+                raise BrokenPromiseError(Promise.SETTLING, reason)
+            world.elect()
+        _replicate(world)
+        replicas = world.partition.replicas
+        logs = {world.disks[node].log for node in replicas}
+        if set(world.partition.isr) == set(replicas) and len(logs) == 1:
+            return
+    raise BrokenPromiseError(Promise.SETTLING, f"not in {ROUNDS_MAX} rounds")
+
+
+# The beginnings.
+
+BACKED_UP = (
+    "commit, stop 3, back-up 3, serve 3, catch-up 3, stop 2, back-up 2, serve 2, catch-up 2, "
+    "stop 1, back-up 1, serve 1, catch-up 1, commit, wait"
+)
+"""Each broker has two old records, and a backup with the first. Broker 2 or 3 leads."""
+
+FOLLOWERS_AWAY = f"{BACKED_UP}, stop 1, commit, wait, stop 2, commit, wait"
+"""Broker 3 leads with four records. The others are down, with two and three."""
+
+PREPARED = {
+    "backed up": BACKED_UP,
+    "followers away": FOLLOWERS_AWAY,
+    "offline": f"{FOLLOWERS_AWAY}, die 3, serve 1",
+    "after an unclean election": f"{FOLLOWERS_AWAY}, die 3, serve 1, elect, serve 3, catch-up 3",
+    "catching up": (f"{FOLLOWERS_AWAY}, serve 1, fetch 1, fetch 1, power 3, serve 3, report 1"),
+    "recovering": f"{FOLLOWERS_AWAY}, serve 2, commit, checkpoint 3, blackout, fence 2, serve 3",
+    "moving": "commit, wait, commit, move 4",
+    "after a blackout": "commit, wait, commit, commit, stop 1, blackout",
+    "diverged": (
+        "commit, wait, stop 3, append, kill 2, die 1, fence 2, serve 2, append, flush 2, die 2, "
+        "serve 1, serve 3, catch-up 3"
+    ),
+}
+"""The histories that lead to the states in which the search begins. An event that is impossible
+with some settings is left out."""
+
+
+def prepare(settings: Settings, history: History) -> tuple[World, History]:
+    """The state after those of these events that are possible, and these events."""
+    world = World(settings)
+    happened = []
+    for event in history:
+        has_replicas = event.name == "move" or set(event.nodes) <= set(world.partition.replicas)
+        if has_replicas and is_possible(world, event):
+            happened.append(event)
+            apply(world, event)
+    return world, tuple(happened)

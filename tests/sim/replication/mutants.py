@@ -1,0 +1,174 @@
+"""Planted bugs in the rules of replication. Klamm has had each of them."""
+
+from collections.abc import Callable, Collection
+from typing import Any, NamedTuple
+
+from broker.replica import follower, loss_verdict
+from controller.plan import brokers, losses, unclean_recovery
+from controller.plan.unclean_recovery import UNKNOWN_LENGTH, Brokers
+from klamm.common.ids import NO_NODE, NodeId, Offset
+from klamm.common.metadata.image import PartitionImage
+from tests.sim.planting import Mutant
+from tests.sim.promise import Promise
+from tests.sim.replication import broker
+from tests.sim.replication.broker import Disk, Process
+from tests.sim.replication.histories import ONE, THREE, TWO
+from tests.sim.replication.world import Settings
+
+_truncate = broker.truncate
+_is_end_needed = loss_verdict.is_end_needed
+
+
+class Planted(NamedTuple):
+    """A bug, and where the search finds it."""
+
+    mutant: Mutant
+    promise: Promise
+    settings: Settings
+    start: str
+    """A key of `histories.PREPARED`."""
+    depth: int
+
+
+def _mutant(name: str, description: str, owner: Any, attribute: str, value: Any) -> Mutant:
+    return Mutant(name, description, lambda: [(owner, attribute, value)])
+
+
+def _as_if_fenced(partition: PartitionImage, *, is_active: bool, has_lost_power: bool) -> bool:
+    return _is_end_needed(partition, is_active=False, has_lost_power=has_lost_power)
+
+
+def _keeping_high_watermark(process: Process, disk: Disk, offset: Offset) -> None:
+    saved = disk.saved_high_watermark
+    _truncate(process, disk, offset)
+    disk.saved_high_watermark = saved
+
+
+def _electing_by(rank: Callable[[unclean_recovery.Length, bool], Any]) -> Callable[..., NodeId]:
+    def best_of(partition: PartitionImage, known: Brokers, replicas: Collection[NodeId]) -> NodeId:
+        lengths = unclean_recovery.lengths(partition, known)
+        ranks = {
+            replica: rank(lengths.get(replica, UNKNOWN_LENGTH), replica in partition.lost)
+            for replica in replicas
+        }
+        return max(ranks, key=ranks.__getitem__, default=NO_NODE)
+
+    return best_of
+
+
+BY_EPOCH_FIRST = _mutant(
+    "an unclean election ranks by epoch first",
+    "a log with one record that was never committed replaces committed records",
+    unclean_recovery,
+    "best_of",
+    _electing_by(lambda length, is_lost: (length, not is_lost)),
+)
+
+_THREE = (ONE, TWO, THREE)
+
+PLANTED = (
+    Planted(
+        _mutant(
+            "a follower joins with its backlog in memory",
+            "a move completes, and the only flushed copy is deleted",
+            follower,
+            "could_join",
+            lambda *_: False,
+        ),
+        Promise.OLD_RECORDS,
+        Settings((ONE,), 1, flushes_each_batch=False),
+        "moving",
+        2,
+    ),
+    Planted(
+        _mutant(
+            "a recovered leader keeps its backlog in memory",
+            "a second power failure loses old records (planted in the model of the disk)",
+            broker,
+            "flush_when_elected",
+            lambda _: None,
+        ),
+        Promise.OLD_RECORDS,
+        Settings(_THREE, 1, flushes_each_batch=False),
+        "catching up",
+        2,
+    ),
+    Planted(
+        _mutant(
+            "an older disk returns as the last known leader",
+            "the controllers know that the disk is old, and elect it all the same",
+            brokers,
+            "_may_return",
+            lambda *_: False,
+        ),
+        Promise.OLD_DISKS,
+        Settings(_THREE, 1, flushes_each_batch=False),
+        "followers away",
+        1,
+    ),
+    Planted(
+        _mutant(
+            "an unfenced broker reports no end",
+            "a person's election takes the log of a restarted broker for empty",
+            loss_verdict,
+            "is_end_needed",
+            _as_if_fenced,
+        ),
+        Promise.ELECTIONS,
+        Settings(_THREE, 1, flushes_each_batch=False),
+        "offline",
+        2,
+    ),
+    Planted(
+        _mutant(
+            "a later epoch always wins the recovery",
+            "an uncommitted record replaces one of an earlier epoch that was committed later",
+            unclean_recovery,
+            "_longest",
+            lambda _, intact: max(intact.values()),
+        ),
+        Promise.OLD_RECORDS,
+        Settings(_THREE, 2, flushes_each_batch=True),
+        "diverged",
+        1,
+    ),
+    Planted(
+        _mutant(
+            "a truncation keeps the saved high watermark",
+            "a kill looks like a loss of records (planted in the model of the disk)",
+            broker,
+            "truncate",
+            _keeping_high_watermark,
+        ),
+        Promise.SETTLING,
+        Settings(_THREE, 1, flushes_each_batch=False),
+        "after an unclean election",
+        2,
+    ),
+    Planted(
+        _mutant(
+            "a witness deposes only the leader",
+            "two replicas that have copied each other are deposed in turn",
+            losses,
+            "_as_short_as_leader",
+            lambda partition, _: (partition.leader,),
+        ),
+        Promise.SETTLING,
+        Settings(_THREE, 1, flushes_each_batch=False),
+        "after a blackout",
+        2,
+    ),
+    Planted(
+        _mutant(
+            "an unclean election ranks by reported losses first",
+            "a replica that has lost a few records is passed over for one that never had many",
+            unclean_recovery,
+            "best_of",
+            _electing_by(lambda length, is_lost: (not is_lost, length)),
+        ),
+        Promise.ELECTIONS,
+        Settings(_THREE, 1, flushes_each_batch=False),
+        "recovering",
+        2,
+    ),
+)

@@ -1,0 +1,115 @@
+"""All short histories of one partition keep the promise of replication; see tests/sim/replication.
+
+`make sim` searches deeper.
+"""
+
+import pytest
+
+from tests.sim.planting import planted
+from tests.sim.promise import Promise
+from tests.sim.replication import histories, search
+from tests.sim.replication.histories import ONE, PREPARED, THREE, TWO
+from tests.sim.replication.mutants import BY_EPOCH_FIRST, PLANTED, Planted
+from tests.sim.replication.world import Settings, World, records_of
+
+pytestmark = pytest.mark.slow
+
+DEFAULTS = Settings((ONE, TWO, THREE), 1, flushes_each_batch=False)
+DURABLE = Settings((ONE, TWO, THREE), 2, flushes_each_batch=True)
+SEEDS = 50
+
+
+def assert_no_finding(result: search.Result) -> None:
+    findings = [str(search.shorten(finding)) for finding in result.findings.values()]
+    assert not findings, "\n".join(findings)
+
+
+@pytest.mark.parametrize("start", PREPARED)
+def test_no_short_history_breaks_the_promise(start: str) -> None:
+    """Two events with the defaults, and one with all other settings."""
+    for depth, settings in ((2, [DEFAULTS]), (1, search.SETTINGS)):
+        for _, _, result in search.search_all(depth, [start], settings):
+            assert result.states > 5
+            assert_no_finding(result)
+
+
+def test_no_long_history_breaks_the_promise() -> None:
+    result = search.Result()
+    for seed in range(SEEDS):
+        search.walk(seed, result)
+    assert_no_finding(result)
+
+
+@pytest.mark.parametrize("bug", PLANTED, ids=lambda bug: bug.mutant.name.replace(" ", "-"))
+def test_the_search_finds_a_planted_bug(bug: Planted) -> None:
+    with planted(bug.mutant):
+        ((_, _, result),) = search.search_all(bug.depth, [bug.start], [bug.settings])
+    assert bug.promise in result.findings
+
+
+def test_a_finding_is_shortened_and_told_in_words() -> None:
+    bug = PLANTED[0]
+    with planted(bug.mutant):
+        ((_, _, result),) = search.search_all(bug.depth, [bug.start], [bug.settings])
+        lines = str(search.shorten(result.findings[Promise.OLD_RECORDS])).splitlines()
+    assert [line.strip() for line in lines[3:]] == [
+        "3. a move to broker 4 begins",
+        "4. broker 4 catches up",
+        "5. broker 4 loses power",
+        "Then all brokers come back.",
+    ]
+
+
+def loses_records(settings: Settings, text: str) -> bool:
+    """Whether a committed record is missing at the end of a history that keeps the promise."""
+    world = World(settings)
+    committed = set()
+    for event in histories.parse(text):
+        assert histories.is_possible(world, event), event
+        histories.apply(world, event)
+        committed |= {debt.record for debt in world.ledger.debts}
+    histories.settle(world)
+    return not committed <= set(records_of(world.disks[world.partition.leader].log))
+
+
+TWO_LEADERS_DIE = (
+    "stop 3, append, die 1, append, die 2, serve 1, serve 3, catch-up 3"  # Figure 8 of Raft.
+)
+
+
+@pytest.mark.parametrize(
+    ("settings", "exception", "without_it"),
+    [
+        pytest.param(
+            DEFAULTS,
+            "commit, flush 1, move 2, power 2",
+            "commit, flush 1, move 4, catch-up 4, power 4",
+            id="fewer replicas",
+        ),
+        pytest.param(
+            DEFAULTS,
+            "commit, stop 1, stop 3, checkpoint 2, power 2, serve 2",
+            "commit, flush 1, stop 3, checkpoint 2, blackout, serve 2",
+            id="a broker that was down",
+        ),
+        pytest.param(
+            DURABLE,
+            f"{TWO_LEADERS_DIE}, serve 2, blackout",
+            f"{TWO_LEADERS_DIE}, blackout, serve 2",
+            id="a deposed leader that has just returned",
+        ),
+    ],
+)
+def test_each_exception_of_the_promise_is_needed(
+    settings: Settings, exception: str, without_it: str
+) -> None:
+    """These are the histories of docs/explanation/guarantees.md."""
+    assert loses_records(settings, exception)
+    assert not loses_records(settings, without_it)
+
+
+def test_among_diverged_logs_a_persons_election_keeps_the_committed_records() -> None:
+    history = f"{TWO_LEADERS_DIE}, catch-up 3, checkpoint 3, blackout, fence 3, new-disk 1"
+    assert not loses_records(DURABLE, history)
+    with planted(BY_EPOCH_FIRST):
+        assert loses_records(DURABLE, history)
