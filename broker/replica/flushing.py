@@ -81,15 +81,18 @@ class FlushQueue:
     """Flushes logs in the order in which they are added. It holds each log at most once."""
 
     def __init__(self) -> None:
-        self._queue: asyncio.Queue[Log] = asyncio.Queue()
-        self._on_failure: dict[Log, OnFailure] = {}
-        """For the logs that wait in the queue, or are being flushed."""
+        self._queue: asyncio.Queue[tuple[Log, OnFailure]] = asyncio.Queue()
+        self._waiting: dict[Log, list[Callable[[], None]]] = {}
+        """The logs that are in the queue or are being flushed, with what to call afterwards."""
 
-    def add(self, data: Log, on_failure: OnFailure) -> None:
-        """Have a log flushed, unless that is under way. `Log.is_flushed` shows the result."""
-        if data not in self._on_failure:
-            self._on_failure[data] = on_failure
-            self._queue.put_nowait(data)
+    def add(
+        self, data: Log, on_failure: OnFailure, on_ended: Callable[[], None] = lambda: None
+    ) -> None:
+        """Have a log flushed, unless that is under way. `on_ended` is called after the flush, also
+        if it has failed; `Log.is_flushed` shows the result."""
+        if data not in self._waiting:
+            self._queue.put_nowait((data, on_failure))
+        self._waiting.setdefault(data, []).append(on_ended)
 
     async def run(self) -> None:
         """Flush the logs that are added, until cancelled."""
@@ -99,6 +102,7 @@ class FlushQueue:
 
     async def _work(self) -> None:
         while True:
-            data = await self._queue.get()
-            await flush_in_thread(data, self._on_failure[data])
-            del self._on_failure[data]
+            data, on_failure = await self._queue.get()
+            await flush_in_thread(data, on_failure)
+            for on_ended in self._waiting.pop(data):
+                on_ended()

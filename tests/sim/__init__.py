@@ -8,6 +8,7 @@ quorum       the pure Raft core (controller/raft) under faults
 driver       the quorum's real I/O code (controller/quorum) around that core
 brokers      whole brokers, with producers, transactions and consumer groups
 partition    the replicas of one partition, compared with a model of what consumers may see
+replication  all short histories of one partition, against the predicates in promise.py
 model        an independent model of Raft against which each step of the core is checked
 mutants.py   planted bugs, which the simulators must find
 planting.py  puts a planted bug into the code, and removes it again

@@ -71,7 +71,8 @@ def partition(index: int) -> Any:
         topic_id=TopicId(UUID(int=7)),
         log_start_offset=Offset(0),
         fetch_position=lambda: position,
-        flush_fetched=lambda _: ErrorCode.NONE,
+        flush_fetched=lambda: ErrorCode.NONE,
+        flushes_to_join=lambda *_: False,
     )
 
 

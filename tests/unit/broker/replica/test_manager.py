@@ -268,8 +268,12 @@ class TestReplication:
             await wait_until(lambda: two.partition().log.end_offset == 2)
             await wait_until(lambda: two.partition().log.is_flushed or bool(one.proposals.asked))
             assert not one.proposals.asked
-            two.clock.now_ms += 1_000
-            await wait_until(lambda: bool(one.proposals.asked))
+
+            def has_joined() -> bool:
+                two.clock.now_ms += 10  # A back-off follows the flush.
+                return bool(one.proposals.asked)
+
+            await wait_until(has_joined)
 
     async def test_a_replica_that_is_elected_from_outside_the_isr_flushes_its_backlog(
         self, tmp_path: Path
