@@ -8,6 +8,7 @@ Too many open files, or a full disk, does not take a partition offline
 
 import asyncio
 from collections.abc import Callable
+from itertools import count
 
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
@@ -78,20 +79,31 @@ async def flush_in_thread(data: Log, on_failure: OnFailure) -> None:
 
 
 class FlushQueue:
-    """Flushes logs in the order in which they are added. It holds each log at most once."""
+    """Flushes logs in threads. It holds each log at most once."""
 
     def __init__(self) -> None:
-        self._queue: asyncio.Queue[tuple[Log, OnFailure]] = asyncio.Queue()
+        self._queue: asyncio.PriorityQueue[tuple[int, int, Log, OnFailure]] = (
+            asyncio.PriorityQueue()
+        )
+        self._numbers = count()
         self._waiting: dict[Log, list[Callable[[], None]]] = {}
         """The logs that are in the queue or are being flushed, with what to call afterwards."""
 
     def add(
-        self, data: Log, on_failure: OnFailure, on_ended: Callable[[], None] = lambda: None
+        self,
+        data: Log,
+        on_failure: OnFailure,
+        on_ended: Callable[[], None] = lambda: None,
+        priority: int = 0,
     ) -> None:
-        """Have a log flushed, unless that is under way. `on_ended` is called after the flush, also
-        if it has failed; `Log.is_flushed` shows the result."""
+        """Have a log flushed, unless that is under way.
+
+        Args:
+            on_ended: Is called after the flush, also if it has failed; see `Log.is_flushed`.
+            priority: Logs with a higher one come first, and equal ones in the order of arrival.
+        """
         if data not in self._waiting:
-            self._queue.put_nowait((data, on_failure))
+            self._queue.put_nowait((-priority, next(self._numbers), data, on_failure))
         self._waiting.setdefault(data, []).append(on_ended)
 
     async def run(self) -> None:
@@ -102,7 +114,7 @@ class FlushQueue:
 
     async def _work(self) -> None:
         while True:
-            data, on_failure = await self._queue.get()
+            _, _, data, on_failure = await self._queue.get()
             await flush_in_thread(data, on_failure)
             for on_ended in self._waiting.pop(data):
                 on_ended()
