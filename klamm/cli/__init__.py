@@ -32,11 +32,13 @@ when they run, so that `--help` is quick.
 import sys
 
 from klamm.common.collector import collect_rarely
+from klamm.common.interrupts import repeat_lost_interrupts
 
 
 def main() -> None:
     """Run the `klamm` command. Ctrl-C during the imports exits without a traceback."""
     collect_rarely()
+    repeat_lost_interrupts()
     try:
         if sys.argv[1:2] in (["up"], ["tour"]):
             from klamm.local_cluster.processes.fork_server import fork_server

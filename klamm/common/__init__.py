@@ -2,6 +2,7 @@
 
 controller_client   finds the active controller, and retries a call if that is safe
 node                starts and stops the process of a node
+interrupts          keeps a command from losing Ctrl-C
 turns, event_loop   let long work share the event loop; measure its longest step
 metadata            the records of the metadata log, and the image that they add up to
 log                 record batches, segments and recovery, in Kafka's file formats

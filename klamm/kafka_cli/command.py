@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from klamm.common.collector import collect_rarely
 from klamm.common.errors import CommitUnknownError, KlammError
+from klamm.common.interrupts import repeat_lost_interrupts
 
 if TYPE_CHECKING:
     from klamm.admin_client.kafka_client import KafkaClient
@@ -41,6 +42,7 @@ class UsageError(ToolError):
 def main(run: Callable[[Sequence[str]], int]) -> None:
     """Run a tool with the arguments of this process, and exit."""
     collect_rarely()
+    repeat_lost_interrupts()
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:  # The caller has closed it, as with `>&-`.
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - until the end

@@ -45,6 +45,33 @@ main()
     assert (done.returncode, done.stderr) == (130, b"")
 
 
+@pytest.mark.parametrize(
+    "main",
+    [
+        "from klamm import cli; from klamm.cli import app; app.app = wait; cli.main()",
+        "from klamm.kafka_cli import command; command.main(wait)",
+    ],
+    ids=["klamm", "kafka"],
+)
+def test_ctrl_c_in_a_finalizer_ends_the_command(main: str) -> None:
+    """Python ignores an exception there."""
+    waiting = f"""
+import signal, threading
+
+class Interrupted:
+    def __del__(self):
+        signal.raise_signal(signal.SIGINT)
+
+def wait(*_, **__):
+    Interrupted()
+    threading.Event().wait({DEADLINE_S})
+
+{main}
+"""
+    done = subprocess.run([sys.executable, "-c", waiting], capture_output=True, check=False)
+    assert (done.returncode, done.stderr) == (130, b"")
+
+
 @pytest.mark.parametrize("option", [["--controllers", "0"], ["--brokers", "101"]])
 def test_invalid_numbers_of_nodes(option: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["up", *option]) == 2

@@ -1,0 +1,31 @@
+"""Keeps a command from losing Ctrl-C.
+
+Python raises KeyboardInterrupt wherever the main thread happens to be. In a `__del__` method or in
+the callback of a weak reference, it only prints the exception, and the command goes on.
+"""
+
+import signal
+import sys
+import threading
+
+REPEAT_AFTER_S = 0.01
+"""The main thread has to leave the callback first. If it has not, the signal is repeated again."""
+
+
+def repeat_lost_interrupts() -> None:
+    """From now on, send SIGINT again whenever Python has had to ignore a KeyboardInterrupt. To be
+    called in the main thread."""
+    report = sys.unraisablehook
+    main_thread = threading.get_ident()
+
+    def on_ignored(ignored: "sys.UnraisableHookArgs") -> None:
+        if not issubclass(ignored.exc_type, KeyboardInterrupt):
+            report(ignored)
+        elif not sys.is_finalizing():
+            repeat = threading.Timer(
+                REPEAT_AFTER_S, signal.pthread_kill, (main_thread, signal.SIGINT)
+            )
+            repeat.daemon = True
+            repeat.start()
+
+    sys.unraisablehook = on_ignored
