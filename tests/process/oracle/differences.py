@@ -96,6 +96,18 @@ def _other_size(found: Difference) -> bool:
     return _each(found, found.event.kind, holds)
 
 
+def _older_disk(found: Difference) -> bool:
+    restored = {event.broker for event in found.events if event.kind == "restart with an old disk"}
+
+    def holds(ours: Partition, theirs: Partition) -> bool:
+        return theirs.leader in restored and theirs.leader not in (ours.leader, *ours.eligible)
+
+    were_complete = [{*partition.isr, *partition.eligible} for partition in found.before]
+    pairs = zip(found.klamm.partitions, found.kafka.partitions, were_complete, strict=False)
+    is_incomplete = all(ours == theirs or theirs.leader not in were for ours, theirs, were in pairs)
+    return is_incomplete and _each(found, found.event.kind, holds)
+
+
 KNOWN: dict[str, Callable[[Difference], bool]] = {
     "a removed replica": _removed_replica,
     "a new `min.insync.replicas`": _min_insync,
@@ -105,6 +117,7 @@ KNOWN: dict[str, Callable[[Difference], bool]] = {
     "a reassignment could end, and a config changes": _completed,
     "a reassignment gets a new target": _new_target,
     "a partition has more or fewer replicas than partition 0": _other_size,
+    "the last leader returns with an older disk": _older_disk,
 }
 
 
