@@ -96,7 +96,16 @@ def _assignment_before(
     home = Assignment.from_partition(partition).home
     in_sync = [replica for replica in partition.isr if replica in active]
     complete = in_sync or (*partition.elr, *partition.isr)
-    if complete and not set(complete) & set(home) and not (unclean and active & set(home)):
+    if unclean and active & set(home):
+        return Assignment(home)
+    awaited = excluding(partition.recovery.awaited, home)
+    if awaited and not complete:
+        raise ApiError(
+            ErrorCode.INVALID_REPLICA_ASSIGNMENT,
+            f"after a power failure, the new replicas {list(awaited)} may have the only copies of "
+            "committed records: wait until the partition has a leader, or elect one",
+        )
+    if complete and not set(complete) & set(home):
         raise ApiError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
             f"only the new replicas {list(complete)} have all committed records, not the old ones "

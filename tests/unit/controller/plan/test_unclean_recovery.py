@@ -4,12 +4,14 @@ from uuid import UUID
 
 import pytest
 
-from controller.plan import brokers, leaders, losses
+from controller.plan import brokers, leaders, losses, reassignment
 from controller.plan.brokers import Registration
 from controller.plan.leaders import ElectionType
 from controller.plan.losses import LostReplica, ReportedEnd
+from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
 from controller.server.responses import offline_reason
+from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offset
 from klamm.common.metadata import codec, features, snapshot
 from klamm.common.metadata.records import (
@@ -17,6 +19,8 @@ from klamm.common.metadata.records import (
     ConfigRecord,
     LogEnd,
     MetadataRecord,
+    PartitionChange,
+    PartitionChangeRecord,
     ResourceType,
 )
 from tests.unit.controller.plan.views import TOPIC, cluster, nodes, partition, replayed, with_topic
@@ -380,6 +384,22 @@ def test_a_persons_election_compares_logs_that_may_have_diverged(
         world.boot(broker, (epoch, offset), committed=committed)
     world.elect()
     assert world.leader == leader
+
+
+def test_a_move_cannot_be_cancelled_while_the_recovery_awaits_a_new_replica() -> None:
+    """Broker 2 has led alone since broker 1 went down, and would delete all those records."""
+    world = Cluster((1,))
+    moving = PartitionChange(
+        0, isr=nodes(1, 2), replicas=nodes(2, 3, 1), adding=nodes(2, 3), removing=nodes(1)
+    )
+    world.write((PartitionChangeRecord(topic_id=TOPIC, changes=(moving,)),))
+    world.fence(1, 3, 2)
+    world.boot(2, (1, 100), ran=(2, 3))
+    decision = reassignment.alter(world.view, [Reassignment("orders", 0, None)])
+    assert decision.results[0].error is ErrorCode.INVALID_REPLICA_ASSIGNMENT
+    assert not decision.records
+    world.boot(3, (0, 10), ran=(2, 3))
+    assert world.leader == 2
 
 
 def test_replicas_that_have_copied_a_short_leader_do_not_take_its_place() -> None:
