@@ -13,14 +13,14 @@ A record is any value that identifies it, such as its offset and its leader epoc
 are immutable, so that a search can compare them.
 """
 
-from collections.abc import Collection, Hashable, Mapping, Sequence
+from collections.abc import Collection, Container, Hashable, Mapping, Sequence
 from enum import Enum
 from typing import NamedTuple, Self
 
 from klamm.common.ids import NodeId
 
 Record = Hashable
-Records = Collection[Record]
+Records = Container[Record]
 
 
 class Promise(Enum):
@@ -189,12 +189,16 @@ def check_agreement(committed: Mapping[NodeId, Sequence[Record]]) -> None:
         raise BrokenPromiseError(Promise.AGREEMENT, f"brokers {sorted(committed)}")
 
 
-def check_deletion(deleted_before: int, log_start_offset: int, end_offset: int) -> None:
-    """Check a leader's log after DeleteRecords has succeeded for the offset `deleted_before`.
+def check_deletion(leader: NodeId, saved_by: Collection[NodeId], record: Record) -> None:
+    """Check a leader that serves a record for which DeleteRecords has succeeded.
+
+    Args:
+        saved_by: The leader that has responded, and the replicas that have been in sync for a
+            moment since, with their present disks. Any other one may bring the record back: that
+            is the exception "a replica that has missed a deletion".
 
     Raises:
-        BrokenPromiseError: The leader serves an earlier record.
+        BrokenPromiseError: The leader is one of these.
     """
-    if log_start_offset < min(deleted_before, end_offset):
-        details = f"the log starts at {log_start_offset}, not at {deleted_before}"
-        raise BrokenPromiseError(Promise.DELETIONS, details)
+    if leader in saved_by:
+        raise BrokenPromiseError(Promise.DELETIONS, f"broker {leader} serves {record}")

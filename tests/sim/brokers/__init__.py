@@ -14,6 +14,8 @@ groups         a scenario: consumer groups of both protocols
 shares         a scenario: a share group
 outages        scenarios: lost and faltering machines, false alarms, cuts that last, and leases
 power_failures a scenario: machines lose power with records that are not flushed
+aftermaths     power failures and old disks during and after moves, catch-ups, stops and deletions
+ledgers        holds the brokers of these two to what replication promises
 throttles      a scenario: moves under replication quotas, with kills and cancellations
 mismatches     the base of scenarios in which disks and metadata do not match:
 restores       controllers that go back in time

@@ -220,6 +220,8 @@ class SimBroker:
 
     def end(self, *, power_lost: bool = False) -> None:
         """Kill the process at whatever it is doing, or cut the machine's power."""
+        if self.is_up and not power_lost:
+            self._world.before_exit(self)
         self._world.loop.kill(self.process)
         self._dispatcher = self.replicas = self.groups = self._shares = None
         self.session = self._doom = None

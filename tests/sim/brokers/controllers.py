@@ -10,6 +10,7 @@ from controller.plan import (
     brokers,
     failover,
     isr,
+    leaders,
     losses,
     more_partitions,
     partition_leaders,
@@ -185,13 +186,9 @@ class Controllers:
             self._write(*changes.records())
 
     def elect_unclean(self, topic_id: TopicId, partition: int) -> None:
-        """Elect the best active replica of an offline partition, whatever it lacks."""
-        row = self.image.topics.by_id[topic_id].partitions[partition]
-        changes = partition_leaders.Changes(self._view)
-        rules = changes.rules(topic_id)._replace(unclean=True)
-        active = partition_leaders.active_brokers(self._view)
-        changes.add(topic_id, row, partition_leaders.Update(row.isr), active.__contains__, rules)
-        self._write(*changes.records())
+        """Ask for an unclean election, as a person does. The decision may refuse it."""
+        asked = ((self.image.topics.by_id[topic_id].name, partition),)
+        self._write(*leaders.elect(self._view, leaders.ElectionType.UNCLEAN, asked).records)
 
     def move(self, topic: str, partition: int, to: tuple[NodeId, ...] | None) -> None:
         """Reassign a partition to other brokers; None cancels that. The decision may refuse it."""

@@ -108,7 +108,8 @@ class Faults(FaultProfile):
 
         That requires for each partition another replica that has all committed records, and would
         be recorded as such if this one fails: while the ISR is large enough without it, it is not
-        eligible (KIP-966).
+        eligible (KIP-966). It is for scenarios that owe every record; in `power_failures` and
+        `aftermaths`, any broker may lose them.
         """
         world = self.world
         whole = {

@@ -70,18 +70,12 @@ class NewDisks(Mismatches):
         await self._swap(broker, self.disks[-1])
 
     async def _former_disk(self) -> None:
-        """Where the broker was the last complete replica, it may lead with its former disk. The
-        later records then stay only on the disk that it had meanwhile."""
+        """Even where the broker was the last complete replica, it must not lead with that disk."""
         if self.world.rng.random() < 0.5:
             await self._settle()
         if not self._former_disks:
             return
         broker = self.world.brokers[self.world.rng.choice(list(self._former_disks))]
-        await self._end(broker)
-        for place in self._places():
-            row = place.row
-            if len(row.replicas) > 1 and {*row.isr, *row.elr} <= {broker.id}:
-                self._forgive(place)
         await self._swap(broker, self._former_disks[broker.id])
 
     async def _swap(self, broker: SimBroker, disk: SimFiles) -> None:

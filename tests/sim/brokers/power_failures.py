@@ -1,18 +1,20 @@
 """A scenario in which machines lose power with records that are not flushed: one, several or all.
 
-Records may be lost. But each partition gets a leader again without a person, that leader has every
-committed record that an in-sync replica had flushed, and the replicas become identical.
+Records may be lost, but only as far as `tests.sim.promise` allows, which `ledgers` checks. Each
+partition gets a leader again, without a person unless a disk was replaced. Compaction loses no key,
+and the replicas become identical.
 """
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from typing import ClassVar, NamedTuple
 
 from broker.replica.partition import Partition
 from klamm.common.errors import ApiError
-from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId, TopicPartition
+from klamm.common.ids import LOG_START, Epoch, Offset
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import build_batch, iter_batches, read_records
 from klamm.common.log.records import NewRecord
@@ -20,7 +22,9 @@ from klamm.common.metadata.image import PartitionImage
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.client import Client
 from tests.sim.brokers.fault_profiles import OPERATIONS_MAX, Disks
+from tests.sim.brokers.ledgers import WRITE_BACK_S, Account, Contents, Ledgers, Place, Record
 from tests.sim.brokers.world import BROKERS, END_S, PARTITIONS, BrokersWorld, Scenario
+from tests.sim.promise import BrokenPromiseError, Promise
 
 LOG = "log"
 SINGLE = "single"
@@ -34,18 +38,14 @@ VALUES_A_KEY = 6
 """After so many values a key is not written again, so that no later one hides its loss."""
 TAIL_RECORDS = 20
 PAUSE_S_MAX = 0.4
+QUIET = 0.02
+QUIET_S_MAX = 6.0
+"""After this share of its records, a partition is quiet, so that some leaders write nothing."""
 WATCH_S = 0.1
-KNOWN_S = 0.5
-"""After this time, all other brokers have written to their disks that a broker is active."""
-
-
-class Place(NamedTuple):
-    topic_id: TopicId
-    name: TopicPartition
 
 
 class Entry(NamedTuple):
-    """A record. Its offset and leader epoch identify it, and all records before it."""
+    """A record with its key."""
 
     offset: Offset
     epoch: Epoch
@@ -62,17 +62,14 @@ class PowerFailures(Scenario):
 
     def __init__(self, world: BrokersWorld) -> None:
         super().__init__(world)
+        self.ledgers = Ledgers(world)
         self._is_writing = True
-        self._owed: dict[Place, list[OffsetAndEpoch]] = {}
-        """The ends of what was committed and flushed at power failures, until a leader is seen to
-        have it."""
-        self._kept = 0
         self._committed: dict[Place, dict[Entry, None]] = {}
         """The records that were seen below a leader's high watermark. Some are lost by now."""
         self._read_up_to: dict[Partition, Offset] = {}
         self._followed: dict[Partition, tuple[Offset, Epoch]] = {}
         """Each replica's last high watermark, and the last epoch of its log then."""
-        self._inactive_at_s: dict[NodeId, float] = dict.fromkeys(BROKERS, 0.0)
+        world.before_exit = self._before_exit
 
     def create_topics(self) -> None:
         for name, configs in self.topics.items():
@@ -87,84 +84,49 @@ class PowerFailures(Scenario):
     def start(self) -> None:
         self.world.go_on(self._watch())
         for topic in self.topics:
-            self.world.go_on(self._write(topic))
+            for index in range(PARTITIONS):
+                self.world.go_on(self._write(topic, index))
 
     def describe(self) -> str:
-        offline = [str(place.name) for place, row in self._rows() if row.leader < 0]
-        return f"{self._kept} flushed ends kept, without a leader: {offline}"
+        owed = sum(len(account.ledger.debts) for _, account in self.ledgers)
+        unsettled = {
+            str(place.name): account.row
+            for place, account in self.ledgers
+            if not self._is_in_sync(place, account.row)
+        }
+        return f"{owed} committed records kept, not in sync: {unsettled}"
 
-    async def _write(self, topic: str) -> None:
+    async def _write(self, topic: str, index: int) -> None:
+        rng = self.world.rng
         client = Client(self.world)
         for number in count():
             record = NewRecord(b"value %d" % number, key=b"%d" % (number // VALUES_A_KEY))
-            await asyncio.gather(*(client.append(at, topic, [record]) for at in range(PARTITIONS)))
-            await asyncio.sleep(self.world.rng.uniform(0, PAUSE_S_MAX))
+            await client.append(index, topic, [record])
+            pause_s_max = QUIET_S_MAX if rng.random() < QUIET else PAUSE_S_MAX
+            await asyncio.sleep(rng.uniform(0, pause_s_max))
             if not self._is_writing:
                 return
 
-    def _rows(self) -> Iterator[tuple[Place, PartitionImage]]:
-        for topic in self.world.controllers.image.topics.by_id.values():
-            for row in topic.partitions:
-                yield Place(topic.topic_id, TopicPartition(topic.name, row.partition)), row
-
-    def _replica(self, place: Place, node_id: NodeId) -> Partition | None:
-        broker = self.world.brokers.get(node_id)
-        found = broker.replicas.partition(*place.name) if broker and broker.replicas else None
-        return found if found and found.usable and found.topic_id == place.topic_id else None
-
-    def _leader(self, place: Place, row: PartitionImage) -> Partition | None:
-        found = self._replica(place, row.leader)
-        return found if found and found.leader_epoch == row.leader_epoch else None
+    def _before_exit(self, broker: SimBroker) -> None:
+        self.ledgers.look()
+        self.world.loop.spawn("world", self.world.watched(_write_back(broker, broker.machine)))
 
     # What must hold.
 
-    def before_power_failure(self) -> None:
-        """Note what must survive it. Reads no file, since it may be called in a file operation."""
-        self._check_leaders()
-        known_since_s = self.world.loop.time() - KNOWN_S
-        for place, row in self._rows():
-            replicas = {node_id: self._replica(place, node_id) for node_id in row.isr}
-            in_sync = {
-                node_id: replica
-                for node_id, replica in replicas.items()
-                if replica and replica.leader_epoch == row.leader_epoch
-            }
-            for node_id, replica in in_sync.items():
-                manager = self.world.brokers[node_id].replicas
-                assert manager is not None, "it has a replica"
-                end = min(
-                    manager._log_directory.checkpoint_files.recovery_point(place.name),
-                    replica.high_watermark,
-                )
-                if end > 0 and self._inactive_at_s[node_id] < known_since_s:
-                    last_epoch = replica.log.epochs.epoch_at(Offset(end - 1))
-                    self._owed.setdefault(place, []).append(OffsetAndEpoch(last_epoch, end))
-
     async def _watch(self) -> None:
         while True:
-            for broker in self.world.controllers.image.brokers.values():
-                if not broker.active:
-                    self._inactive_at_s[broker.broker_id] = self.world.loop.time()
-            self._check_leaders()
-            for place, row in self._rows():
-                self._check_guard(place, row)
-                if place.name.topic == LATEST and (leader := self._leader(place, row)):
+            self.ledgers.look()
+            for place, account in self.ledgers:
+                self._check_guard(place, account.row)
+                leader = self.ledgers.replica(place, account.row.leader)
+                if leader and place.name.topic == LATEST:
                     self._note_committed(place, leader)
             await asyncio.sleep(WATCH_S)
-
-    def _check_leaders(self) -> None:
-        for place, row in self._rows():
-            leader = self._leader(place, row)
-            for end in self._owed.pop(place, ()) if leader else ():
-                if leader and not leader.log.epochs.holds(end):
-                    why = f"broker {row.leader} leads {place.name} without the flushed {end}"
-                    self.world.found(AssertionError(why))
-                self._kept += 1
 
     def _check_guard(self, place: Place, row: PartitionImage) -> None:
         """A replica drops committed records only after an election that is marked as unclean."""
         for node_id in row.replicas:
-            if replica := self._replica(place, node_id):
+            if replica := self.ledgers.replica(place, node_id):
                 before, last_epoch = self._followed.get(replica, (0, 0))
                 assert replica.high_watermark >= before or row.unclean_epoch > last_epoch, (
                     f"broker {node_id} has dropped committed records of {place.name}"
@@ -180,34 +142,64 @@ class PowerFailures(Scenario):
     async def judge(self) -> None:
         self._is_writing = False
         end_s = self.world.loop.time() + END_S
-        while not all(self._is_in_sync(place, row) for place, row in self._rows()):
+        while not all(self._is_in_sync(place, account.row) for place, account in self.ledgers):
             self.world.check()
-            assert self.world.loop.time() < end_s, f"it does not go on: {self.describe()}"
+            if self.world.loop.time() > end_s:
+                raise BrokenPromiseError(Promise.SETTLING, self.describe())
+            for place, account in self.ledgers:
+                if account.has_new_disk and self.ledgers.is_stuck(account):
+                    await self.world.operate(partial(self.ledgers.elect, place))
             await asyncio.sleep(0.3)
-        self._check_leaders()
-        for place, row in self._rows():
-            logs = [it.log for node_id in row.replicas if (it := self._replica(place, node_id))]
-            contents = [_entries(log, log.log_start_offset, log.end_offset) for log in logs]
-            if place.name.topic == LATEST:
-                for log, entries in zip(logs, contents, strict=True):
-                    self._judge_keys(place, log, entries)
-                continue
-            assert all(entries == contents[0] for entries in contents), f"{place.name} differs"
-            offsets = [entry.offset for entry in contents[0]]
-            assert offsets == list(range(logs[0].end_offset)), f"{place.name} has holes"
+        self.ledgers.look()
+        for place, account in self.ledgers:
+            replicas = (self.ledgers.replica(place, node_id) for node_id in account.row.replicas)
+            self._judge_logs(place, account, [replica.log for replica in replicas if replica])
         self.world.check()
 
     def _is_in_sync(self, place: Place, row: PartitionImage) -> bool:
-        replicas = [self._replica(place, node_id) for node_id in row.replicas]
-        ends = {it and (it.log.epochs.end, it.high_watermark, it.leader_epoch) for it in replicas}
-        return len(row.isr) == len(row.replicas) and all(replicas) and len(ends) == 1
+        replicas = [self.ledgers.replica(place, node_id) for node_id in row.replicas]
+        states = {
+            (replica.log.end_offset, replica.high_watermark, replica.leader_epoch)
+            for replica in replicas
+            if replica
+        }
+        is_full = len(row.isr) == len(row.replicas) and not row.moves
+        return is_full and all(replicas) and len(states) == 1
 
-    def _judge_keys(self, place: Place, log: Log, entries: list[Entry]) -> None:
-        """Unless the end of the log was lost with it, a record or a later one has its key."""
-        latest = {entry.key: entry.offset for entry in entries}
+    def _judge_logs(self, place: Place, account: Account, logs: list[Log]) -> None:
+        if place.name.topic == LATEST:
+            for log in logs:
+                self._judge_keys(place, account, log)
+            return
+        start = max(log.log_start_offset for log in logs)
+        contents = [_entries(log, start, log.end_offset) for log in logs]
+        assert all(entries == contents[0] for entries in contents), f"{place.name} differs"
+        offsets = [entry.offset for entry in contents[0] if entry.offset >= start]
+        assert offsets == list(range(start, logs[0].end_offset)), f"{place.name} has holes"
+
+    def _judge_keys(self, place: Place, account: Account, log: Log) -> None:
+        """Unless the end of the log was lost with it, a record or a later one has its key.
+
+        The exception "a key whose last value was given up": a replica may have compacted its log by
+        a record that it had flushed, and that was lost all the same.
+        """
+        latest = {entry.key: entry.offset for entry in _entries(log, LOG_START, log.end_offset)}
+        contents = Contents((log.epochs,))
+        given_up = {
+            key: offset
+            for offset, epoch, key in sorted(self._committed.get(place, ()))
+            if (record := Record(offset, epoch)) in account.superseding and record not in contents
+        }
         for offset, epoch, key in self._committed.get(place, ()):
-            if log.epochs.holds(OffsetAndEpoch(epoch, Offset(offset + 1))):
+            if Record(offset, epoch) in contents and given_up.get(key, -1) < offset:
                 assert latest.get(key, -1) >= offset, f"{place.name} has lost the key {key!r}"
+
+
+async def _write_back(broker: SimBroker, machine: int) -> None:
+    """The kernel writes what a process has left in the page cache, unless the power fails first."""
+    await asyncio.sleep(WRITE_BACK_S)
+    if broker.machine == machine:
+        broker.files.write_back()
 
 
 def _entries(log: Log, start: Offset, end: Offset) -> list[Entry]:
@@ -225,7 +217,7 @@ def _entries(log: Log, start: Offset, end: Offset) -> list[Entry]:
 class Outlets(Disks):
     """Any machine loses power at any time, whatever the others have."""
 
-    KINDS = (
+    KINDS: tuple[str, ...] = (
         *("black_out", "black_out", "black_out_soon", "black_out_soon", "lose_power"),
         *("black_out_with_controllers", "create_before_blackout", "stop_before_blackout"),
         *("start", "start", "start", "start", "fail_start", "kill", "stop", "move", "fail_over"),
@@ -238,6 +230,7 @@ class Outlets(Disks):
         super().__init__(scenario)
         assert isinstance(scenario, PowerFailures)
         self._failures = scenario
+        self._ledgers = scenario.ledgers
         self._is_healed = False
 
     def heal(self) -> None:
@@ -274,15 +267,20 @@ class Outlets(Disks):
         self.world.go_on(self._black_out_within(4.0))
 
     def _loses_power(self, victim: SimBroker) -> bool:
-        self._failures.before_power_failure()
-        return self.world.rng.random() < 0.5
+        loses_power = self.world.rng.random() < 0.5
+        if loses_power:
+            self._ledgers.before_power_failure()
+        return loses_power
 
     def _lose_power(self) -> None:
-        self._failures.before_power_failure()
-        self.world.brokers[self._victim()].end(power_lost=True)
+        self._cut_power_of(self.world.brokers[self._victim()])
+
+    def _cut_power_of(self, victim: SimBroker) -> None:
+        self._ledgers.before_power_failure()
+        victim.end(power_lost=True)
 
     def _black_out(self, but: SimBroker | None = None) -> None:
-        self._failures.before_power_failure()
+        self._ledgers.before_power_failure()
         for broker in self.world.brokers.values():
             if broker is not but:
                 broker.end(power_lost=True)

@@ -1,10 +1,14 @@
-"""Planted bugs in the recovery from power failures."""
+"""Planted bugs in the recovery from power failures, and in elections after other losses."""
 
 from collections.abc import Callable
 from typing import Any
 
+from broker.replica import follower
+from broker.replica.disk.checkpoint_files import CheckpointFiles
 from broker.replica.disk.last_use import LastUse
-from controller.plan import losses, unclean_recovery
+from broker.replica.flushing import FlushQueue
+from broker.replica.manager import ReplicaManager
+from controller.plan import brokers, losses, unclean_recovery
 from controller.plan.losses import LostReplica
 from controller.plan.unclean_recovery import Brokers, Length
 from klamm.common.ids import NO_EPOCH, NodeId
@@ -12,6 +16,8 @@ from klamm.common.metadata.image import PartitionImage
 from tests.sim.planting import Mutant, Patch
 
 PROFILE = "power failures"
+AFTER_CHANGES = "power after changes"
+BACKUPS = "backups"
 
 _lengths = unclean_recovery.lengths
 _on_leaders_loss = losses._on_leaders_loss
@@ -70,5 +76,29 @@ MUTANTS = (
         "a partition stays offline if a late replica has more than the recovered leader",
         _patch(losses, "_on_leaders_loss", _whenever),
         PROFILE,
+    ),
+    Mutant(
+        "followers join without a flush",
+        "after a move or a catch-up, one power failure loses a log that had been flushed",
+        lambda: [(follower, "could_join", lambda *_: False), (FlushQueue, "add", lambda *_: None)],
+        AFTER_CHANGES,
+    ),
+    Mutant(
+        "the last known leader returns with an older disk",
+        "it leads without a person, although other replicas have records that it lacks",
+        _patch(brokers, "_may_return", lambda *_: False),
+        BACKUPS,
+    ),
+    Mutant(
+        "ends are not reported after a start",
+        "a person's election takes the shorter log, although both brokers run",
+        _patch(ReplicaManager, "_report_ends", lambda _: ()),
+        BACKUPS,
+    ),
+    Mutant(
+        "log start offsets are not read",
+        "deleted records are back after a restart",
+        _patch(CheckpointFiles, "log_starts", lambda _: {}),
+        AFTER_CHANGES,
     ),
 )

@@ -15,6 +15,7 @@ from functools import partial
 
 from klamm.common.errors import KlammError
 from tests.sim.brokers import (
+    aftermaths,
     copies,
     fault_profiles,
     groups,
@@ -61,6 +62,8 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "blackouts": (records.Durable, fault_profiles.Blackouts),
     "wrong years": (records.Records, fault_profiles.WrongYears),
     "power failures": (power_failures.PowerFailures, power_failures.Outlets),
+    "power after changes": (aftermaths.Changing, aftermaths.PowerAfterChanges),
+    "backups": (aftermaths.Changing, aftermaths.Backups),
     "lonely": (records.Records, fault_profiles.Lonely),
     "restores": (restores.Restores, FaultProfile),
     "new disks": (new_disks.NewDisks, FaultProfile),

@@ -67,6 +67,8 @@ class BrokersWorld:
         """The paused processes whose event loops are only blocked. For membership only."""
         self.firewall = ""
         """What happens to connections from controllers to Kafka ports: "drops" or "rejects"."""
+        self.before_exit: Callable[[SimBroker], None] = lambda _: None
+        """Called when a broker's process ends, but its machine goes on."""
         self._not_begun: dict[Coroutine[Any, Any, None], None] = {}
         self.threads = Threads(loop)
         self.process_numbers = count(1)

@@ -1,0 +1,391 @@
+"""Watches the simulated brokers, and holds them to what replication promises (`tests.sim.promise`).
+
+    logs, high watermarks, flushes ──┐
+    the controllers' decisions ──────┼──▶ an `Account` for each partition ──▶ its `Ledger`
+    faults, and what people do ──────┘
+
+It only looks: it draws no random number, and uses no file operation of a broker's disk, so it may
+be called within one.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from broker.replica.disk.log_directory import PARTITION_METADATA, _metadata
+from broker.replica.disk.marks import younger_topic_ids
+from broker.replica.partition import Partition
+from klamm.common.ids import LOG_START, NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
+from klamm.common.ids import TopicPartition as Name
+from klamm.common.log.epochs import EpochChain
+from klamm.common.log.log import Log
+from klamm.common.metadata.image import PartitionImage
+from klamm.common.metadata.records import ResourceType
+from tests.sim import promise
+from tests.sim.brokers.broker import DATA, SimBroker
+from tests.sim.brokers.world import BROKERS, SETTINGS, BrokersWorld
+from tests.sim.disk import SimFiles
+from tests.sim.promise import BrokenPromiseError, Ledger, Promise
+
+FLUSH_INTERVAL_S = int(SETTINGS["log_flush_offset_checkpoint_interval_ms"]) / 1_000
+WRITE_BACK_S = FLUSH_INTERVAL_S / 2
+"""After this time, the kernel has written what a killed process left in the page cache. Linux takes
+30 s, and the default flush interval is 60 s."""
+OLD_S = FLUSH_INTERVAL_S + WRITE_BACK_S + 0.25
+"""What "about one flush interval" means: a broker may be killed just before its flush."""
+KNOWN_S = 0.5
+"""After this time, all other brokers have written to their disks that a broker is active."""
+SAVE_S = 0.5
+"""Within this time, a follower in the ISR saves its leader's log start offset."""
+REPORT_S = 1.0
+"""Within this time, active brokers report where their logs end, and the controllers act on that."""
+
+
+class Place(NamedTuple):
+    topic_id: TopicId
+    name: Name
+
+
+class Record(NamedTuple):
+    """Its offset and leader epoch identify a record, and all records before it."""
+
+    offset: Offset
+    epoch: Epoch
+
+
+@dataclass(frozen=True, slots=True)
+class Contents:
+    """The records of some logs. Those before a log's start count, since they were deleted on
+    purpose. So do later records at these offsets: that is the exception "deleted offsets that are
+    used again"."""
+
+    logs: tuple[EpochChain, ...]
+
+    def __contains__(self, record: object) -> bool:
+        assert isinstance(record, Record)
+        return any(
+            record.offset < log.start_offset
+            or (record.offset < log.end_offset and log.latest_at(record.offset) == record.epoch)
+            for log in self.logs
+        )
+
+
+def records_of(log: EpochChain, start: Offset, end: Offset) -> list[Record]:
+    offsets = map(Offset, range(max(start, log.start_offset), min(end, log.end_offset)))
+    return [Record(offset, log.latest_at(offset)) for offset in offsets]
+
+
+@dataclass(slots=True)
+class Deletion:
+    """A DeleteRecords request that has succeeded."""
+
+    records: list[Record]
+    saved_by: set[NodeId]
+    """The leader that has responded, and the replicas that have been in sync for a moment since."""
+    in_sync_at_s: dict[Partition, float] = field(default_factory=dict)
+    """When each replica was first seen in the ISR afterwards."""
+
+
+@dataclass(slots=True)
+class Account:
+    """What has been seen of one partition."""
+
+    row: PartitionImage
+    old_s: float
+    """The age from which on a committed record is old."""
+    ledger: Ledger = field(default_factory=Ledger)
+    committed_at_s: dict[Record, float] = field(default_factory=dict)
+    """When each record of the ledger was first seen to be committed."""
+    leader_epoch: Epoch = NO_EPOCH
+    """That of the last leader that was seen or chosen. Earlier leaders no longer count."""
+    serving: frozenset[NodeId] = frozenset()
+    """The brokers that served at a power failure since a leader was last seen. A second power
+    failure during the recovery excuses nothing that the first one did not."""
+    led_at_s: float = 0.0
+    """When its last leader was removed."""
+    may_be_deleted_before: Offset = LOG_START
+    """The largest offset of any DeleteRecords request."""
+    deletions: list[Deletion] = field(default_factory=list)
+    superseding: set[Record] = field(default_factory=set)
+    """The records by which a replica may have compacted its log durably: those that were flushed
+    in the ISR, or that a person has given up. For membership only."""
+    has_new_disk: bool = False
+    """A replica has got an older or emptied disk since all were in sync."""
+
+
+class Ledgers:
+    """The accounts of all partitions. A broken promise fails the run."""
+
+    def __init__(self, world: BrokersWorld) -> None:
+        self.world = world
+        self._accounts: dict[Place, Account] = {}
+        self._inactive_at_s = dict.fromkeys(BROKERS, 0.0)
+        """When each broker was last seen to be down or fenced."""
+        self._unheard_at_s = dict.fromkeys(BROKERS, 0.0)
+        """The same, or without an active controller."""
+        check_leases = world.controllers.on_written
+
+        def on_written() -> None:
+            check_leases()
+            self._on_decision()
+
+        world.controllers.on_written = on_written
+
+    def __iter__(self) -> Iterator[tuple[Place, Account]]:
+        return iter(list(self._accounts.items()))
+
+    # Where the records are.
+
+    def replica(self, place: Place, node_id: NodeId) -> Partition | None:
+        """The replica on this broker, if that runs and has given it a role."""
+        broker = self.world.brokers.get(node_id)
+        found = broker.replicas.partition(*place.name) if broker and broker.replicas else None
+        return found if found and found.usable and found.topic_id == place.topic_id else None
+
+    def leader(self, place: Place) -> tuple[NodeId, Partition] | None:
+        """The latest replica that acts as the leader, whatever the controllers think by now."""
+        found = None
+        leader_epoch = self._accounts[place].leader_epoch
+        for node_id in BROKERS:
+            replica = self.replica(place, node_id)
+            if replica and replica.leader is not None and replica.leader_epoch >= leader_epoch:
+                found = node_id, replica
+                leader_epoch = replica.leader_epoch
+        return found
+
+    def _log(self, place: Place, node_id: NodeId) -> EpochChain:
+        """The log on this broker, also if it is down."""
+        replica = self.replica(place, node_id)
+        return replica.log.epochs if replica else _stored(self.world.brokers[node_id].files, place)
+
+    def _contents(self, place: Place, brokers: tuple[NodeId, ...]) -> Contents:
+        return Contents(tuple(self._log(place, node_id) for node_id in brokers))
+
+    def _is_serving(self, broker: SimBroker) -> bool:
+        known = self.world.controllers.image.brokers.get(broker.id)
+        return known is not None and known.active and known.broker_epoch == broker.uptime
+
+    def _have_reported(self) -> frozenset[NodeId]:
+        """The brokers that have had the time to report their logs."""
+        since_s = self.world.loop.time() - REPORT_S
+        return frozenset(node_id for node_id in BROKERS if self._unheard_at_s[node_id] < since_s)
+
+    # What can be seen at any time.
+
+    def look(self) -> None:
+        """Note what has been committed and flushed, and check the leaders."""
+        now_s = self.world.loop.time()
+        for broker in self.world.brokers.values():
+            if not self._is_serving(broker):
+                self._inactive_at_s[broker.id] = now_s
+            if not (self._is_serving(broker) and self.world.reaches_active(broker)):
+                self._unheard_at_s[broker.id] = now_s
+        for place, account in self:
+            with self._checking(place):
+                if leader := self.leader(place):
+                    self._look_at_leader(place, account, *leader)
+                    self._look_at_deletions(place, account, *leader)
+                self._look_at_isr(place, account)
+
+    @contextmanager
+    def _checking(self, place: Place) -> Iterator[None]:
+        """The caller may be a broker's code, which must not get the error."""
+        try:
+            yield
+        except AssertionError as error:
+            row = self._accounts[place].row
+            error.args = (f"{place.name} at {self.world.loop.time():.2f} s: {error}; {row}",)
+            self.world.found(error)
+
+    def _look_at_leader(
+        self, place: Place, account: Account, node_id: NodeId, leader: Partition
+    ) -> None:
+        now_s = self.world.loop.time()
+        log = leader.log.epochs
+        others = account.row.replicas if node_id in account.ledger.replaced else ()
+        ledger = account.ledger.on_leader(node_id, Contents((log,)), self._contents(place, others))
+        ledger = ledger.on_committed(records_of(log, LOG_START, leader.high_watermark))
+        before = account.committed_at_s
+        since_s = {record: before.get(record, now_s) for record in _owed(ledger)}
+        old = {record for record, at_s in since_s.items() if now_s - at_s >= account.old_s}
+        account.ledger = ledger.on_aged(old)
+        account.committed_at_s = since_s
+        account.leader_epoch = leader.leader_epoch
+        account.serving = frozenset()
+
+    def _look_at_deletions(
+        self, place: Place, account: Account, node_id: NodeId, leader: Partition
+    ) -> None:
+        now_s = self.world.loop.time()
+        start = leader.log_start_offset
+        assert start <= account.may_be_deleted_before, f"nobody has deleted the records to {start}"
+        # By their epochs, since the offsets are used again if the deleted records were lost.
+        first = records_of(leader.log.epochs, start, Offset(start + 1))
+        for deletion in list(account.deletions):
+            if first and first[0] in deletion.records:
+                account.deletions.remove(deletion)
+                promise.check_deletion(node_id, deletion.saved_by, first[0])
+            for follower_id, follower in self._in_sync(place, account).items():
+                if now_s - deletion.in_sync_at_s.setdefault(follower, now_s) >= SAVE_S:
+                    deletion.saved_by.add(follower_id)
+
+    def _in_sync(self, place: Place, account: Account) -> dict[NodeId, Partition]:
+        replicas = {node_id: self.replica(place, node_id) for node_id in account.row.isr}
+        return {node_id: replica for node_id, replica in replicas.items() if replica}
+
+    def _look_at_isr(self, place: Place, account: Account) -> None:
+        in_sync = self._in_sync(place, account)
+        for node_id, replica in in_sync.items():
+            end = _flushed_end(self.world.brokers[node_id], replica)
+            flushed = records_of(replica.log.epochs, LOG_START, end)
+            account.ledger = account.ledger.on_flushed(node_id, set(flushed))
+            account.superseding.update(flushed)
+        starts = (replica.log.log_start_offset for replica in in_sync.values())
+        start = max(starts, default=LOG_START)
+        promise.check_agreement(
+            {
+                node_id: records_of(replica.log.epochs, start, replica.high_watermark)
+                for node_id, replica in in_sync.items()
+            }
+        )
+        if len(in_sync) == len(account.row.replicas) and not account.ledger.replaced:
+            account.has_new_disk = False
+
+    # The controllers' decisions.
+
+    def _on_decision(self) -> None:
+        image = self.world.controllers.image
+        accounts = {}
+        for topic in image.topics.by_id.values():
+            is_durable = image.config(ResourceType.TOPIC, topic.name).get("flush.messages") == "1"
+            for row in topic.partitions:
+                place = Place(topic.topic_id, Name(topic.name, row.partition))
+                account = self._accounts.get(place) or Account(row, 0.0 if is_durable else OLD_S)
+                if row is not account.row:
+                    self._on_change(place, account, row)
+                accounts[place] = account
+        self._accounts = accounts
+
+    def _on_change(self, place: Place, account: Account, row: PartitionImage) -> None:
+        before = account.row
+        account.row = row
+        if before.leader != NO_NODE:
+            account.led_at_s = self.world.loop.time()
+        removed = set(before.replicas) - set(row.replicas)
+        ledger = account.ledger
+        for node_id in row.isr:
+            if node_id not in before.isr and before.leader != NO_NODE and node_id not in before.elr:
+                # It takes over the debts of the replicas whose place it takes.
+                handed_over = {debt.record for debt in ledger.debts if debt.flushed_by & removed}
+                ledger = ledger.on_flushed(node_id, handed_over)
+            if node_id not in (*before.isr, row.leader) and self.replica(place, node_id):
+                ledger = ledger.on_caught_up(node_id)
+        account.ledger = ledger.on_replicas_dropped(removed)
+        for deletion in account.deletions:
+            deletion.saved_by -= removed
+
+    # Faults.
+
+    def before_power_failure(self) -> None:
+        """One or more machines are about to lose power, at the same moment."""
+        self.look()
+        since_s = self.world.loop.time() - KNOWN_S
+        serving = {node_id for node_id in BROKERS if self._inactive_at_s[node_id] < since_s}
+        for place, account in self:
+            account.serving |= serving
+            contradicted = self._contradicted(place, account)
+            account.ledger = account.ledger.on_power_failure(account.serving, contradicted)
+
+    def _contradicted(self, place: Place, account: Account) -> list[Record]:
+        """See `Ledger.on_power_failure`."""
+        registered = self.world.controllers.image.brokers
+        found: list[Record] = []
+        for node_id in account.row.replicas:
+            if node_id not in account.row.isr and not registered[node_id].fenced:
+                log = self._log(place, node_id)
+                contents = Contents((log,))
+                lacked = [record for record in _owed(account.ledger) if record not in contents]
+                if lacked and log.last_epoch > min(lacked).epoch:
+                    found += lacked
+        return found
+
+    def on_disk_replaced(self, node_id: NodeId) -> None:
+        """This broker, which is down, has got an older or emptied disk."""
+        for place, account in self:
+            if node_id in account.row.replicas:
+                kept = self._contents(place, account.row.replicas)
+                account.ledger = account.ledger.on_disk_replaced(node_id, kept)
+                account.has_new_disk = True
+                for deletion in account.deletions:
+                    deletion.saved_by.discard(node_id)
+
+    # What people do.
+
+    def is_stuck(self, account: Account) -> bool:
+        """Whether the partition has no leader, although each of its brokers that the controllers
+        take for active has had the time to report its log."""
+        registered = self.world.controllers.image.brokers
+        active = {node_id for node_id in account.row.replicas if registered[node_id].active}
+        if account.row.leader != NO_NODE or self.world.loop.time() - account.led_at_s < REPORT_S:
+            return False
+        return bool(active) and active <= self._have_reported()
+
+    def elect(self, place: Place) -> None:
+        """A person asks for an unclean election. Its choice is checked if the partition is stuck.
+
+        Raises:
+            LeaseHeldError.
+        """
+        self.look()
+        account = self._accounts.get(place)
+        if account is None or account.row.leader != NO_NODE:
+            return
+        is_stuck = self.is_stuck(account)
+        serving = self._have_reported().intersection(account.row.replicas)
+        with self._checking(place):
+            if is_stuck and len(serving) == len(account.row.replicas) and not account.has_new_disk:
+                raise BrokenPromiseError(Promise.SETTLING, "no disk was replaced")
+        self.world.controllers.elect_unclean(place.topic_id, place.name.partition)
+        chosen = account.row.leader
+        if chosen == NO_NODE:
+            return
+        kept = self._contents(place, (chosen,))
+        account.superseding.update(record for record in _owed(account.ledger) if record not in kept)
+        account.ledger = account.ledger.on_chosen_by_person(chosen, kept)
+        account.leader_epoch = account.row.leader_epoch
+        if is_stuck:
+            logs = {node_id: self._log(place, node_id) for node_id in sorted(serving)}
+            start = max(log.start_offset for log in logs.values())
+            running = {
+                node_id: records_of(log, start, log.end_offset) for node_id, log in logs.items()
+            }
+            with self._checking(place):
+                promise.check_election(chosen, running)
+
+
+def _owed(ledger: Ledger) -> list[Record]:
+    return [debt.record for debt in ledger.debts if isinstance(debt.record, Record)]
+
+
+def _flushed_end(broker: SimBroker, replica: Partition) -> Offset:
+    """The offset up to which this process or an earlier one has flushed the replica's log."""
+    assert broker.replicas is not None, "it has a replica"
+    recovery_point = broker.replicas._log_directory.checkpoint_files.recovery_point(replica.name)
+    return max(recovery_point, replica.log._segments.durable_end)
+
+
+def _stored(disk: SimFiles, place: Place) -> EpochChain:
+    """The log that a start would find on this disk. It is opened in a copy."""
+    directory = DATA / str(place.name)
+    files = {path: data for path, data in disk.snapshot().items() if path.parent == directory}
+    is_of_topic = files.get(directory / PARTITION_METADATA) == _metadata(place.name, place.topic_id)
+    if not is_of_topic and place.topic_id not in younger_topic_ids([path.name for path in files]):
+        return EpochChain()
+    copied = SimFiles()
+    copied.make_directory(directory)
+    for path, data in files.items():
+        copied.replace_content(path, data)
+    log = Log.open(copied, directory, known_durable=LOG_START)
+    log.abandon()
+    return log.epochs
