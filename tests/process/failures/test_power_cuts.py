@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.process, pytest.mark.system]
     [(1, "default"), (3, "default"), pytest.param(3, "all", marks=pytest.mark.long)],
 )
 def test_a_cluster_comes_back_after_a_blackout(nodes: int, flush: str) -> None:
-    options = [f"--nodes={nodes}", f"--flush={flush}", "--seed=1", "--rounds=2"]
+    options = [f"--nodes={nodes}", f"--flush={flush}", "--seed=1", "--rounds=2", "--moves=1"]
     command = [sys.executable, "-m", "tests.process.power", *options]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     if done.returncode == UNAVAILABLE:

@@ -34,6 +34,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--seconds", type=float, default=600.0, help="how long; default: %(default)s")
     add("--seed", type=int, help="only this one")
     add("--rounds", type=int, default=4, help="of each seed; every second one has two cuts")
+    add("--moves", type=int, default=2, help="further rounds with moves, if there are three nodes")
     add("--nodes", type=int, choices=(1, 3), help="default: by chance")
     add("--flush", choices=("default", "all"), help="all: log.flush.interval.messages=1")
     add("--directory", type=Path, help=argparse.SUPPRESS)  # Set within the namespaces.
@@ -72,6 +73,8 @@ def run_seed(seed: int, options: argparse.Namespace) -> None:
             for number in range(options.rounds):
                 outcome = trial.run_round(cuts_twice=number % 2 == 1)
                 print(f"{title}, round {number + 1}: {outcome}", flush=True)
+            for number in range(options.moves if count > 1 else 0):
+                print(f"{title}, moves {number + 1}: {trial.run_moves()}", flush=True)
         except Exception:
             print(f"{nodes.ends_of_logs()}\nFailed: python -m tests.process.power {title}")
             raise

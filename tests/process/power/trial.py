@@ -5,6 +5,8 @@
 - Records and committed offsets that one in-sync replica had on its disk are there. With
   `log.flush.interval.messages=1`, that is everything that was acknowledged.
 - Clients can go on.
+
+That also holds if the power is cut during moves of partitions, and just after them.
 """
 
 from collections.abc import Callable
@@ -16,6 +18,8 @@ from typing import Any
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from kafka import KafkaAdminClient
+from kafka import TopicPartition as Partition
 
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from klamm.common.log.checkpoint import read_offsets
@@ -25,6 +29,8 @@ from tests.process.power.nodes import Nodes
 from tests.process.workload import ATTEMPT_S, Placed, Workload, check, read_back
 
 PARTITIONS = 3
+MOVED_PARTITIONS = 8
+"""Half of them are moved just before a cut, and the others are on their way."""
 GROUP = "readers"
 RECORDS = 100
 """Records that are acknowledged between two steps of a round."""
@@ -74,12 +80,81 @@ class Trial:
 
         lost = len(check(acknowledged, read_back(self._clients, topic, PARTITIONS)).lost)
         assert self._committed(topic) >= durable_offset, "a flushed offset of the group is lost"
-        for name, durable in self._durable.items():
-            report = check(durable, read_back(self._clients, name, PARTITIONS))
-            assert report.clean, f"{name}: {report}"
-            self._until(partial(self._are_identical, name), f"identical replicas of {name}")
+        self._check_topics()
         self._check_clients_go_on(topic)
         return f"{lost} of {len(acknowledged)} acknowledged records lost, none of them flushed"
+
+    def run_moves(self) -> str:
+        """Write, move partitions whose records are on the disks, cut the power, and check.
+
+        Returns and raises as `run_round`.
+        """
+        topic = f"moved-{len(self._durable)}"
+        nodes = list(self._nodes.disks)
+        factor = self._rng.randrange(1, len(nodes))
+        homes = [self._rng.sample(nodes, factor) for _ in range(MOVED_PARTITIONS)]
+        admin = AdminClient(self._clients)
+        asked = NewTopic(topic, MOVED_PARTITIONS, replica_assignment=homes, config=SMALL_SEGMENTS)
+        admin.create_topics([asked])[topic].result(PROCESSES_S)
+        with Workload(self._clients, topic, MOVED_PARTITIONS, GIVES_UP_SOON) as workload:
+            workload.wait_acknowledged(RECORDS * MOVED_PARTITIONS)
+            durable = workload.acknowledged.copy()
+            self._wait_in_sync()
+            for disk in self._nodes.disks.values():
+                disk.write_back_all()
+            moving = self._move(topic, homes)
+            self._nodes.cut_power(self._rng)
+        self._durable[topic] = workload.acknowledged if self._flushes_all else durable
+        self.start()
+
+        acknowledged = workload.acknowledged
+        lost = len(check(acknowledged, read_back(self._clients, topic, MOVED_PARTITIONS)).lost)
+        self._check_topics()
+        self._check_clients_go_on(topic)
+        return (
+            f"{moving} partitions were on their way; {lost} of {len(acknowledged)} acknowledged "
+            "records lost, none of them flushed"
+        )
+
+    def _move(self, topic: str, homes: list[list[int]]) -> int:
+        """Move half of the partitions to brokers that had no replica. Then begin to move the others
+        to any brokers, and cancel one of these moves. Returns how many are still under way."""
+        half = len(homes) // 2
+        first = {
+            Partition(topic, number): [node for node in self._nodes.disks if node not in home]
+            for number, home in enumerate(homes[:half])
+        }
+        second = {
+            Partition(topic, number): self._some_nodes() for number in range(half, len(homes))
+        }
+        with closing(KafkaAdminClient(bootstrap_servers=self._nodes.bootstrap_servers)) as admin:
+            errors = admin.alter_partition_reassignments(first)
+            assert not any(errors.values()), errors
+            until(lambda: not admin.list_partition_reassignments(), "the end of the moves")
+            errors = admin.alter_partition_reassignments(second)
+            assert not any(errors.values()), errors
+            admin.alter_partition_reassignments({Partition(topic, half): None})  # It may be over.
+            return len(admin.list_partition_reassignments())
+
+    def _some_nodes(self) -> list[int]:
+        """At least one, but not all."""
+        nodes = list(self._nodes.disks)
+        return self._rng.sample(nodes, self._rng.randrange(1, len(nodes)))
+
+    def _check_topics(self) -> None:
+        """Also those of earlier rounds."""
+        for topic, durable in self._durable.items():
+            replicas = self._replicas(topic)
+            report = check(durable, read_back(self._clients, topic, len(replicas)))
+            assert report.clean, f"{topic}: {report}"
+            are_identical = partial(self._are_identical, topic, replicas)
+            self._until(are_identical, f"identical replicas of {topic}")
+
+    def _replicas(self, topic: str) -> dict[int, list[int]]:
+        """The nodes that have each partition."""
+        metadata = AdminClient(self._clients).list_topics(topic, timeout=PROCESSES_S)
+        partitions = metadata.topics[topic].partitions
+        return {number: partition.replicas for number, partition in partitions.items()}
 
     def _write_until_cut(self, topic: str) -> tuple[list[Placed], int]:
         """Returns the acknowledged records, and the last committed offset that is on a disk."""
@@ -136,19 +211,16 @@ class Trial:
         def is_in_sync() -> bool:
             metadata = AdminClient(self._clients).list_topics(timeout=ATTEMPT_S)
             return len(metadata.brokers) == count and all(
-                partition.leader >= 0 and len(partition.isrs) == count
+                partition.leader >= 0 and len(partition.isrs) == len(partition.replicas)
                 for topic in metadata.topics.values()
                 for partition in topic.partitions.values()
             )
 
         self._until(is_in_sync, "a leader and a full ISR for every partition")
 
-    def _are_identical(self, topic: str) -> bool:
-        for partition in range(PARTITIONS):
-            paths = (
-                self._nodes.log_directory(node) / f"{topic}-{partition}"
-                for node in self._nodes.disks
-            )
+    def _are_identical(self, topic: str, replicas: dict[int, list[int]]) -> bool:
+        for partition, nodes in replicas.items():
+            paths = (self._nodes.log_directory(node) / f"{topic}-{partition}" for node in nodes)
             if len(set(map(_batches, paths))) > 1:
                 return False
         return True
