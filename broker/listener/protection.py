@@ -12,12 +12,12 @@ from functools import partial
 
 from broker.listener.authentication import Authentication, Authenticator
 from broker.listener.connection import Identify
-from broker.listener.dispatch import Client
+from broker.listener.dispatch import Client, ConnectionFault
 from broker.listener.frames import FrameReader
 from broker.listener.tls import ListenerContext
 from klamm.common.clock import Clock
 from klamm.common.config.security import ListenerSecurity, SaslConfig
-from klamm.common.errors import StartError
+from klamm.common.errors import ApiError, StartError
 from klamm.common.metadata.access import ScramCredential, ScramUser
 from klamm.common.security import certificates
 from klamm.common.security.principals import PrincipalRules
@@ -53,9 +53,10 @@ class Protection:
             assert isinstance(made, ListenerContext), "the class that was asked for"
             context = made
             try:
-                identify = partial(_by_certificate, PrincipalRules(config.principal_rules))
+                rules = PrincipalRules(config.principal_rules, config.super_users)
             except ValueError as error:
                 raise StartError(f"ssl.principal.mapping.rules {error}.") from None
+            identify = partial(_by_certificate, rules)
             renewal = own.keep_renewing()
         if security.sasl is not None:
             authenticator = Authenticator(security, clock, users, cluster_id)
@@ -71,7 +72,10 @@ def _by_certificate(
     certificate = None if session is None else session.getpeercert(binary_form=True)
     if certificate is not None:
         subject = x509.load_der_x509_certificate(certificate).subject.rfc4514_string()
-        client.on_authenticated(rules.principal(subject))
+        try:
+            client.on_authenticated(rules.principal(subject))
+        except ApiError as error:
+            raise ConnectionFault("unauthenticated", "-", error.message) from None
 
 
 def _by_sasl(

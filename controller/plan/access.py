@@ -5,7 +5,7 @@ record. Source: Kafka's AclControlManager and ScramControlManager (KIP-140, KIP-
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from ipaddress import ip_network
 from typing import NamedTuple
 
@@ -23,6 +23,7 @@ from klamm.common.metadata.access import (
     matches_filter,
 )
 from klamm.common.metadata.records import AccessControlEntryRecord, UserScramCredentialRecord
+from klamm.common.security.acls import Acls
 
 DELETED_MAX = 10_000
 """The most ACLs that one request may delete."""
@@ -64,14 +65,21 @@ class ScramResult(NamedTuple):
 AclResults = tuple[tuple[AclResult, ...], tuple[DeletedAcls, ...]]
 
 
+CheckAcls = Callable[[Acls, Acls], None]
+"""Gets the ACLs before and after a change of those on the cluster. Raises ApiError to refuse it."""
+
+
 def alter_acls(
-    view: View, added: Sequence[AccessControlEntry], deleted: Sequence[AclFilter]
+    view: View,
+    added: Sequence[AccessControlEntry],
+    deleted: Sequence[AclFilter],
+    check: CheckAcls | None = None,
 ) -> Decision[AclResults]:
     """Add ACLs, then delete those that match a filter.
 
     Raises:
         ApiError: INVALID_REQUEST: too many would be deleted, or the filters
-            would take too long. Nothing was changed.
+            would take too long. Or the error of `check`. Nothing was changed.
     """
     acls = view.image.acls
     records = []
@@ -90,6 +98,10 @@ def alter_acls(
             f"{len(removed)} ACLs would be deleted; the limit is {DELETED_MAX}",
         )
     records += [AccessControlEntryRecord(entry, removed=True) for entry in removed]
+    if check and any(record.entry.resource_type is AclResourceType.CLUSTER for record in records):
+        for entry in removed:
+            acls = acls.delete(entry)
+        check(view.image.acls, acls)
     return Decision(tuple(records), (tuple(results), tuple(gone)))
 
 

@@ -50,6 +50,7 @@ from klamm.common.errors import (
     UnreachableError,
 )
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.log.epochs import EpochChain
 from klamm.common.log.files import Files
 from klamm.common.log.log import LogConfig
 from klamm.common.log.records import NewRecord
@@ -510,6 +511,15 @@ class Quorum:
             CompactedError: The log begins after `start_offset`.
         """
         return self._driver.read_committed(start_offset, max_bytes)
+
+    @property
+    def stored_log(self) -> EpochChain | None:
+        """The offsets and epochs of the log on this disk; None while it is being changed."""
+        return self._driver.stored_log
+
+    def read_stored(self, start_offset: Offset, max_bytes: int) -> bytes:
+        """Read whole batches from an offset within `stored_log`, committed or not."""
+        return self._driver.read_stored(start_offset, max_bytes)
 
     async def wait_high_watermark(self, above: Offset, timeout_ms: int) -> None:
         """Return when the high watermark is greater than `above`, or the timeout has passed."""

@@ -8,23 +8,29 @@ Brokers forward requests of their clients, which they have authorized already. S
 caller's own principal. Nodes are callers that may perform CLUSTER_ACTION. Without an authorizer,
 they are callers that have registered as a broker on the same connection.
 
+A stream is checked again whenever the ACLs have changed. While the controller starts, only super
+users are judged as usual: see `startup_acls`.
+
 Source: the operations are those of Kafka's ControllerApis.
 """
 
 import urllib.parse
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
+from controller.server.interceptor import Permit
+from controller.server.startup_acls import StartupAcls
+from controller.server.voter_rights import VoterRights
 from klamm.common.clock import Clock
 from klamm.common.config.listeners import normal_address
 from klamm.common.errors import ApiError, ErrorCode, UnreachableError
-from klamm.common.ids import TopicId, format_uuid
+from klamm.common.ids import NodeId, TopicId, format_uuid
 from klamm.common.metadata.access import CLUSTER, AclOperation, AclResourceType
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.rpc.channel import BROKER_AGENT, broker_agent
-from klamm.common.security.acls import ANYTHING, Authorizer, Requester
+from klamm.common.security.acls import ANYTHING, Acls, Authorizer, Requester
 from klamm.common.security.principals import ANONYMOUS, PrincipalRules
 from klamm.common.security.tokens import TokenError, TokenVerifier, bearer
 from klamm.common.telemetry.logs import logger
@@ -174,7 +180,9 @@ _PACKAGE = "/klamm.v1."
 _BROKER_METHODS = frozenset(
     f"{_PACKAGE}ControllerService/{name}" for name in ("RegisterBroker", "Session")
 )
-_OF_ANY_CLUSTER = (f"{_PACKAGE}QuorumService/", f"{_PACKAGE}MetadataService/FindController")
+_QUORUM = f"{_PACKAGE}QuorumService/"
+_FETCH = f"{_QUORUM}Fetch"
+_OF_ANY_CLUSTER = (_QUORUM, f"{_PACKAGE}MetadataService/FindController")
 """The responses of these methods tell a broker that it has reached another cluster."""
 _ERRORS = {
     AclResourceType.TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,
@@ -193,6 +201,8 @@ class CallAuthorizer:
         image: Callable[[], MetadataImage],
         clock: Clock,
         cluster_id: str,
+        startup: StartupAcls | None = None,
+        voters: VoterRights | None = None,
     ) -> None:
         """
         Args:
@@ -201,7 +211,11 @@ class CallAuthorizer:
             authorizer: Checks ACLs; None: everything is allowed.
             image: Returns the latest metadata image.
             cluster_id: This controller's.
+            startup: Stands in for `authorizer` until its ACLs are loaded; None: they are.
+            voters: Is told who fetches as a controller.
         """
+        self._startup = startup
+        self._voters = voters
         self._rules = rules
         self._tokens = tokens
         self._authorizer = authorizer
@@ -213,17 +227,14 @@ class CallAuthorizer:
         """Addresses of connections on which brokers have registered, the latest last. Only used
         without an authorizer."""
 
-    async def check(self, method: str, context: "Context", request: Any) -> float | None:
+    async def check(self, method: str, context: "Context", request: Any) -> Permit | None:
         """Authorize a call by its first request. If the request has a `principal` field, that is
-        correct afterwards.
-
-        Returns:
-            For how many seconds the caller's token is valid; None: there is no limit.
+        correct afterwards. Returns how long the call stays allowed; None: for ever.
 
         Raises:
-            ApiError: The caller may not do this, or its token is invalid.
-            UnreachableError: It is a broker of another cluster, whose controller may have had this
-                IP address before.
+            ApiError: The caller may not do this, or its token or certificate names no user.
+            UnreachableError: This controller has not loaded its ACLs yet. Or the caller is a broker
+                of another cluster, whose controller may have had this IP address before.
         """
         if not method.startswith(_PACKAGE):
             return None  # Health checks and reflection are open to all.
@@ -231,28 +242,80 @@ class CallAuthorizer:
             raise UnreachableError("the controller at this address belongs to a different cluster")
         principal, valid_s = await self._principal(context)
         who = Requester(principal, _host(context.peer()))
-        if hasattr(request, "principal"):
-            if request.principal and self._is_node(who, context.peer()):
-                return valid_s
-            request.principal = who.principal
         if self._authorizer is None:
-            if method in _BROKER_METHODS:
-                self._remember_broker(context.peer())
-            return valid_s
-        actions = METHODS[method.removeprefix(_PACKAGE)]
-        for action in actions(request, self._image()) if callable(actions) else actions:
-            if not self._allows(who, action):
+            self._accept(method, request, who, context.peer())
+            return Permit(valid_s)
+        permit = Permit(valid_s)
+        if self._authorizer.is_super_user(who):
+            if hasattr(request, "principal"):
+                request.principal = request.principal or who.principal
+        elif METHODS[method.removeprefix(_PACKAGE)]:
+            permit = Permit(valid_s, await self._authorize(method, request, who))
+        if method == _FETCH and not request.observer and self._voters is not None:
+            on_end = self._voters.add_stream(NodeId(request.caller.node_id), who)
+            permit = permit._replace(on_end=on_end)
+        return permit
+
+    def _accept(self, method: str, request: Any, who: Requester, peer: str) -> None:
+        """Accept a call on a cluster without an authorizer."""
+        if hasattr(request, "principal") and not (request.principal and peer in self._brokers):
+            request.principal = who.principal
+        if method in _BROKER_METHODS:
+            self._remember_broker(peer)
+
+    async def _authorize(
+        self, method: str, request: Any, who: Requester
+    ) -> Callable[[], Awaitable[None]]:
+        """Check the ACLs for a call. Returns a function that checks them again. Raises as
+        `check`."""
+        authorizer = await self._known_acls(method)
+        needed = METHODS[method.removeprefix(_PACKAGE)]
+        if hasattr(request, "principal"):
+            is_node = _allows(authorizer, who, CLUSTER_ACTION)
+            if is_node and request.principal:
+                needed = (CLUSTER_ACTION,)
+            else:
+                request.principal = who.principal
+            if not is_node and hasattr(request, "charge"):
+                request.charge.strict = True  # No broker makes this caller wait for its quota.
+        actions = tuple(needed(request, self._image()) if callable(needed) else needed)
+        allowed_by = self._check_all(authorizer, who, actions)
+
+        async def renew() -> None:
+            nonlocal allowed_by
+            latest = await self._known_acls(method)
+            if latest.acls is not allowed_by:
+                allowed_by = self._check_all(latest, who, actions)
+
+        return renew
+
+    async def _known_acls(self, method: str) -> Authorizer:
+        """The ACLs by which a call is judged now.
+
+        Raises:
+            UnreachableError: They are not loaded yet.
+        """
+        assert self._authorizer is not None, "calls are authorized"
+        if self._startup is not None and not self._startup.is_caught_up:
+            if method.startswith(_QUORUM):
+                return await self._startup.of_own_log()
+            await self._startup.wait_caught_up()
+        return self._authorizer
+
+    def _check_all(self, authorizer: Authorizer, who: Requester, actions: Iterable[Action]) -> Acls:
+        """Returns the ACLs that allow all of these actions.
+
+        Raises:
+            ApiError: One is not allowed.
+        """
+        for action in actions:
+            if not _allows(authorizer, who, action):
                 self._refuse(who, action)
-        return valid_s
+        return authorizer.acls
 
     def _is_of_another_cluster(self, context: "Context") -> bool:
         agent = str(dict(context.invocation_metadata() or ()).get("user-agent")).partition(" ")[0]
         return agent.startswith(BROKER_AGENT) and agent != self._own_agent
-
-    def _is_node(self, who: Requester, peer: str) -> bool:
-        return (
-            peer in self._brokers if self._authorizer is None else self._allows(who, CLUSTER_ACTION)
-        )
 
     def _remember_broker(self, peer: str) -> None:
         self._brokers.pop(peer, None)
@@ -275,24 +338,6 @@ class CallAuthorizer:
             code, f"{who.principal} is not authorized to {action}: no ACL allows it from {who.host}"
         )
 
-    def _allows(self, who: Requester, action: Action) -> bool:
-        if self._authorizer is None:
-            return True
-        if action.name == ANYTHING:
-            allowed = self._authorizer.allows_all(who, *action[:2])
-        else:
-            allowed = self._authorizer.allows(who, *action[:3])
-        if allowed:
-            return True
-        match action.operation:
-            case AclOperation.CREATE:  # One ACL on the cluster is enough for all topics.
-                return self._authorizer.allows(who, action.operation, AclResourceType.CLUSTER)
-            case (
-                AclOperation.DESCRIBE | AclOperation.DESCRIBE_CONFIGS
-            ):  # Nodes read the whole metadata log.
-                return self._authorizer.allows(who, *CLUSTER_ACTION[:3])
-        return False
-
     async def _principal(self, context: "Context") -> tuple[str, float | None]:
         """Return the caller's principal, and for how many seconds it is valid (None: no limit)."""
         if self._tokens is not None:
@@ -306,7 +351,28 @@ class CallAuthorizer:
                     left_ms = token.expires_ms - self._clock.wall_ms()
                     return f"User:{token.user}", max(0, left_ms) / 1_000
         shown = context.auth_context().get("x509_pem_cert")
-        return self._rules.principal(_subject(*shown)) if shown else ANONYMOUS, None
+        return principal_of(self._rules, *shown) if shown else ANONYMOUS, None
+
+
+def principal_of(rules: PrincipalRules, certificate: bytes) -> str:
+    """The user of the first certificate in a PEM text. Raises as `PrincipalRules.principal`."""
+    return rules.principal(_subject(certificate))
+
+
+def _allows(authorizer: Authorizer, who: Requester, action: Action) -> bool:
+    if action.name == ANYTHING:
+        allowed = authorizer.allows_all(who, *action[:2])
+    else:
+        allowed = authorizer.allows(who, *action[:3])
+    if allowed:
+        return True
+    match action.operation:
+        case AclOperation.CREATE:  # One ACL on the cluster is enough for all topics.
+            return authorizer.allows(who, action.operation, AclResourceType.CLUSTER)
+        case AclOperation.DESCRIBE | AclOperation.DESCRIBE_CONFIGS:
+            # Nodes read the whole metadata log.
+            return authorizer.allows(who, *CLUSTER_ACTION[:3])
+    return False
 
 
 @lru_cache(1_024)

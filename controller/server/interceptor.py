@@ -1,12 +1,14 @@
 """Checks all calls of a server before their handlers run.
 
     call ─▶ first request ─▶ check ─▶ handler
-                 │             ├ UNAVAILABLE: the caller is a broker of another cluster
+                 │             ├ UNAVAILABLE: the caller is a broker of another cluster, or the
+                 │             │   controller has not loaded its ACLs
                  │             ├ PERMISSION_DENIED
                  │             └ UNAUTHENTICATED
                  └ INVALID_ARGUMENT
 
-A stream ends with UNAUTHENTICATED when its caller's token expires.
+A stream ends with UNAUTHENTICATED when its caller's token expires, and with PERMISSION_DENIED when
+the caller loses its right.
 """
 
 import asyncio
@@ -14,23 +16,37 @@ import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError
 
-from klamm.common.errors import ApiError, ErrorCode, UnreachableError
+from klamm.common.errors import ApiError, ErrorCode, KlammError, UnreachableError
 from klamm.common.rpc.status import BadRequestError, abort
 
 if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]
     Context = grpc.aio.ServicerContext[Any, Any]
 
-Check = Callable[[str, "Context", Any], Awaitable[float | None]]
-"""Checks method, context and first request of a call. Returns for how many seconds the caller's
-authentication is valid, or None if it does not expire. Raises ApiError if the call is not
-allowed, and UnreachableError if it is meant for another server."""
+RENEW_S = 1.0
+"""How often the right to a stream is checked, besides before each request and response."""
+
+
+class Permit(NamedTuple):
+    """How long an allowed call stays allowed. It matters only for streams."""
+
+    valid_s: float | None = None
+    """For how many seconds the caller's authentication is valid; None: it does not expire."""
+    renew: Callable[[], Awaitable[None]] | None = None
+    """Checks the call again, and raises as `Check`; None: the right cannot be taken away."""
+    on_end: Callable[[], object] = lambda: None
+    """Called when the stream has ended."""
+
+
+Check = Callable[[str, "Context", Any], Awaitable[Permit | None]]
+"""Checks method, context and first request of a call. Returns None if it is allowed for ever.
+Raises ApiError if it is not allowed, and UnreachableError if another server should get it."""
 
 
 async def _allow_all(_method: str, _context: "Context", _request: Any) -> None:
@@ -61,7 +77,7 @@ class CallInterceptor(grpc.aio.ServerInterceptor):
 
 
 def _check(
-    handler: "Handler", check: "Callable[[Context, Any], Awaitable[float | None]]"
+    handler: "Handler", check: "Callable[[Context, Any], Awaitable[Permit | None]]"
 ) -> "Handler":
     """Wrap a handler so that `check` runs first. Only streaming responses have streaming
     requests."""
@@ -76,9 +92,9 @@ def _check(
         except DecodeError as error:
             return error
 
-    async def authorize(context: "Context", request: Any) -> float | None:
+    async def authorize(context: "Context", request: Any) -> Permit:
         try:
-            return await check(context, await _valid(context, request))
+            return await check(context, await _valid(context, request)) or Permit()
         except (ApiError, UnreachableError) as error:
             await abort(context, error)
 
@@ -90,19 +106,13 @@ def _check(
         """Authorize and handle a call with a stream of responses, and one request or many."""
         if (first := await context.read()) is grpc.aio.EOF:
             return
-        valid_s = await authorize(context, first)
-        if valid_s is not None:
-            # Otherwise the first response takes the headers along. If the timeout cancelled that
-            # write, grpc.aio would send them again with the status, fail, and leave the call open.
-            await context.send_initial_metadata(())
-        request = _requests(first, context) if handler.request_streaming else first
+        permit = await authorize(context, first)
         try:
-            async with asyncio.timeout(valid_s) as end:
-                await _run(_write_all(handle(request, context), context))
-        except TimeoutError:
-            if not end.expired():
-                raise
-            await abort(context, _EXPIRED)
+            permitted = _Stream(context, permit)
+            request = permitted.requests(first) if handler.request_streaming else first
+            await permitted.send(handle(request, context))
+        finally:
+            permit.on_end()
 
     if handler.response_streaming:
         return grpc.stream_stream_rpc_method_handler(stream, read, handler.response_serializer)
@@ -115,20 +125,69 @@ async def _valid(context: "Context", request: Any) -> Any:
     return request
 
 
-async def _requests(first: Any, context: "Context") -> AsyncIterator[Any]:
-    request = first
-    while request is not grpc.aio.EOF:
-        yield await _valid(context, request)
-        request = await context.read()
+class _Stream:
+    """The messages of a stream, for as long as its permit lasts."""
 
+    def __init__(self, context: "Context", permit: Permit) -> None:
+        self._context = context
+        self._permit = permit
+        self._end = asyncio.timeout(permit.valid_s)
+        """Cancels the handler, wherever it waits."""
+        self._refusal: KlammError = _EXPIRED
+        """Why `_end` has done so."""
 
-async def _write_all(responses: Any, context: "Context") -> None:
-    if inspect.isawaitable(responses):
-        await responses  # The handler writes its responses itself.
-        return
-    async with aclosing(responses):
-        async for response in responses:
-            await context.write(response)
+    async def requests(self, first: Any) -> AsyncIterator[Any]:
+        """The caller's requests, for the handler."""
+        yield first
+        while (request := await self._context.read()) is not grpc.aio.EOF:
+            await self._renew()
+            yield await _valid(self._context, request)
+
+    async def send(self, responses: Any) -> None:
+        """Send what a handler has returned, or end the call with the reason why not."""
+        permit = self._permit
+        if permit.valid_s is not None or permit.renew is not None:
+            # Otherwise the first response takes the headers along. If the timeout cancelled that
+            # write, grpc.aio would send them again with the status, fail, and leave the call open.
+            await self._context.send_initial_metadata(())
+        try:
+            async with self._end:
+                renewing = asyncio.create_task(self._keep_renewing()) if permit.renew else None
+                try:
+                    await _run(self._write_all(responses))
+                finally:
+                    if renewing is not None:
+                        renewing.cancel()
+        except TimeoutError:
+            if not self._end.expired():
+                raise
+            await abort(self._context, self._refusal)
+
+    async def _write_all(self, responses: Any) -> None:
+        if inspect.isawaitable(responses):
+            await responses  # The handler writes its responses itself.
+            return
+        async with aclosing(responses):
+            async for response in responses:
+                await self._renew()
+                await self._context.write(response)
+
+    async def _keep_renewing(self) -> None:
+        while True:
+            await asyncio.sleep(RENEW_S)
+            await self._renew()
+
+    async def _renew(self) -> None:
+        """Return if the call is still allowed. Otherwise wait to be cancelled with the handler."""
+        if self._permit.renew is None:
+            return
+        try:
+            await self._permit.renew()
+        except (ApiError, UnreachableError) as error:
+            if not self._end.expired():
+                self._refusal = error
+                self._end.reschedule(0)
+            await asyncio.get_running_loop().create_future()
 
 
 async def _run(handled: Awaitable[Any]) -> Any:

@@ -48,6 +48,8 @@ class TlsConfig:
     """Empty for the defaults of OpenSSL."""
     checks_hosts: bool
     principal_rules: str
+    super_users: frozenset[str]
+    """Certificates with these subjects need none of the `principal_rules`."""
 
     @property
     def has_identity(self) -> bool:
@@ -170,6 +172,7 @@ def tls_config(settings: Settings, listener: str) -> TlsConfig:
         ciphers=members("cipher.suites"),
         checks_hosts=text("endpoint.identification.algorithm").lower() == "https",
         principal_rules=text("principal.mapping.rules"),
+        super_users=super_users(settings.text("super.users")),
     )
 
 

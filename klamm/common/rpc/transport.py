@@ -61,6 +61,14 @@ class Transport:
     def _material(self) -> tls.Material | None:
         return None if self._certificates is None else self._certificates.material
 
+    @property
+    def shown_certificates(self) -> bytes:
+        """What this node's calls are authenticated with, as PEM; empty if they are anonymous."""
+        material = self._material
+        if material is None or self._config is None or self._config.client_auth != "required":
+            return b""
+        return material.certificates
+
     def open_channel(self, address: str) -> grpc.aio.Channel:
         """Open a channel to `host:port`. It connects at its first call. The caller has to close it
         or let go of it; see `channel.open_channel`."""

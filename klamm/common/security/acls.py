@@ -102,6 +102,15 @@ class Authorizer:
         """Cached results, by user, operation, resource type and name. The name None stands for all
         resources of the type."""
 
+    @property
+    def acls(self) -> Acls:
+        """The present ACLs: the same object for as long as they do not change."""
+        return self._latest()
+
+    def is_super_user(self, who: Requester) -> bool:
+        """Whether the user may do everything, whatever the ACLs say."""
+        return who.principal in self._config.super_users
+
     def allows(
         self,
         who: Requester,
@@ -136,7 +145,7 @@ class Authorizer:
         """Whether there could be a resource of this type with which the user may do this. It need
         not exist."""
         self._update_index()
-        if who.principal in self._config.super_users:
+        if self.is_super_user(who):
             return True
         index = self._by_type.get(resource_type, _Index())
         if any(_denies(entry, who, operation) for entry in index.literal.get(ANYTHING, ())):
@@ -195,7 +204,7 @@ class Authorizer:
         self, who: Requester, operation: AclOperation, entries: Sequence[AccessControlEntry]
     ) -> bool:
         """Whether `entries`, the ACLs that match a resource, allow the operation."""
-        if who.principal in self._config.super_users:
+        if self.is_super_user(who):
             return True
         if not entries:
             return self._config.allows_without_acls

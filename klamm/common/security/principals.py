@@ -6,9 +6,11 @@ Kafka's SslPrincipalMapper, KIP-371.
 """
 
 import re
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from klamm.common.config.security import ANONYMOUS as ANONYMOUS
+from klamm.common.errors import ApiError, ErrorCode
 
 USER = "User:"
 
@@ -30,23 +32,33 @@ class PrincipalRules:
     """The rules of `ssl.principal.mapping.rules`. The first one whose pattern matches the whole
     subject applies."""
 
-    def __init__(self, text: str) -> None:
-        """Parse the rules.
+    def __init__(self, text: str, super_users: Collection[str] = ()) -> None:
+        """Parse the rules. A subject that `super_users` names as a whole needs no rule.
 
         Raises:
             ValueError: The message continues a sentence that begins with the key's name.
         """
+        self._super_users = super_users
         self._rules = [_rule(part.strip()) for part in _SEPARATOR.split(text.strip() or "DEFAULT")]
 
     def principal(self, subject: str) -> str:
-        """The user name for a certificate's subject: the subject itself, if no rule matches."""
+        """The user name for a certificate's subject.
+
+        Raises:
+            ApiError: No rule matches. Operators omit DEFAULT to keep such certificates out.
+        """
         for rule in self._rules:
             if rule.pattern is None:
                 return USER + subject
             if (match := rule.pattern.fullmatch(subject)) is not None:
                 name = match.expand(rule.replacement)
                 return USER + {"L": name.lower(), "U": name.upper()}.get(rule.case, name)
-        return USER + subject
+        if USER + subject in self._super_users:
+            return USER + subject
+        raise ApiError(
+            ErrorCode.SASL_AUTHENTICATION_FAILED,
+            f"no rule of ssl.principal.mapping.rules matches the certificate of {subject}",
+        )
 
 
 def _rule(text: str) -> _Rule:

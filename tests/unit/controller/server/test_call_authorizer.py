@@ -217,6 +217,18 @@ async def test_only_nodes_can_name_another_user(
     assert request.principal == written
 
 
+@pytest.mark.parametrize(("who", "is_charged"), [(ALICE, True), (NODE, False)])
+async def test_only_nodes_decide_whether_the_mutation_quota_applies(
+    who: bytes, is_charged: bool
+) -> None:
+    request = topics("orders")
+    request.principal = "User:bob"
+    await authorizer().check(
+        "/klamm.v1.AdminService/CreateTopics", cast("Any", Context(who)), request
+    )
+    assert request.HasField("charge") == request.charge.strict == is_charged
+
+
 async def test_without_an_authorizer_brokers_can_name_another_user() -> None:
     """But only on the connection over which they have registered."""
     open_to_all = authorizer(authorizes=False)
@@ -244,8 +256,9 @@ async def test_the_user_comes_from_the_token_instead_of_the_certificate(
     secured = authorizer(tokens=cast("TokenVerifier", Tokens()))
     bearer = cast("Any", Context(certificate, ("authorization", "Bearer of-alice")))
     request = topics("orders")
-    proved_s = await secured.check("/klamm.v1.AdminService/CreateTopics", bearer, request)
-    assert proved_s == 90
+    permit = await secured.check("/klamm.v1.AdminService/CreateTopics", bearer, request)
+    assert permit is not None
+    assert permit.valid_s == 90
     assert request.principal == "User:CN=alice"
     with pytest.raises(ApiError, match="User:CN=alice is not authorized to CLUSTER_ACTION"):
         await secured.check("/klamm.v1.QuorumService/Vote", bearer, VOTE)

@@ -7,6 +7,7 @@ import grpc
 import grpc.aio
 import pytest
 
+from controller.server.interceptor import Permit
 from klamm.common.errors import ApiError, DefiniteError, ErrorCode, IndefiniteError
 from klamm.common.rpc.channel import CALLS_MAX, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, open_channel
 from klamm.common.rpc.status import from_call
@@ -124,8 +125,8 @@ async def test_a_stream_ends_when_its_callers_authentication_expires(
 ) -> None:
     """During its first response, while its handler waits for a request, and during later ones."""
 
-    async def proved(*_: object) -> float:
-        return valid_s
+    async def proved(*_: object) -> Permit:
+        return Permit(valid_s)
 
     async with (
         serving(echo, check=proved) as port,

@@ -2,6 +2,7 @@
 
 import pytest
 
+from klamm.common.errors import ApiError
 from klamm.common.security.principals import PrincipalRules
 
 SUBJECT = "CN=Alice,OU=Shop,O=Klamm\\, Inc"
@@ -16,11 +17,17 @@ SUBJECT = "CN=Alice,OU=Shop,O=Klamm\\, Inc"
         ("RULE:^CN=(.*?),OU=(.*?),.*$/$2-$1/L", "shop-alice"),
         ("RULE:^CN=(.*?),.*$/$1/U, DEFAULT", "ALICE"),
         ("RULE:^UID=(.*?)$/$1/,RULE:CN=(\\w+),.*/$1/L,DEFAULT", "alice"),
-        ("RULE:^UID=(.*?)$/$1/", SUBJECT),
     ],
 )
 def test_the_user_of_a_certificate(rules: str, user: str) -> None:
     assert PrincipalRules(rules).principal(SUBJECT) == f"User:{user}"
+
+
+def test_a_certificate_that_no_rule_matches_is_refused_unless_it_is_of_a_super_user() -> None:
+    rules = "RULE:^UID=(.*?)$/$1/"
+    with pytest.raises(ApiError, match=r"no rule of ssl\.principal\.mapping\.rules matches"):
+        PrincipalRules(rules, {"User:Alice"}).principal(SUBJECT)
+    assert PrincipalRules(rules, {f"User:{SUBJECT}"}).principal(SUBJECT) == f"User:{SUBJECT}"
 
 
 @pytest.mark.parametrize("rules", ["CN", "RULE:(/x/", "RULE:a/$1/", "RULE:a/b/X", "DEFAULT,x"])

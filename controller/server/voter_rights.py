@@ -1,0 +1,81 @@
+"""Refuses a change of the ACLs that would lock the controllers out of their own quorum.
+
+Such a quorum could not commit the repair. The leader knows its followers as the users of their
+streams of fetches. See docs/decisions/065-rights-of-the-quorum.md.
+"""
+
+from collections.abc import Callable
+
+from controller.quorum.quorum import Quorum
+from klamm.common.config.listeners import normal_address
+from klamm.common.config.security import AuthorizerConfig
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NodeId
+from klamm.common.metadata.access import AclOperation, AclResourceType
+from klamm.common.persistent_map import Map
+from klamm.common.security.acls import Acls, Authorizer, Requester
+
+
+class VoterRights:
+    """The users of the voters, as one controller sees them."""
+
+    def __init__(
+        self, config: AuthorizerConfig, quorum: Quorum, own_principal: Callable[[], str]
+    ) -> None:
+        """`own_principal` returns this controller's user at the other controllers."""
+        self._config = config
+        self._quorum = quorum
+        self._own_principal = own_principal
+        self._streams: dict[object, tuple[NodeId, Requester]] = {}
+
+    def add_stream(self, node_id: NodeId, who: Requester) -> Callable[[], object]:
+        """Remember who fetches as this controller. Returns what to call at the stream's end."""
+        stream = object()
+        self._streams[stream] = node_id, who
+        return lambda: self._streams.pop(stream)
+
+    def check(self, before: Acls, after: Acls) -> None:
+        """Check a change of the ACLs.
+
+        Raises:
+            ApiError: POLICY_VIOLATION: voters would lose CLUSTER_ACTION, and those that keep it,
+                and are connected, are no majority.
+        """
+        users = self._users()
+        if len(users) == 1:
+            return  # A single voter calls nobody.
+        kept = self._allowed(users, after)
+        lost = sorted(self._allowed(users, before) - kept)
+        if lost and len(kept) <= len(users) // 2:
+            principals = sorted({who.principal for voter in lost for who in users[voter]})
+            raise ApiError(
+                ErrorCode.POLICY_VIOLATION,
+                f"controllers {', '.join(map(str, lost))} would lose CLUSTER_ACTION on the "
+                "cluster, and the others are too few to commit anything. Allow it to "
+                f"{'; '.join(principals)} first, in one request, or add them to super.users",
+            )
+
+    def _users(self) -> dict[NodeId, set[Requester]]:
+        """Who fetches as each voter; nobody, if it is not connected."""
+        voters = self._quorum.voters
+        users = {node_id: set[Requester]() for node_id in voters.ids}
+        for node_id, who in self._streams.values():
+            if node_id in users:
+                users[node_id].add(who)
+        if (me := voters.find(self._quorum.node_id)) is not None:
+            # Only the others know this controller's address. It may be one of theirs.
+            hosts = {who.host for _, who in self._streams.values()}
+            hosts.add("" if me.endpoint is None else normal_address(me.endpoint.host))
+            principal = self._own_principal()
+            users[me.node_id] = {Requester(principal, host) for host in hosts}
+        return users
+
+    def _allowed(self, users: dict[NodeId, set[Requester]], acls: Acls) -> set[NodeId]:
+        cluster = AclResourceType.CLUSTER
+        of_cluster = Map({entry: None for entry in acls if entry.resource_type is cluster})
+        allows = Authorizer(self._config, lambda: of_cluster).allows
+        return {
+            voter
+            for voter, of_voter in users.items()
+            if any(allows(who, AclOperation.CLUSTER_ACTION, cluster) for who in of_voter)
+        }
