@@ -169,7 +169,7 @@ def _entry(
 ) -> DescribeConfigsResourceResult:
     """An entry for a key with these values, or `unset` if there are none. Without a definition of
     the key, nobody knows whether its value is a secret."""
-    is_sensitive = key is None or key.kind is Kind.PASSWORD
+    is_sensitive = dynamic_keys.is_sensitive(key)
     value = chain[0].text if chain else unset
     return DescribeConfigsResourceResult(
         name=name,

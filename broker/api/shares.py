@@ -278,9 +278,8 @@ def _check_readable(services: BrokerServices, context: RequestContext, place: Pa
     if topic is None:
         raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "unknown topic id")
     if not may(services, context, READ, TOPIC, topic.name):
-        raise ApiError(
-            ErrorCode.TOPIC_AUTHORIZATION_FAILED, f"not authorized to read topic {topic.name}"
-        )
+        # Without the name: the client may not be allowed to learn it.
+        raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, "not authorized to read the topic")
 
 
 def _by_topic(

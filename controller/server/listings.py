@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from controller.server.responses import RESPONSE_BYTES_MAX
+from klamm.common.config.dynamic_keys import shown
 from klamm.common.metadata.codec import to_proto
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import (
@@ -47,9 +48,11 @@ def users(image: MetadataImage) -> Rows:
 
 
 def configs(image: MetadataImage) -> Rows:
-    """All configs but those of topics."""
+    """All configs but those of topics, without the values that DescribeConfigs hides."""
     return {
-        _key(kind.name, name, key): ConfigRecord(kind, name, key, value)
+        _key(kind.name, name, key): ConfigRecord(
+            kind, name, key, shown(key, value) if kind is ResourceType.BROKER else value
+        )
         for (kind, name), own in image.configs.items()
         if kind is not ResourceType.TOPIC
         for key, value in own.items()

@@ -113,9 +113,7 @@ def values(record: "pb.MetadataRecord", topics: Mapping[bytes, str]) -> Iterator
         case "remove_topic":
             yield Value(Key(topics.get(record.remove_topic.topic_id, "?")), PARTITIONS, "0")
         case "config":
-            config = record.config
-            value = config.value if config.HasField("value") else None
-            yield Value(_resource(config), config.key, value)
+            yield Value(_resource(record.config), record.config.key, _shown(record.config))
         case "feature_level":
             yield Value(Key("features"), record.feature_level.name, str(record.feature_level.level))
         case "producer_ids":
@@ -153,6 +151,17 @@ def _end_text(end: "pb.LogEnd") -> str:
         text += f" ({end.high_watermark} were committed)"
     # The broker may have got its intact disk back since.
     return f"{text} (has had damage or an empty disk)" if end.damaged else text
+
+
+def _shown(config: "pb.ConfigRecord") -> str | None:
+    """The new value, unless DescribeConfigs hides it; None if the key is deleted."""
+    from klamm.common.config.dynamic_keys import shown
+    from klamm.common.metadata.records import ResourceType
+
+    if not config.HasField("value"):
+        return None
+    is_of_brokers = config.resource_type == ResourceType.BROKER
+    return shown(config.key, config.value) if is_of_brokers else config.value
 
 
 def _resource(config: "pb.ConfigRecord") -> Key:

@@ -14,9 +14,19 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 
-from klamm.common.config.keys import ConfigKey, Definer, KeyTable, Scope, Value, field_name, table
+from klamm.common.config.keys import (
+    ConfigKey,
+    Definer,
+    KeyTable,
+    Kind,
+    Scope,
+    Value,
+    field_name,
+    table,
+)
 from klamm.common.config.settings import (
     ALL_KEYS,
+    HIDDEN,
     OF_LISTENER,
     OLD_NAMES,
     Settings,
@@ -91,6 +101,17 @@ _TOPIC_KEYS = {broker_key: key for key, broker_key in BROKER_SYNONYMS.items()}
 def key_of(name: str) -> ConfigKey | None:
     """The definition of a broker key; None if it is unknown."""
     return ALL_KEYS.get(name) or THROTTLES.get(name)
+
+
+def is_sensitive(key: ConfigKey | None) -> bool:
+    """Whether a key's value must not be shown. That of an unknown key, None, may be the password of
+    a plugin."""
+    return key is None or key.kind is Kind.PASSWORD
+
+
+def shown(name: str, text: str) -> str:
+    """The value of a broker key, or a placeholder if it is sensitive."""
+    return HIDDEN if is_sensitive(key_of(name)) else text
 
 
 def has_effect(name: str) -> bool:

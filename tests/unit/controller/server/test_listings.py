@@ -61,7 +61,9 @@ async def stub() -> AsyncIterator[MetadataServiceStub]:
                 {
                     (ResourceType.TOPIC, "t"): Map({"retention.ms": "1"}),
                     (ResourceType.GROUP, "g"): Map({"consumer.session.timeout.ms": "2"}),
-                    (ResourceType.BROKER, ""): Map({"log.retention.ms": "3", "log.roll.ms": "4"}),
+                    (ResourceType.BROKER, ""): Map(
+                        {"log.retention.ms": "3", "log.roll.ms": "4", "plugin.password": "secret"}
+                    ),
                 }
             ),
         )
@@ -107,6 +109,7 @@ async def test_configs_of_brokers_and_groups(stub: MetadataServiceStub) -> None:
     assert [(row.resource_name, row.key, row.value) for row in rows] == [
         ("", "log.retention.ms", "3"),
         ("", "log.roll.ms", "4"),
+        ("", "plugin.password", "[hidden]"),
         ("g", "consumer.session.timeout.ms", "2"),
     ]
 

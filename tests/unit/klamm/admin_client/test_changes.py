@@ -6,6 +6,7 @@ import pytest
 
 from klamm.admin_client import changes
 from klamm.common.metadata.codec import to_proto
+from klamm.common.metadata.records import ConfigRecord, ResourceType
 from klamm.v1 import records_pb2
 from tests.unit.klamm.common.metadata.histories import history
 
@@ -36,3 +37,9 @@ def test_every_kind_of_record_is_shown(
         assert values == []
     else:
         assert values, f"add {kind} to `values` in klamm/admin_client/changes.py"
+
+
+@pytest.mark.parametrize(("key", "shown"), [("log.roll.ms", "5"), ("plugin.password", "[hidden]")])
+def test_events_hide_what_describe_configs_hides(key: str, shown: str) -> None:
+    record = to_proto(ConfigRecord(ResourceType.BROKER, "", key, "5"))
+    assert [value for _, _, value in changes.values(record, topics={})] == [shown]
