@@ -5,8 +5,9 @@ errors.
             ──▶ rule.each: allowed elements are handled; the others get an error
     response ─▶ rule.hide
 
-Metadata, Fetch and DescribeTopicPartitions also check ACLs in their handlers, by `may`, because
-they can return more than the request names. Without an authorizer, no rule is applied.
+Metadata, Fetch, DescribeTopicPartitions and ListTransactions check ACLs in their handlers, by
+`may`, because they can return more than the request names. Without an authorizer, no rule is
+applied.
 """
 
 from collections.abc import Awaitable, Callable

@@ -1,6 +1,8 @@
 """DescribeTransactions (key 65) and ListTransactions (key 66). Source: KIP-664, KIP-994,
 KIP-1152."""
 
+from broker import records_thread
+from broker.api.authorization import may
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import (
     DESCRIBE,
@@ -13,7 +15,7 @@ from broker.api.declaration import (
     on_name,
     visible,
 )
-from broker.groups.topic_patterns import compiled
+from broker.groups.topic_patterns import STEPS_AT_ONCE, checked, match_some
 from broker.transactions.state import Status, by_topic
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.protocol.api import ApiKey
@@ -64,26 +66,29 @@ def _describe(
     return answer
 
 
-def list_all(
+async def list_all(
     services: BrokerServices, context: RequestContext, request: ListTransactionsRequest
 ) -> ListTransactionsResponse:
-    """Return the transactions that this broker coordinates."""
+    """Return the transactions that this broker coordinates, and that the client may see."""
     now_ms = services.clock.wall_ms()
     titles = {status.title for status in Status}
-    pattern = None
-    if request.transactional_id_pattern:
-        try:
-            pattern = compiled(request.transactional_id_pattern)
-        except ApiError as error:
-            return ListTransactionsResponse(error_code=error.code)
     states = set(request.state_filters)
     producer_ids = set(request.producer_id_filters)
-    found = [
-        (entry.transactional_id, entry.known)
+    found = {
+        entry.transactional_id: known
         for partition in services.transactions.coordinator.partitions.loaded()
         for entry in partition.transactions.values()
-        if entry.known is not None
-    ]
+        if (known := entry.known) is not None
+        and (not states or known.status.title in states)
+        and (not producer_ids or known.producer_id in producer_ids)
+        and (request.duration_filter < 0 or now_ms - known.began_ms > request.duration_filter)
+    }
+    names = [name for name in found if may(services, context, DESCRIBE, TRANSACTIONAL_ID, name)]
+    if request.transactional_id_pattern:
+        try:
+            names = await _matching(request.transactional_id_pattern, names)
+        except ApiError as error:
+            return ListTransactionsResponse(error_code=error.code)
     return ListTransactionsResponse(
         unknown_state_filters=[
             state_filter for state_filter in request.state_filters if state_filter not in titles
@@ -91,16 +96,27 @@ def list_all(
         transaction_states=[
             list_transactions.TransactionState(
                 transactional_id=name,
-                producer_id=known.producer_id,
-                transaction_state=known.status.title,
+                producer_id=found[name].producer_id,
+                transaction_state=found[name].status.title,
             )
-            for name, known in sorted(found, key=lambda id_and_transaction: id_and_transaction[0])
-            if (not states or known.status.title in states)
-            and (not producer_ids or known.producer_id in producer_ids)
-            and (request.duration_filter < 0 or now_ms - known.began_ms > request.duration_filter)
-            and (pattern is None or pattern.fullmatch(name))
+            for name in sorted(names)
         ],
     )
+
+
+async def _matching(pattern: str, names: list[str]) -> list[str]:
+    """Take all names from the list, and return those that match. That is done in the thread, since
+    a single transactional id can be too long for a step of the event loop.
+
+    Raises:
+        ApiError: INVALID_REGULAR_EXPRESSION.
+    """
+    expression = await records_thread.run(checked, pattern)
+    matching = []
+    while names:
+        found, _ = await records_thread.run(match_some, expression, names, STEPS_AT_ONCE)
+        matching += found
+    return matching
 
 
 def _hide_topics(caller: Caller, request: object, response: DescribeTransactionsResponse) -> None:
@@ -119,7 +135,7 @@ APIS = (
     Api(
         ApiKey.LIST_TRANSACTIONS,
         list_all,
-        Rule(hide=visible(DESCRIBE, TRANSACTIONAL_ID, "transaction_states", "transactional_id")),
+        Rule(),
         has_large_responses=True,
     ),
 )

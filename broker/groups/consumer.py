@@ -127,7 +127,7 @@ class ConsumerGroup(Group[MemberValue]):
         self._revocations: dict[str, int] = {}
         """When members are removed if they do not confirm that partitions were revoked."""
         self._last = _LastAssignment()
-        self._patterns = TopicPatterns()
+        self.patterns = TopicPatterns()
 
     # What is stored.
 
@@ -571,7 +571,8 @@ class ConsumerGroup(Group[MemberValue]):
         """Compute a new target assignment if topics, members or subscriptions have changed.
 
         For large groups that is done only after an interval, see LARGE_SIZE. A member that asks
-        earlier learns of the new assignment with a later heartbeat.
+        earlier learns of the new assignment with a later heartbeat. So does one whose regular
+        expression takes long to match.
         """
         last = self._last
         is_assigned = self.epoch == self.assignment_epoch
@@ -579,6 +580,12 @@ class ConsumerGroup(Group[MemberValue]):
         if (is_same and last.is_written and is_assigned) or now.ms < last.again_ms:
             return []
         if last.is_revoking and self._owners:
+            return []
+        patterns = {member.subscribed_topic_regex for member in self.members.values()}
+        self.patterns.follow(set(filter(None, patterns)), now.topics.by_name)
+        self.patterns.match_more()
+        if self.patterns.is_pending:
+            last.is_written = False
             return []
         last.is_revoking = False
         last.topics = now.topics
@@ -629,9 +636,7 @@ class ConsumerGroup(Group[MemberValue]):
     def _names(self, member: MemberValue) -> frozenset[str]:
         names = frozenset(member.subscribed_topic_names)
         if member.subscribed_topic_regex is not None:
-            names |= self._patterns.matches(
-                member.subscribed_topic_regex, self._last.topics.by_name, self._last.visible
-            )
+            names |= self.patterns.matches(member.subscribed_topic_regex, self._last.visible)
         return names
 
     def reconcile(self, member_id: str, owned: Partitions | None) -> Current:
@@ -700,7 +705,7 @@ def validate(request: ConsumerGroupHeartbeatRequest) -> None:
             f"ServerAssignor {request.server_assignor} is not supported, only {known}",
         )
     if request.subscribed_topic_regex:
-        topic_patterns.compiled(request.subscribed_topic_regex)
+        topic_patterns.checked(request.subscribed_topic_regex)
 
 
 def by_name(named: Iterable[consumer_protocol.TopicPartitions], topics: TopicsImage) -> Partitions:

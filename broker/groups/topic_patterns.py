@@ -1,10 +1,11 @@
 """Subscriptions by regular expression (KIP-848): finds the topics whose names match.
 
-Expressions have RE2's syntax, as in Apache Kafka. Its running time is proportional to the length of
-the names, so no client can block a broker with an expensive expression.
+Expressions have RE2's syntax, as in Apache Kafka. Matching a name takes at most one step for each
+of its characters and each instruction of the compiled expression. A client chooses the second
+number, so matching is done in pieces with a limited number of steps.
 """
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 import re2
@@ -14,6 +15,16 @@ from klamm.common.errors import ApiError, ErrorCode
 PATTERN_CHARACTERS_MAX = 4_096
 PATTERN_MEMORY_MAX = 1024 * 1024
 """Memory limit for a compiled expression, in bytes."""
+
+INSTRUCTIONS_MAX = 25_000
+"""Limit for a compiled expression. `orders-.*` has 19, `.{1,249}` and a list of 150 names 2,500."""
+
+STEPS_AT_ONCE = 2_000_000
+"""A step takes up to 25 ns. A usual expression is compared with two thousand names in a piece."""
+CALL_STEPS = 300
+"""What each name costs besides its characters."""
+COMPILING_STEPS = 50
+"""What compiling costs for each instruction."""
 
 PATTERNS_MAX = 100
 """Limit for the different expressions of a group. Usually all members have the same one."""
@@ -34,59 +45,105 @@ class TopicPatterns:
     """The expressions of one group. As in Kafka, the matches for the whole group are those that the
     member sees for which they are computed.
 
-    Matching takes about 5 us for each topic and expression, so only new topics are matched when the
-    topics change."""
+    Matching takes 5 us or more for each topic and expression, so only new topics are matched when
+    the topics change. Call `follow`, then `match_more` until nothing is pending, then `matches`."""
 
     def __init__(self) -> None:
         self._topics: Collection[str] = ()
         self._names: frozenset[str] = frozenset()
         """The names of `_topics`, to find out what has changed."""
-        self._matches: dict[str, frozenset[str]] = {}
-        """For each expression, the names that match."""
+        self._matches: dict[str, set[str]] = {}
+        """For each expression, the names that are known to match."""
+        self._pending: dict[str, list[str]] = {}
+        """The names that have not been compared with an expression yet; no list is empty."""
         self._acls: object = None
         self._visible: dict[str, frozenset[str]] = {}
-        """The same without the names that are not visible."""
+        """`_matches` without the names that are not visible."""
 
-    def matches(
-        self, pattern: str, topics: Collection[str], visible: VisibleTopics
-    ) -> frozenset[str]:
-        """Topics whose whole names match.
+    @property
+    def is_pending(self) -> bool:
+        """Whether names are left for `match_more`."""
+        return bool(self._pending)
 
-        Raises:
-            ApiError: INVALID_REGULAR_EXPRESSION.
-        """
-        if topics is not self._topics:
-            self._follow(topics)
+    def follow(self, patterns: set[str], topics: Collection[str]) -> None:
+        """Set the group's present expressions, and the cluster's topics."""
+        for pattern in self._matches.keys() - patterns:
+            del self._matches[pattern]
+            self._pending.pop(pattern, None)
+            self._visible.pop(pattern, None)
+        if patterns and topics is not self._topics:
+            names = frozenset(topics)
+            new = names - self._names
+            gone = self._names - names
+            for pattern, known in self._matches.items():
+                known -= gone
+                self._add_pending(pattern, new)
+            if gone:
+                self._visible = {}
+            self._topics = topics
+            self._names = names
+        for pattern in sorted(patterns - self._matches.keys()):
+            self._matches[pattern] = set()
+            self._add_pending(pattern, self._names)
+
+    def _add_pending(self, pattern: str, names: Collection[str]) -> None:
+        if names:
+            self._pending.setdefault(pattern, []).extend(names)
+
+    def match_more(self) -> None:
+        """Compare pending names with their expressions, for about STEPS_AT_ONCE."""
+        steps = STEPS_AT_ONCE
+        while self._pending and steps > 0:
+            pattern, names = next(iter(self._pending.items()))
+            expression = compiled(pattern)
+            steps -= COMPILING_STEPS * expression.programsize
+            found, steps = match_some(expression, names, steps)
+            self._matches[pattern].update(self._names.intersection(found))
+            self._visible.pop(pattern, None)
+            if not names:
+                del self._pending[pattern]
+
+    def matches(self, pattern: str, visible: VisibleTopics) -> frozenset[str]:
+        """The visible topics whose whole names are known to match."""
+        if pattern not in self._matches:
+            return frozenset()
         if visible.acls is not self._acls:
             self._acls = visible.acls
             self._visible = {}
-        found = self._visible.get(pattern)
-        if found is None:
-            if pattern not in self._matches:
-                if len(self._matches) >= PATTERNS_MAX:  # Most are not used any more.
-                    self._matches = {}
-                    self._visible = {}
-                self._matches[pattern] = _matching(pattern, self._names)
-            found = frozenset(filter(visible.is_visible, self._matches[pattern]))
-            self._visible[pattern] = found
-        return found
-
-    def _follow(self, topics: Collection[str]) -> None:
-        names = frozenset(topics)
-        new = names - self._names
-        gone = self._names - names
-        if new or gone:
-            self._matches = {
-                pattern: (known - gone) | _matching(pattern, new)
-                for pattern, known in self._matches.items()
-            }
-            self._visible = {}
-        self._topics = topics
-        self._names = names
+        if pattern not in self._visible:
+            self._visible[pattern] = frozenset(filter(visible.is_visible, self._matches[pattern]))
+        return self._visible[pattern]
 
 
-def _matching(pattern: str, names: Iterable[str]) -> frozenset[str]:
-    return frozenset(filter(compiled(pattern).fullmatch, names))
+def match_some(expression: "re2._Regexp", names: list[str], steps: int) -> tuple[list[str], int]:
+    """Take names from the end of the list, at least one, until `steps` are used up. Returns those
+    that match as a whole, and the steps that are left."""
+    size = expression.programsize
+    found = []
+    while names:
+        name = names.pop()
+        if expression.fullmatch(name):
+            found.append(name)
+        steps -= CALL_STEPS + size * len(name)
+        if steps <= 0:
+            break
+    return found, steps
+
+
+def checked(pattern: str) -> "re2._Regexp":
+    """The compiled expression of a request. Those that a group has stored need no check.
+
+    Raises:
+        ApiError: INVALID_REGULAR_EXPRESSION.
+    """
+    expression = compiled(pattern)
+    if expression.programsize > INSTRUCTIONS_MAX:
+        raise ApiError(
+            ErrorCode.INVALID_REGULAR_EXPRESSION,
+            f"the pattern must compile to at most {INSTRUCTIONS_MAX} instructions, got "
+            f"{expression.programsize}: use fewer or smaller repetitions",
+        )
+    return expression
 
 
 def compiled(pattern: str) -> "re2._Regexp":
@@ -102,6 +159,7 @@ def compiled(pattern: str) -> "re2._Regexp":
         )
     options = re2.Options()
     options.max_mem = PATTERN_MEMORY_MAX
+    options.never_capture = True  # Otherwise each step copies the positions of all groups.
     options.log_errors = False
     try:
         return re2.compile(pattern, options=options)

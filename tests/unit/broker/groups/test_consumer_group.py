@@ -4,7 +4,7 @@ The consumers behave like real clients, and the coordinator moves to other broke
 the group's records. No partition may ever be read by two consumers.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 from typing import Any
@@ -433,18 +433,25 @@ def test_expressions_match_only_new_topics_after_a_change(
 ) -> None:
     matched: list[set[str]] = []
 
-    def matching(pattern: str, names: Iterable[str]) -> frozenset[str]:
-        matched.append(set(names))
-        return frozenset(name for name in names if name.startswith(pattern))
+    honest = topic_patterns.match_some
 
-    monkeypatch.setattr(topic_patterns, "_matching", matching)
+    def match_some(expression: Any, names: list[str], steps: int) -> tuple[list[str], int]:
+        matched.append(set(names))
+        return honest(expression, names, steps)
+
+    def matches(topics: list[str], seen: topic_patterns.VisibleTopics) -> frozenset[str]:
+        patterns.follow({"a.*"}, topics)
+        patterns.match_more()
+        return patterns.matches("a.*", seen)
+
+    monkeypatch.setattr(topic_patterns, "match_some", match_some)
     patterns = topic_patterns.TopicPatterns()
     seen = topic_patterns.VisibleTopics(1, lambda name: name != "a-hidden")
-    assert patterns.matches("a", ["a1", "b1", "a-hidden"], seen) == {"a1"}
-    assert patterns.matches("a", ["a2", "b1", "a-hidden"], seen) == {"a2"}
+    assert matches(["a1", "b1", "a-hidden"], seen) == {"a1"}
+    assert matches(["a2", "b1", "a-hidden"], seen) == {"a2"}
     assert matched == [{"a1", "b1", "a-hidden"}, {"a2"}]
     seen = topic_patterns.VisibleTopics(2, lambda _: True)
-    assert patterns.matches("a", ["a2", "b1", "a-hidden"], seen) == {"a2", "a-hidden"}
+    assert matches(["a2", "b1", "a-hidden"], seen) == {"a2", "a-hidden"}
 
 
 def test_a_stored_group_keeps_its_epochs() -> None:
