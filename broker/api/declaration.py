@@ -123,6 +123,8 @@ class Api:
     quickly."""
     elements_at_once: int = ELEMENTS_AT_ONCE
     """A request with more elements in its arrays is long: it is decoded in a thread."""
+    merges_repetitions: bool = False
+    """What a request names several times gets one result, because results can be large."""
     has_large_responses: bool = False
     """Responses can be large even if the request is small. They are encoded in a thread."""
 

@@ -79,6 +79,11 @@ UNKNOWN = {
 }
 """What Kafka returns with an error, where that is not the default."""
 
+WHOLE_MESSAGES_MAX = 20
+REPEATED_CHARACTERS_MAX = 250
+"""With more results than WHOLE_MESSAGES_MAX, each has only this much of the message, which may
+quote a long name of the request."""
+
 GROUP_ERROR_VERSION = 2
 """From this version on, OffsetFetch has an error code for the group."""
 
@@ -149,6 +154,8 @@ def _make(layout: StructLayout, identity: Mapping[str, str], results: Results | 
             elements = getattr(element, results.elements) or ()
             if results.element is None:
                 elements = dict.fromkeys(elements)  # A group has one result.
+            if message is not None and len(elements) > WHOLE_MESSAGES_MAX:
+                message = message[:REPEATED_CHARACTERS_MAX]
             values[results.results] = [make_result(element, code, message) for element in elements]
         return layout.cls(**values)
 

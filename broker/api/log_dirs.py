@@ -160,6 +160,7 @@ APIS = (
         describe_producers,
         Rule(each={"topics": on_topic(READ)}),
         is_divisible=True,
+        merges_repetitions=True,
         has_large_responses=True,
         role=Role.LEADER,
     ),

@@ -11,12 +11,15 @@ from typing import NamedTuple
 from broker import records_thread
 from broker.api.context import BrokerServices, ConnectionState
 from broker.replica import admission
-from klamm.common.errors import ApiError
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.protocol.messages.produce import ProduceRequest
 
 AT_ONCE_BYTES = 32 * 1024
 """Limit for the `admission.opening_cost` of all batches that are opened at once. That takes up to a
 millisecond."""
+
+GROWN_BYTES_MAX = 64 * 1024 * 1024
+"""Limit for what `compression.type` adds to the batches of a request, which are all in memory."""
 
 Place = tuple[str, int]
 """Topic and partition."""
@@ -28,6 +31,8 @@ Opened = dict[Place, memoryview | ApiError]
 class Work(NamedTuple):
     cost: int
     """See `admission.opening_cost`."""
+    size_bytes: int
+    """Of the batch as it was sent."""
     open: Callable[[], memoryview]
     """Opens the batch. It may raise `ApiError`."""
 
@@ -52,7 +57,7 @@ def to_open(
                 batch, config, wall_ms
             ):
                 work = partial(admission.prepare, batch, config, wall_ms, is_exact=is_exact)
-                found[topic.name, row.index] = Work(admission.opening_cost(batch), work)
+                found[topic.name, row.index] = Work(admission.opening_cost(batch), len(batch), work)
     return found
 
 
@@ -66,11 +71,25 @@ def open_at_once(works: Mapping[Place, Work]) -> Opened:
 
 
 async def open_in_thread(works: Mapping[Place, Work]) -> Opened:
-    return {place: await records_thread.run(_result, work.open) for place, work in works.items()}
+    """Open batches until they have grown by GROWN_BYTES_MAX; clients send the others again."""
+    opened: Opened = {}
+    grown_bytes = 0
+    for place, work in works.items():
+        if grown_bytes >= GROWN_BYTES_MAX:
+            why = f"compression.type adds over {GROWN_BYTES_MAX} bytes to the request's batches"
+            opened[place] = ApiError(ErrorCode.REQUEST_TIMED_OUT, why)
+            continue
+        batch = opened[place] = await records_thread.run(_result, work.open)
+        if isinstance(batch, memoryview):
+            grown_bytes += len(batch) - work.size_bytes
+    return opened
 
 
 def _result(work: Callable[[], memoryview]) -> memoryview | ApiError:
     try:
         return work()
     except ApiError as error:
-        return error
+        # Its traceback, and that of its cause, would keep the decompressed records in memory.
+        error.__cause__ = None
+        error.__context__ = None
+        return error.with_traceback(None)

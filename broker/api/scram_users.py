@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, DESCRIBE, Api, Rule, on_cluster
-from klamm.common.errors import ErrorCode
+from klamm.common.errors import API_MESSAGE_CHARACTERS_MAX, ErrorCode
 from klamm.common.metadata.access import ScramMechanism
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.alter_user_scram_credentials import (
@@ -51,10 +51,10 @@ def describe(
         result = DescribeUserScramCredentialsResult(user=user)
         if times > 1:
             result.error_code = ErrorCode.DUPLICATE_RESOURCE
-            result.error_message = f"{_DUPLICATE}: {user}"
+            result.error_message = f"{_DUPLICATE}: {user}"[:API_MESSAGE_CHARACTERS_MAX]
         elif user not in by_user:
             result.error_code = ErrorCode.RESOURCE_NOT_FOUND
-            result.error_message = f"{_MISSING}: {user}"
+            result.error_message = f"{_MISSING}: {user}"[:API_MESSAGE_CHARACTERS_MAX]
         else:
             result.credential_infos = by_user[user]
         results.append(result)

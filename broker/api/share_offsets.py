@@ -223,6 +223,7 @@ APIS = (
         describe,
         Rule(each={"groups": on_field(DESCRIBE, GROUP, "group_id")}, hide=_hide_topics),
         is_divisible=True,
+        merges_repetitions=True,
         role=Role.GROUP_COORDINATOR,
     ),
     Api(

@@ -23,17 +23,27 @@ codecs.lookup("utf-16-be")  # Otherwise Python opens its file when a client asks
 KEYS_REMEMBERED_MAX = 10_000
 """Keys whose partition number is cached, because every request of a member needs it."""
 
+REMEMBERED_CHARACTERS_MAX = 256
+"""Longer keys are not cached, since any client could fill the memory with them."""
 
-@lru_cache(maxsize=KEYS_REMEMBERED_MAX)
+
 def partition_of(key: str, count: int) -> int:
     """The partition for a group or transactional id, out of `count`: Java's `String.hashCode`, made
     positive."""
+    compute = _remembered if len(key) <= REMEMBERED_CHARACTERS_MAX else _partition_of
+    return compute(key, count)
+
+
+def _partition_of(key: str, count: int) -> int:
     code = 0
     units = key.encode("utf-16-be", "surrogatepass")
     for high, low in zip(units[::2], units[1::2], strict=True):
         code = (31 * code + (high << 8) + low) & 0xFFFFFFFF
     signed = code - (1 << 32) if code >= 1 << 31 else code
     return (0 if signed == -(1 << 31) else abs(signed)) % count
+
+
+_remembered = lru_cache(maxsize=KEYS_REMEMBERED_MAX)(_partition_of)
 
 
 def coordinator_of(key: str, topic: str, image: MetadataImage) -> NodeId:

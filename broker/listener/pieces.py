@@ -13,6 +13,9 @@ from klamm.common.protocol.results import Results
 
 PIECE_ELEMENTS_MAX = 1_000
 
+_NAMES = ("group_id", "name", "topic_name", "topic_id")
+"""The fields that say which group or topic an element is about."""
+
 
 # Any: the class of a message depends on the API.
 def pieces(results: Results, request: Any) -> Iterator[Any]:
@@ -21,6 +24,27 @@ def pieces(results: Results, request: Any) -> Iterator[Any]:
     distinct = {_identity(element): element for element in elements or ()}
     whole = replace(request, **{results.elements: list(distinct.values())}) if elements else request
     yield from _divided(whole, results)
+
+
+def without_repetitions(results: Results, message: Any) -> Any:
+    """A request that names each thing once. Its innermost array must have numbers or strings."""
+    elements = getattr(message, results.elements)
+    inner = results.inner
+    if not elements:
+        return message
+    if inner is None:
+        return replace(message, **{results.elements: list(dict.fromkeys(elements))})
+    merged: dict[tuple[object, ...], Any] = {}
+    for element in elements:
+        name = tuple(getattr(element, field, None) for field in _NAMES)
+        own = getattr(element, inner.elements)
+        known = getattr(merged[name], inner.elements) if name in merged else None
+        if known is None or own is None:  # Null asks for everything. The later one counts.
+            merged[name] = element
+        else:
+            known.extend(own)
+    distinct = [without_repetitions(inner, element) for element in merged.values()]
+    return replace(message, **{results.elements: distinct})
 
 
 def join_results(results: Results, response: Any, more: Any) -> None:

@@ -90,6 +90,9 @@ _tuple = tuple.__new__
 
 assert _HEADER.size == HEADER_BYTES
 
+COMPRESSED_RECORDS_PER_BYTE_MAX = 100
+"""Records differ in their offsets, so even empty ones are not compressed to that little."""
+
 
 class BatchHeader(NamedTuple):
     """The fields of the header, in the order of the format.
@@ -247,10 +250,11 @@ def is_epoch_intact(header: BatchHeader) -> bool:
 
 
 def records_fit(header: BatchHeader) -> bool:
-    """Whether a batch of this size can have the number of records that its header claims. Always
-    True for compressed batches."""
+    """Whether a batch of this size can have the number of records that its header claims."""
     room = header.size_bytes - HEADER_BYTES
-    return header.compression_bits != 0 or header.records_count * RECORD_BYTES_MIN <= room
+    if header.compression_bits:
+        return header.records_count <= room * COMPRESSED_RECORDS_PER_BYTE_MAX
+    return header.records_count * RECORD_BYTES_MIN <= room
 
 
 def iter_batches(

@@ -105,8 +105,16 @@ def looked_up(replicas: Replicas, timestamp: int) -> ListOffsetsPartitionRespons
         (altered((MAX_TIME, "q", END_OF_TIME)), ErrorCode.INVALID_TIMESTAMP),
         (altered((COUNT, "i", 3), (LAST_DELTA, "i", 2)), ErrorCode.INVALID_RECORD),
         (altered((COUNT, "i", 2**31 - 1), (LAST_DELTA, "i", 2**31 - 2)), ErrorCode.INVALID_RECORD),
+        (
+            altered(
+                (ATTRIBUTES, "h", Compression.ZSTD),
+                (COUNT, "i", 2**31 - 1),
+                (LAST_DELTA, "i", 2**31 - 2),
+            ),
+            ErrorCode.INVALID_RECORD,
+        ),
     ],
-    ids=["last time", "more records than bytes", "2**31 records in a few bytes"],
+    ids=["last time", "more records than bytes", "2**31 records in a few bytes", "compressed"],
 )
 def test_batches_with_an_invalid_header_are_refused(
     replicas: Replicas, records: memoryview, code: ErrorCode
