@@ -24,6 +24,7 @@ from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
 from klamm.common import event_loop
+from klamm.common.config import security
 from klamm.common.config.load import Arguments, parse_arguments
 from klamm.common.config.settings import Settings
 from klamm.common.errors import RAISE_LIMIT, StartError, UnknownRecordError, lacks_descriptor
@@ -81,6 +82,8 @@ def main(role: str, argv: Sequence[str], load: Load[Config], serve: Serve[Config
         )
         if ignored := config.settings.ineffective():
             _log.warning("some configuration keys have no effect", keys=", ".join(ignored))
+        for sentence in security.warnings(config.settings):
+            _log.warning(sentence)
         with asyncio.Runner(loop_factory=event_loop.new_event_loop) as runner:
             runner.run(_serve_until_stopped(config, serve, arguments))
     except StartError as error:

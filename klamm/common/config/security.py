@@ -4,7 +4,7 @@ ssl.* and sasl.* keys, for the listener or for all ──▶ ListenerSecurity �
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from klamm.common.config.listeners import Listener
@@ -279,6 +279,30 @@ def check_nodes_known(
         )
 
 
+def warnings(settings: Settings) -> Iterator[str]:
+    """Sentences about settings that are accepted, but protect less than their author may think."""
+    names = [text.partition("://")[0] for text in settings.members("listeners")]
+    names += (
+        *settings.members("controller.listener.names"),
+        _controller_listener(settings),
+        "http",
+    )
+    prefixes = tuple(f"{name.lower()}." for name in names)
+    for key, setting in settings.by_listener.items():
+        if not key.startswith(prefixes):
+            yield f"{setting.key.name} has no effect, because this node has no such listener"
+    for setting in (*settings.by_key.values(), *settings.by_listener.values()):
+        name = setting.key.name
+        text = setting.text or ""
+        if name.endswith("jwks.endpoint.url") and text.startswith("http://"):
+            yield f"{name} does not use https: whoever can change that traffic can forge tokens"
+        if name.endswith("plain.sasl.jaas.config") and '="bitnami"' in text:
+            yield (
+                f"{name} has Bitnami's default password, which everybody knows: set "
+                "KAFKA_CLIENT_PASSWORDS and KAFKA_INTER_BROKER_PASSWORD"
+            )
+
+
 def super_users(text: str) -> frozenset[str]:
     """Parse super.users. Semicolons separate the users, since the subjects of certificates have
     commas."""
@@ -353,7 +377,9 @@ def _oauth(settings: Settings, listener: str, problems: Problems) -> OauthConfig
             problems.add(f"{listener} supports OAUTHBEARER: sasl.oauthbearer.{key} is required.")
     url = str(of("jwks.endpoint.url").value or "")
     if url and not url.startswith(("https://", "http://", "file://")):
-        problems.add(setting_error(of("jwks.endpoint.url"), "must start with https:// or file://"))
+        problems.add(
+            setting_error(of("jwks.endpoint.url"), "must start with https://, file:// or http://")
+        )
     audiences = of("expected.audience").value
     skew = of("clock.skew.seconds").value
     refresh = of("jwks.endpoint.refresh.ms").value

@@ -119,7 +119,8 @@ SECURITY_KEYS: KeyTable = table(
     _node.text(
         "sasl.oauthbearer.jwks.endpoint.url",
         None,
-        "The URL of the public keys that verify tokens: https://… or file://….",
+        "The URL of the public keys that verify tokens: https://… or file://…. With "
+        "http://…, the node logs a warning.",
     ),
     _node.members(
         "sasl.oauthbearer.expected.audience",
