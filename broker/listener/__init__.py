@@ -5,7 +5,7 @@
                limits,           │                          │ now, or later
                idle sweep        └◀── socket ◀── outbox ◀── FIFO of responses
 
-    protection, tls   the TLS and SASL settings of a listener, and handshakes
+    protection        the TLS and SASL settings of a listener
     authentication    finds out which user a client is
     dispatch          decodes a request, calls its handler, and encodes the response
     intake            which requests are handled next, and why a connection is not read from. Pure

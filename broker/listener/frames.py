@@ -10,6 +10,8 @@ and keep slices.
 The buffer of a large frame grows with the bytes that have arrived, since the announced size may be
 wrong. Frames larger than FIRST_BUFFER_BYTES need a lease of memory for their whole size (`queued`).
 Smaller ones need one, too, if many clients have sent only a part of theirs.
+
+Clients that have not authenticated get no leases, and have a small budget of their own.
 """
 
 import struct
@@ -32,6 +34,13 @@ UNLEASED_BYTES_MAX = 64 * 1024 * 1024
 
 SHORT_SCRATCH_BYTES = 4 * 1024
 """Above that limit, so little is read of a frame before it has a lease."""
+
+STRANGER_BYTES = 16 * 1024
+"""A client that has not authenticated can always have a buffer of this size. Logins are smaller,
+except for very large tokens."""
+
+STRANGERS_BYTES_MAX = 16 * 1024 * 1024
+"""It can have a larger one while the buffers of all such clients together are below this."""
 
 GROWTH = 4
 """Factor by which a full buffer grows. The bytes are copied to a new buffer, which is faster than
@@ -58,13 +67,15 @@ class Scratch:
     """What all connections of one thread share: a buffer, in which they keep nothing, and the size
     of the frames that have begun."""
 
-    __slots__ = ("buffer", "short_buffer", "unleased_bytes")
+    __slots__ = ("buffer", "short_buffer", "strangers_bytes", "unleased_bytes")
 
     def __init__(self) -> None:
         self.buffer = memoryview(bytearray(SCRATCH_BYTES))
         self.short_buffer = self.buffer[:SHORT_SCRATCH_BYTES]
         self.unleased_bytes = 0
         """Buffers of frames that have not arrived completely, and have no lease."""
+        self.strangers_bytes = 0
+        """The same for clients that have not authenticated, which are not included above."""
 
     @property
     def is_short(self) -> bool:
@@ -78,6 +89,7 @@ class FrameReader:
     __slots__ = (
         "_filled",
         "_frame",
+        "_is_stranger",
         "_needs_lease",
         "_scratch",
         "_size",
@@ -98,6 +110,24 @@ class FrameReader:
         self._needs_lease = False
         self._unleased_bytes = 0
         """What this frame adds to that of `Scratch`."""
+        self._is_stranger = False
+
+    def set_limits(self, frame_bytes_max: int, *, is_stranger: bool) -> None:
+        """Set the size of the largest frame, and whether the client still has to authenticate."""
+        self.frame_bytes_max = frame_bytes_max
+        size_bytes = self._unleased_bytes
+        self._count_unleased(0)
+        self._is_stranger = is_stranger
+        self._count_unleased(size_bytes)
+
+    @property
+    def is_over_budget(self) -> bool:
+        """Whether the client has not authenticated, and its frame takes more than it may."""
+        return (
+            self._is_stranger
+            and self._unleased_bytes > STRANGER_BYTES
+            and self._scratch.strangers_bytes > STRANGERS_BYTES_MAX
+        )
 
     @property
     def leased_bytes(self) -> int:
@@ -181,7 +211,7 @@ class FrameReader:
 
     def _begin(self, size: int, head: memoryview) -> None:
         is_short = self._scratch.is_short
-        self._needs_lease = is_short or size > FIRST_BUFFER_BYTES
+        self._needs_lease = not self._is_stranger and (is_short or size > FIRST_BUFFER_BYTES)
         first_bytes = min(FIRST_BUFFER_BYTES, self.frame_bytes_max // FIRST_SHARE)
         capacity = min(size, max(1, len(head), 0 if is_short else first_bytes))
         self._frame = LargeFrame(capacity)
@@ -191,7 +221,10 @@ class FrameReader:
         self._filled = len(head)
 
     def _count_unleased(self, size_bytes: int) -> None:
-        self._scratch.unleased_bytes += size_bytes - self._unleased_bytes
+        if self._is_stranger:
+            self._scratch.strangers_bytes += size_bytes - self._unleased_bytes
+        else:
+            self._scratch.unleased_bytes += size_bytes - self._unleased_bytes
         self._unleased_bytes = size_bytes
 
 

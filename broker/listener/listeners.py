@@ -9,12 +9,12 @@ being refused.
 
 import asyncio
 import math
+import ssl
 from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial
 from heapq import nsmallest
 
-from broker.listener import tls
 from broker.listener.connection import Connection, Identify
 from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
 from broker.listener.frames import FrameReader, Scratch
@@ -29,6 +29,7 @@ from klamm.common.errors import RAISE_LIMIT
 from klamm.common.metadata.access import ScramCredential, ScramUser
 from klamm.common.net import descriptors
 from klamm.common.net.listening import listening
+from klamm.common.net.strangers import Strangers, TlsServerProtocol
 from klamm.common.telemetry.logs import RateLimitedLogger, logger
 from klamm.common.telemetry.metrics import BROKER_CONNECTIONS, BROKER_CONNECTIONS_REFUSED
 
@@ -48,6 +49,12 @@ LINGER_MS_MAX = 5_000
 """How long a connection that is to be closed waits until the client has received its last
 responses."""
 
+STRANGERS_MAX = 1_000
+"""Connections that are in their TLS handshake, or have not authenticated."""
+
+HANDSHAKE_TIMEOUT_S = 10.0
+"""Clients that have not completed the TLS handshake by then are disconnected."""
+
 AUTHENTICATE_S_MAX = 30.0
 """Clients that have not authenticated by then are disconnected, because the number of connections
 is limited. Clients do not wait longer either."""
@@ -64,6 +71,9 @@ class Listeners:
         self._config = config
         self._quotas = quotas or ConnectionQuotas()
         self._scratch = Scratch()
+        self._strangers = Strangers(STRANGERS_MAX)
+        self._strange_brokers = Strangers(STRANGERS_MAX)
+        """Those of the listener that only brokers use, which clients must not displace."""
         self._queued: QueuedRequests | None = None
         self._sockets: dict[str, list[descriptors.ListeningSocket]] = {}
         self._servers: list[asyncio.Server] = []
@@ -149,13 +159,10 @@ class Listeners:
                 self._connection, dispatcher, name, queued, turns, loop, protection.identify
             )
             port = sockets[0].getsockname()[1]
+            context = protection.context
+            protocol = make if context is None else partial(_with_tls, make, context)
             for socket in sockets:
-                if protection.context is None:
-                    self._servers.append(await descriptors.accept(make, socket, backlog))
-                else:
-                    failed = partial(self._on_tls_failure, name)
-                    server = await tls.accept(make, socket, backlog, protection.context, failed)
-                    self._servers.append(server)
+                self._servers.append(await descriptors.accept(protocol, socket, backlog))
             log.info("listening", listener=name, port=port)
         self._sweep_later(loop)
 
@@ -186,12 +193,11 @@ class Listeners:
 
     # Called by connections: see `ListenerCallbacks`.
 
+    def strangers(self, connection: Connection) -> Strangers:
+        return self._strange_brokers if self._is_brokers(connection) else self._strangers
+
     def admit(self, connection: Connection, host: str) -> str | None:
         limits = self._config.dynamic
-        if len(self._connections) >= limits.max_connections and not self._is_brokers(connection):
-            return (
-                f"too many connections: {len(self._connections)} are already open (max.connections)"
-            )
         most = limits.max_connections_per_ip
         if limits.max_connections_per_ip_overrides:
             most = limits.max_connections_per_ip_overrides.get(host, most)
@@ -200,6 +206,10 @@ class Listeners:
                 f"too many connections from {host}: {self._by_host[host]} are already open "
                 "(max.connections.per.ip)"
             )
+        count = len(self._connections)
+        is_full = count >= limits.max_connections and not self._is_brokers(connection)
+        if is_full and not self._strangers.close_one():
+            return f"too many connections: {count} are already open (max.connections)"
         self._connections[connection] = None
         self._by_host[host] += 1
         BROKER_CONNECTIONS.labels(connection.listener).inc()
@@ -242,11 +252,6 @@ class Listeners:
             log.warning("connections refused", **fields, count=self._refused)
             self._refused = 0
             self._refusal_logged_s = now_s
-
-    def _on_tls_failure(self, listener: str, host: str, why: str) -> None:
-        """A TLS handshake has failed."""
-        fault = ConnectionFault("tls", "-", f"TLS handshake failed: {why}")
-        self.fault(Client(host=host, port=0, listener=listener, contexts={}), fault)
 
     # Internals.
 
@@ -317,3 +322,14 @@ class Listeners:
             for socket in sockets:
                 socket.close()
         self._sockets.clear()
+
+
+def _with_tls(make: Callable[[], Connection], context: ssl.SSLContext) -> asyncio.BaseProtocol:
+    connection = make()
+    return TlsServerProtocol(
+        connection,
+        context,
+        HANDSHAKE_TIMEOUT_S,
+        connection.on_accepted,
+        connection.on_socket_closed,
+    )

@@ -14,7 +14,6 @@ from broker.listener.authentication import Authentication, Authenticator
 from broker.listener.connection import Identify
 from broker.listener.dispatch import Client, ConnectionFault
 from broker.listener.frames import FrameReader
-from broker.listener.tls import ListenerContext
 from klamm.common.clock import Clock
 from klamm.common.config.security import ListenerSecurity, SaslConfig
 from klamm.common.errors import ApiError, StartError
@@ -25,7 +24,7 @@ from klamm.common.security.principals import PrincipalRules
 
 @dataclass(frozen=True, slots=True)
 class Protection:
-    context: ListenerContext | None
+    context: ssl.SSLContext | None
     """None: plain text."""
     identify: Identify | None
     """None: clients cannot be identified."""
@@ -49,9 +48,7 @@ class Protection:
         renewal = None
         if (config := security.tls) is not None:
             own = await asyncio.to_thread(certificates.of, config)
-            made = await asyncio.to_thread(own.server_context, ListenerContext)
-            assert isinstance(made, ListenerContext), "the class that was asked for"
-            context = made
+            context = await asyncio.to_thread(own.server_context)
             try:
                 rules = PrincipalRules(config.principal_rules, config.super_users)
             except ValueError as error:
@@ -88,10 +85,10 @@ def _by_sasl(
     """Begin SASL authentication. Until it is complete, requests must be small."""
     authentication = Authentication(authenticator, sasl)
     whole_bytes_max = reader.frame_bytes_max
-    reader.frame_bytes_max = min(sasl.request_bytes_max, whole_bytes_max)
+    reader.set_limits(min(sasl.request_bytes_max, whole_bytes_max), is_stranger=True)
 
     def on_authenticated() -> None:
-        reader.frame_bytes_max = whole_bytes_max
+        reader.set_limits(whole_bytes_max, is_stranger=False)
         client.on_authenticated(authentication.principal)
 
     authentication.on_authenticated = on_authenticated

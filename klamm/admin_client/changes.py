@@ -160,7 +160,7 @@ def _shown(config: "pb.ConfigRecord") -> str | None:
 
     if not config.HasField("value"):
         return None
-    is_of_brokers = config.resource_type == ResourceType.BROKER
+    is_of_brokers = int(config.resource_type) == ResourceType.BROKER
     return shown(config.key, config.value) if is_of_brokers else config.value
 
 

@@ -22,6 +22,7 @@ from klamm.common.errors import KlammError, StartError
 from klamm.common.ids import random_cluster_id
 from klamm.common.log.checkpoint import write_atomically
 from klamm.common.log.files import SystemFiles
+from klamm.common.net.strangers import Strangers
 from klamm.common.telemetry.logs import logger
 from klamm.container import membership, zookeeper_client
 from klamm.container.configuration import DEFAULT
@@ -80,7 +81,7 @@ class ZooKeeperServer:
         self._controller: OwnController | None = None
         self._turn = asyncio.Lock()
         self._last_id = 0
-        self._connections = 0
+        self._connections = Strangers(CONNECTIONS_MAX)
         self._has_refused_client = False
 
     def _settings(self) -> tuple[Given, ...]:
@@ -140,19 +141,14 @@ class ZooKeeperServer:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError, EOFError, ValueError, asyncio.CancelledError):
-            if self._connections >= CONNECTIONS_MAX:
-                return
-            self._connections += 1
-            try:
-                async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                    command = await reader.readexactly(len(COMMAND))
-                    if command == COMMAND:
-                        request = membership.decode(Request, await reader.readline())
-                        writer.write(membership.encode(await self._respond(request)))
-                    else:
-                        writer.write((await self._four_letters(command)).encode())
-            finally:
-                self._connections -= 1
+            self._connections.add(writer.transport)
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                command = await reader.readexactly(len(COMMAND))
+                if command == COMMAND:
+                    request = membership.decode(Request, await reader.readline())
+                    writer.write(membership.encode(await self._respond(request)))
+                else:
+                    writer.write((await self._four_letters(command)).encode())
 
     async def _respond(self, request: Request) -> Response:
         response = Response(cluster_id=self._cluster_id)

@@ -20,6 +20,9 @@ from klamm.http.listening import LOCAL, TOKEN_VARIABLE
 
 COOKIE = "klamm_token"
 
+ON_ALLOWED = "klamm.on_allowed"
+"""The key of a function in a request's scope, which is called if the request is allowed."""
+
 READING_METHODS = ("GET", "HEAD")
 
 
@@ -66,6 +69,8 @@ class OnlyAllowed:
             if refused is not None:
                 await JSONResponse({"detail": refused[1]}, refused[0])(scope, receive, send)
                 return
+            if ON_ALLOWED in scope:
+                scope[ON_ALLOWED]()
         await self._app(scope, receive, send)
 
 

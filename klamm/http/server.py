@@ -11,10 +11,13 @@ from fastapi.encoders import jsonable_encoder
 from fastapi.exceptions import RequestValidationError
 from fastapi.responses import HTMLResponse, Response, StreamingResponse
 from fastapi.staticfiles import StaticFiles
+from starlette.types import Receive, Scope, Send
+from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from klamm.common.errors import IndefiniteError, KlammError
+from klamm.common.net.strangers import Strangers
 from klamm.http import docs, rest
-from klamm.http.access import OnlyAllowed, remember_token
+from klamm.http.access import ON_ALLOWED, OnlyAllowed, remember_token
 from klamm.http.history_api import history_routes
 from klamm.http.listening import HttpListener
 from klamm.http.paths import KeepSegments
@@ -25,8 +28,13 @@ PAGES_MAX = 50
 
 KEEP_ALIVE_S = 15.0
 
-CONTENT_POLICY = "default-src 'self'; img-src data:"
-"""Browsers run only scripts of this server, whatever is in records."""
+STRANGERS_MAX = 128
+STRANGER_S_MAX = 10.0
+"""Limits for connections on which no request has been allowed yet."""
+
+CONTENT_POLICY = "default-src 'self'; img-src data:; frame-ancestors 'none'"
+"""Browsers run only scripts of this server, whatever is in records. No other site may show the page
+in a frame, where it could trick a user into a click on "kill"."""
 
 
 def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAPI:
@@ -114,10 +122,46 @@ async def _events(view: View, open_pages: set[object]) -> AsyncIterator[str]:
         open_pages.discard(me)
 
 
+def _limited_protocol(strangers: Strangers) -> type[asyncio.Protocol]:
+    """uvicorn's protocol, for which a client is a stranger until one of its requests is allowed.
+    uvicorn itself lets any number of connections wait for their first request for ever."""
+
+    class Limited(H11Protocol):
+        def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+            super().connection_made(transport)
+            strangers.add(transport)
+            deadline = asyncio.get_running_loop().call_later(STRANGER_S_MAX, transport.abort)
+            self._deadline = deadline
+            app = self.app
+
+            def on_allowed() -> None:
+                deadline.cancel()
+                strangers.remove(transport)
+
+            async def app_that_tells(scope: Scope, receive: Receive, send: Send) -> None:
+                await app({**scope, ON_ALLOWED: on_allowed}, receive, send)
+
+            self.app = app_that_tells
+
+        def connection_lost(self, exc: Exception | None) -> None:
+            self._deadline.cancel()
+            super().connection_lost(exc)
+
+    return Limited
+
+
 async def serve(view: View, routes: APIRouter, listener: HttpListener) -> None:
     """Serve until cancelled; in the main thread also until SIGINT or SIGTERM."""
     app = application(view, routes, listener)
-    config = uvicorn.Config(app, log_level="warning", timeout_graceful_shutdown=1, lifespan="off")
+    config = uvicorn.Config(
+        app,
+        http=_limited_protocol(Strangers(STRANGERS_MAX)),
+        backlog=STRANGERS_MAX,  # asyncio accepts so many before the first is counted.
+        headers=[("x-frame-options", "DENY")],  # The page is also among the static files.
+        log_level="warning",
+        timeout_graceful_shutdown=1,
+        lifespan="off",
+    )
     async with asyncio.TaskGroup() as tasks:
         updates = tasks.create_task(view.run())
         await uvicorn.Server(config).serve(sockets=[listener.socket])

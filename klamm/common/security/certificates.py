@@ -55,16 +55,14 @@ class Certificates:
         self._servers: WeakSet[tls.ServerContext] = WeakSet()
         self._lock = threading.Lock()
 
-    def server_context(
-        self, kind: type[tls.ServerContext] = tls.ServerContext
-    ) -> tls.ServerContext:
+    def server_context(self) -> tls.ServerContext:
         """Create a context for a port, which follows all renewals.
 
         Raises:
             StartError.
         """
         with self._lock:
-            context = tls.server_context(self.config, self.material, kind)
+            context = tls.server_context(self.config, self.material)
             self._servers.add(context)
             return context
 
@@ -116,10 +114,7 @@ class Certificates:
                 f"ssl.keystore of {config.listener}: the certificate or its authority has expired."
             )
         client = None if self._client is None else tls.client_context(config, material)
-        servers = {
-            context: tls.server_context(config, material, type(context))
-            for context in self._servers
-        }
+        servers = {context: tls.server_context(config, material) for context in self._servers}
         for context, newest in servers.items():
             context.newest = newest
         self._client = client

@@ -102,15 +102,13 @@ def load(config: TlsConfig) -> Material:
     )
 
 
-def server_context(
-    config: TlsConfig, material: Material, kind: type[ServerContext] = ServerContext
-) -> ServerContext:
-    """Create the context for a listener, as an instance of `kind`.
+def server_context(config: TlsConfig, material: Material) -> ServerContext:
+    """Create the context for a listener.
 
     Raises:
         StartError.
     """
-    context = kind(ssl.PROTOCOL_TLS_SERVER)
+    context = ServerContext(ssl.PROTOCOL_TLS_SERVER)
     _set_versions(context, config)
     _use(context, config, material)
     context.verify_mode = _CLIENT_AUTH[config.client_auth]

@@ -29,6 +29,9 @@ from typing import Any
 REQUEST_TIMEOUT_S = 10.0
 """For a CONNECT request, and for the relay's confirmation."""
 
+STRANGERS_MAX = 128
+"""Connections that have not sent their request yet. For one more, the oldest is closed."""
+
 CHUNK_BYTES = 64 * 1024
 """How much data the relay holds for a connection that is cut off. The kernel buffers some, too."""
 
@@ -96,6 +99,7 @@ class _Network:
         self._names: dict[str, str] = {}
         self._cut: set[frozenset[str]] = set()
         self._changed = asyncio.Event()
+        self._strangers: dict[asyncio.StreamWriter, None] = {}
 
     def update(self, asked: Mapping[str, Any]) -> None:
         self._names = asked.get("names", self._names)
@@ -108,8 +112,7 @@ class _Network:
         """Serve a connection until either end closes it."""
         ends = [writer]
         try:
-            async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                caller, address = _parsed(await reader.readuntil(b"\r\n\r\n"), self.password)
+            caller, address = _parsed(await self._request(reader, writer), self.password)
             host, _, port = address.rpartition(":")
             main_port, _, caller = caller.rpartition("~")  # For a connection to the liveness port.
             pair = frozenset((caller, self._names.get(f"{host}:{main_port or port}", address)))
@@ -129,6 +132,18 @@ class _Network:
         finally:
             for end in ends:
                 end.close()
+
+    async def _request(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bytes:
+        if len(self._strangers) >= STRANGERS_MAX:
+            oldest = next(iter(self._strangers))
+            del self._strangers[oldest]
+            oldest.close()
+        self._strangers[writer] = None
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                return await reader.readuntil(b"\r\n\r\n")
+        finally:
+            self._strangers.pop(writer, None)
 
     async def _forward(
         self, pair: frozenset[str], reader: asyncio.StreamReader, writer: asyncio.StreamWriter

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from klamm.common.errors import StartError
-from klamm.common.telemetry.http import HealthServer, Pages
+from klamm.common.net.health import HealthServer, Pages
 
 SCRIPT = Path(__file__).parents[3] / "deploy" / "healthcheck.py"
 NO_VOTE = ["no vote"]

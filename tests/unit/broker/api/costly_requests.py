@@ -111,7 +111,7 @@ class Requests:
         return self._struct(self.layout, path, kind, count, 0)
 
     def _struct(self, layout: StructLayout, path: Path, kind: str, count: int, number: int) -> Any:
-        values = {}
+        values: dict[str, Any] = {}
         if layout is self.layout:
             length = QUOTED_CHARACTERS if kind == "refused" else 0
         elif path:

@@ -13,7 +13,7 @@ from random import Random
 
 import pytest
 
-from broker.listener import listeners, tls
+from broker.listener import listeners
 from broker.listener.authentication import OPEN_APIS, REQUESTS_MAX
 from klamm.common.metadata.quotas import REQUEST_PERCENTAGE, entity
 from klamm.common.metadata.records import ClientQuotaRecord
@@ -24,7 +24,7 @@ from klamm.common.protocol.messages.metadata import MetadataRequest
 from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from klamm.local_cluster.processes.certificate_authority import Authority
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.one_broker import OneBroker, RawClient
 from tests.unit.broker.listener.live import SASL_KEYS, log_in
 from tests.unit.klamm.common.protocol.random_messages import random_message
@@ -157,7 +157,7 @@ async def test_an_incomplete_tls_handshake_times_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whether or not the client has begun it."""
-    monkeypatch.setattr(tls, "HANDSHAKE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(listeners, "HANDSHAKE_TIMEOUT_S", 0.05)
     issued = Authority.new("tests").issue("CN=broker")
     store = tmp_path / "broker.pem"
     store.write_bytes(issued.key + issued.certificate)
@@ -174,8 +174,8 @@ async def test_an_incomplete_tls_handshake_times_out(
 async def test_failed_handshakes_do_not_fill_the_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls, "COLLECT_AFTER", 5)
-    monkeypatch.setattr(tls, "HANDSHAKE_TIMEOUT_S", 0.01)
+    """Whether the client sends nothing, something else than TLS, or leaves."""
+    monkeypatch.setattr(listeners, "HANDSHAKE_TIMEOUT_S", 0.01)
     issued = Authority.new("tests").issue("CN=broker")
     store = tmp_path / "broker.pem"
     store.write_bytes(issued.key + issued.certificate)
@@ -184,10 +184,13 @@ async def test_failed_handshakes_do_not_fill_the_memory(
     async with OneBroker(tmp_path / "data", **keys).serving() as broker:
         gc.disable()
         try:
-            for _ in range(20):
+            for sent in (b"", b"GET / HTTP/1.1\r\n\r\n", None) * 10:
                 client = await RawClient.connect(broker.listeners.ports["SSL"])
-                assert await client.reader.read() == b""
+                if sent is not None:
+                    client.writer.write(sent)
+                    await client.is_closed()
                 await client.close()
+            await wait_until(lambda: broker.listeners.count == 0)
             left = sum(isinstance(instance, SSLProtocol) for instance in gc.get_objects())
         finally:
             gc.enable()

@@ -38,7 +38,7 @@ def on_cluster(
     user: str,
     operation: AclOperation = AclOperation.CLUSTER_ACTION,
     permission: Permission = Permission.ALLOW,
-) -> dict[str, Any]:
+) -> Any:
     """The fields of an ACL, or of the filter that deletes it."""
     return {
         "resource_type": AclResourceType.CLUSTER,

@@ -96,7 +96,7 @@ def fields_of(descriptor: Any, path: FieldPath, count: int, long_name: str) -> d
     return fields
 
 
-async def cost_of(channel: grpc.aio.Channel, method: Any, fields: dict[str, Any]) -> Cost:
+async def cost_of(channel: Any, method: Any, fields: dict[str, Any]) -> Cost:
     """Up to the first response, or the error."""
     request = message_factory.GetMessageClass(method.input_type)(**fields).SerializeToString()
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from klamm.common.config.properties import read_properties
 from klamm.common.directory import DataDirectory
 from klamm.common.ids import NodeId
-from klamm.common.telemetry.http import HealthServer, Pages
+from klamm.common.net.health import HealthServer, Pages
 
 
 async def main(keys: dict[str, str]) -> None:

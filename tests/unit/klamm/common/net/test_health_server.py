@@ -10,9 +10,9 @@ import pytest
 
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import StartError
+from klamm.common.net import health
+from klamm.common.net.health import HealthServer, Pages
 from klamm.common.security import tls
-from klamm.common.telemetry import http
-from klamm.common.telemetry.http import HealthServer, Pages
 from klamm.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import DEADLINE_S, wait_until
 
@@ -93,23 +93,11 @@ async def test_responses_to_head_have_no_body(port: int) -> None:
         (b"POST /metrics HTTP/1.1\r\n\r\n", 405),
         (b"\x16\x03\x01 hello\r\n\r\n", 400),
         (b"GET /metrics\r\n\r\n", 400),
-        (b"GET / HTTP/1.1\r\nX: " + b"y" * http.REQUEST_BYTES_MAX + b"\r\n\r\n", 431),
+        (b"GET / HTTP/1.1\r\nX: " + b"y" * health.REQUEST_BYTES_MAX + b"\r\n\r\n", 431),
     ],
 )
 async def test_invalid_requests_are_refused(port: int, request_: bytes, status: int) -> None:
     assert (await exchange(port, request_))[0] == status
-
-
-async def test_the_number_of_connections_is_limited(
-    port: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(http, "REQUEST_TIMEOUT_S", 10 * DEADLINE_S)
-    held = [await asyncio.open_connection("127.0.0.1", port) for _ in range(http.CONNECTIONS_MAX)]
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    async with asyncio.timeout(DEADLINE_S):
-        assert await reader.read() == b""
-    for open_writer in (writer, *(held_writer for _, held_writer in held)):
-        open_writer.close()
 
 
 async def test_a_client_can_disconnect_early(port: int) -> None:
@@ -142,7 +130,7 @@ def test_a_request_when_the_node_ends_leaves_no_traceback(
         port = await server.start("127.0.0.1", 0)
         client.connect(("127.0.0.1", port))
         client.sendall(b"GET /readyz")
-        await wait_until(lambda: server._open != 0)
+        await wait_until(lambda: server._connections._hosts)
         await server.close()
 
     with socket.socket() as client:

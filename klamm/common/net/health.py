@@ -13,13 +13,16 @@ import json
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from klamm.common.errors import StartError
+from klamm.common.net.strangers import Strangers, TlsServerProtocol
 from klamm.common.telemetry.logs import logger
 
 REQUEST_BYTES_MAX = 8_192
 REQUEST_TIMEOUT_S = 5.0
-CONNECTIONS_MAX = 64
+CONNECTIONS_MAX = 128
+"""Nobody logs in here, so all connections are `Strangers`."""
 BACKLOG = 100
 """Connections that the kernel queues until they are accepted."""
 
@@ -54,7 +57,7 @@ class HealthServer:
     def __init__(self, pages: Pages) -> None:
         self._pages = pages
         self._server: asyncio.Server | None = None
-        self._open = 0
+        self._connections = Strangers(CONNECTIONS_MAX)
         self._formatting = asyncio.Lock()
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
@@ -64,14 +67,11 @@ class HealthServer:
             StartError: The address cannot be used.
         """
         try:
-            self._server = await asyncio.start_server(
-                self._serve,
+            self._server = await asyncio.get_running_loop().create_server(
+                partial(self._protocol, tls),
                 host or None,
                 port,
-                limit=REQUEST_BYTES_MAX,
                 backlog=1,  # See ListeningSocket in klamm/common/net/descriptors.py.
-                ssl=tls,
-                ssl_handshake_timeout=REQUEST_TIMEOUT_S if tls else None,
             )
         except OSError as error:
             reason = error.strerror or str(error)
@@ -92,23 +92,29 @@ class HealthServer:
             self._server.close()
             self._server = None
 
+    def _protocol(self, tls: ssl.SSLContext | None) -> asyncio.BaseProtocol:
+        plain = asyncio.StreamReaderProtocol(asyncio.StreamReader(REQUEST_BYTES_MAX), self._serve)
+        if tls is None:
+            return plain
+        return TlsServerProtocol(plain, tls, REQUEST_TIMEOUT_S, self._connections.add)
+
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._open >= CONNECTIONS_MAX:
-            writer.close()
-            return
-        self._open += 1
+        if writer.get_extra_info("sslcontext") is None:
+            self._connections.add(writer.transport)
+        # So that `drain` waits until all is sent, and no connection outlasts its deadline.
+        writer.transport.set_write_buffer_limits(high=1, low=0)
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 head_only, answer = await self._answer(reader)
                 writer.write(_encode(answer, head_only=head_only))
                 await writer.drain()
         except (OSError, TimeoutError, asyncio.IncompleteReadError):
+            writer.transport.abort()
             _log.debug("an HTTP client closed the connection or was too slow")
         except asyncio.CancelledError:
             # The node is stopping. In Python 3.11 asyncio.streams would log a traceback.
             _log.debug("dropped an HTTP request")
         finally:
-            self._open -= 1
             writer.close()
 
     async def _answer(self, reader: asyncio.StreamReader) -> tuple[bool, _Answer]:

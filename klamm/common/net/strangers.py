@@ -1,0 +1,122 @@
+"""Limits connections whose clients have not shown who they are, from their acceptance on.
+
+    accept ──▶ TLS handshake ──▶ login ──▶ served
+    └─────────── a stranger ─────────┘
+
+When there are too many, an old one is closed and not the new one. Otherwise a few silent
+connections would keep out all clients and health checks. Each server has its own deadline.
+"""
+
+import asyncio
+import os
+import ssl
+from asyncio.sslproto import SSLProtocol
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+
+from klamm.common.net import descriptors
+
+TLS_BUFFER_BYTES = 32 * 1024
+"""The buffer of a TLS connection, from its first byte on. asyncio's default is 256 KiB: three
+thousand clients that had sent nothing took a gigabyte."""
+
+TLS_SHUTDOWN_TIMEOUT_S = 2.0
+
+
+class Strangers:
+    """The strangers of one server. Those that are closed need not be removed."""
+
+    def __init__(self, count_max: int) -> None:
+        """With a low limit for open files, they get at most a quarter of them."""
+        self._count_max = descriptors.connections_max(2 * count_max) // 2
+        self._hosts: dict[asyncio.Transport, object] = {}
+        """The address of each connection's client, the oldest first."""
+
+    def add(self, transport: asyncio.BaseTransport) -> None:
+        """Count a connection that was just accepted. It is closed if descriptors are scarce."""
+        assert isinstance(transport, asyncio.Transport), "it is a TCP connection"
+        if descriptors.are_scarce(transport):
+            transport.abort()
+            return
+        if len(self._hosts) >= self._count_max:
+            self._forget_closed()
+        if len(self._hosts) >= self._count_max:
+            self.close_one()
+        self._hosts[transport] = (transport.get_extra_info("peername") or ("?",))[0]
+
+    def remove(self, transport: asyncio.Transport) -> None:
+        """The client has logged in."""
+        self._hosts.pop(transport, None)
+
+    def close_one(self) -> bool:
+        """Close the oldest connection of the host that has the most, so that a flood displaces only
+        itself. Returns False if there is no stranger."""
+        self._forget_closed()
+        if not self._hosts:
+            return False
+        ((busiest, _),) = Counter(self._hosts.values()).most_common(1)
+        oldest = next(transport for transport, host in self._hosts.items() if host == busiest)
+        del self._hosts[oldest]
+        oldest.abort()
+        return True
+
+    def _forget_closed(self) -> None:
+        for closed in [transport for transport in self._hosts if transport.is_closing()]:
+            del self._hosts[closed]
+
+
+class TlsServerProtocol(SSLProtocol):
+    """The server's side of TLS, around another protocol, for a server without `ssl=`.
+
+    With `ssl=`, a server learns of a connection only after a successful handshake, and one whose
+    handshake fails is closed silently. Here the client gets the TLS alert with the reason.
+    """
+
+    max_size = TLS_BUFFER_BYTES
+    _outgoing: ssl.MemoryBIO
+    """Of the base class: what OpenSSL has written, and the socket has not got yet."""
+
+    def __init__(
+        self,
+        inner: asyncio.BaseProtocol,
+        context: ssl.SSLContext,
+        handshake_timeout_s: float,
+        on_accepted: Callable[[asyncio.BaseTransport], None],
+        on_closed: Callable[[BaseException | None], None] = lambda _: None,
+    ) -> None:
+        """
+        Args:
+            inner: Gets the connection after the handshake.
+            on_accepted: Gets the TCP connection before the handshake, and may abort it.
+            on_closed: Gets the error with which that has ended, also if `inner` never got it.
+        """
+        super().__init__(
+            asyncio.get_running_loop(),
+            inner,
+            context,
+            None,  # type: ignore[arg-type]  # Nobody waits for the handshake.
+            server_side=True,
+            ssl_handshake_timeout=handshake_timeout_s,  # type: ignore[arg-type]  # Not only int.
+            ssl_shutdown_timeout=TLS_SHUTDOWN_TIMEOUT_S,
+        )
+        self._on_accepted = on_accepted
+        self._on_closed = on_closed
+        self._descriptor = -1
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._descriptor = transport.get_extra_info("socket").fileno()
+        self._on_accepted(transport)
+        super().connection_made(transport)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        if isinstance(exc, ssl.SSLError):
+            # The socket is closed after this call. It may be full.
+            with suppress(OSError):
+                os.write(self._descriptor, self._outgoing.read())
+        super().connection_lost(exc)
+        self._on_closed(exc)
+        if exc is not None:
+            # The error of a handshake is in a reference cycle with this object, which has 80 KB of
+            # memory, but few objects. So Python would collect it very late.
+            exc.__traceback__ = None
