@@ -571,8 +571,7 @@ class ConsumerGroup(Group[MemberValue]):
         """Compute a new target assignment if topics, members or subscriptions have changed.
 
         For large groups that is done only after an interval, see LARGE_SIZE. A member that asks
-        earlier learns of the new assignment with a later heartbeat. So does one whose regular
-        expression takes long to match.
+        earlier learns of the new assignment with a later heartbeat.
         """
         last = self._last
         is_assigned = self.epoch == self.assignment_epoch
@@ -581,11 +580,7 @@ class ConsumerGroup(Group[MemberValue]):
             return []
         if last.is_revoking and self._owners:
             return []
-        patterns = {member.subscribed_topic_regex for member in self.members.values()}
-        self.patterns.follow(set(filter(None, patterns)), now.topics.by_name)
-        self.patterns.match_more()
-        if self.patterns.is_pending:
-            last.is_written = False
+        if not self._match_patterns(now.topics):
             return []
         last.is_revoking = False
         last.topics = now.topics
@@ -632,6 +627,16 @@ class ConsumerGroup(Group[MemberValue]):
             if target != self.targets.get(member_id)
         ]
         return [*changes, (ASSIGNMENT, "", AssignmentValue(assignment_epoch=epoch))]
+
+    def _match_patterns(self, topics: TopicsImage) -> bool:
+        """Do a piece of the matching of regular expressions. Returns whether all is done; if not,
+        the assignment has to wait for a later heartbeat."""
+        patterns = {member.subscribed_topic_regex for member in self.members.values()}
+        self.patterns.follow(set(filter(None, patterns)), topics.by_name)
+        self.patterns.match_more()
+        if self.patterns.is_pending:
+            self._last.is_written = False
+        return not self.patterns.is_pending
 
     def _names(self, member: MemberValue) -> frozenset[str]:
         names = frozenset(member.subscribed_topic_names)
