@@ -165,7 +165,10 @@ METHODS: Mapping[str, tuple[Action, ...] | ActionsOf] = {
     "MetadataService/ListAcls": (_DESCRIBE,),
     "MetadataService/ListClientQuotas": (Action(AclOperation.DESCRIBE_CONFIGS),),
     "MetadataService/ListUsers": (_DESCRIBE,),
-    "MetadataService/ListConfigs": (Action(AclOperation.DESCRIBE_CONFIGS),),
+    "MetadataService/ListConfigs": (
+        Action(AclOperation.DESCRIBE_CONFIGS),
+        Action(AclOperation.DESCRIBE_CONFIGS, AclResourceType.GROUP, ANYTHING),
+    ),
     "MetadataService/ListTopics": (_topic(AclOperation.DESCRIBE, ANYTHING),),
     "MetadataService/DescribeTopics": _describe_topics,
     "MetadataService/WatchPartitions": _watch_partitions,

@@ -78,6 +78,7 @@ ACLS = [
     allow("alice", AclOperation.DELETE, "orders"),
     allow("alice", AclOperation.DESCRIBE, "*"),
     allow("alice", AclOperation.DESCRIBE, "secret")._replace(permission=Permission.DENY),
+    allow("alice", AclOperation.DESCRIBE_CONFIGS, "kafka-cluster", AclResourceType.CLUSTER),
     allow("broker-1", AclOperation.CLUSTER_ACTION, "kafka-cluster", AclResourceType.CLUSTER),
 ]
 
@@ -183,6 +184,8 @@ GONE = admin_pb2.DeleteTopicsRequest(topics=[admin_pb2.TopicReference(topic_id=O
         (NODE, "MetadataService/DescribeTopics", metadata_pb2.DescribeTopicsRequest(), ""),
         (ALICE, "MetadataService/ListTopics", metadata_pb2.ListTopicsRequest(), "topic *"),
         (NODE, "MetadataService/ListTopics", metadata_pb2.ListTopicsRequest(), ""),
+        (ALICE, "MetadataService/ListConfigs", metadata_pb2.ListConfigsRequest(), "group *"),
+        (NODE, "MetadataService/ListConfigs", metadata_pb2.ListConfigsRequest(), ""),
         (NODE, "MetadataService/DescribeCluster", metadata_pb2.DescribeClusterRequest(), ""),
         (ALICE, "MetadataService/Backup", metadata_pb2.BackupRequest(), "is not authorized to"),
         (None, "MetadataService/FindController", metadata_pb2.FindControllerRequest(), ""),
