@@ -15,6 +15,15 @@ def test_each_named_test_exists() -> None:
     assert {row for row in named if f"def {row}(" not in code} == set()
 
 
+def test_each_promise_of_the_security_page_names_a_test() -> None:
+    section = (ROOT / "SECURITY.md").read_text().partition("## What is protected\n")[2]
+    _, *items = re.split(r"^- ", section.partition("\n## ")[0], flags=re.MULTILINE)
+    text = re.sub(r"\[([^]]*)\]\([^)]*\)", r"\1", " ".join(" ".join(items).split()))
+    promises = re.split(r"(?<=\.) ", text)
+    table = PAGE.read_text().partition("## The promises of SECURITY.md")[2]
+    assert re.findall(r"^\| (.*) \| `test_", table, flags=re.MULTILINE) == promises
+
+
 SECRETS = re.compile(r"password|proof|signature|stored|secret|nonce")
 
 
