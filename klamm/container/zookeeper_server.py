@@ -82,6 +82,8 @@ class ZooKeeperServer:
         self._turn = asyncio.Lock()
         self._last_id = 0
         self._connections = Strangers(CONNECTIONS_MAX)
+        self._responding = asyncio.Semaphore(CONNECTIONS_MAX)
+        """Requests that wait for the controller, which they do even if their client has left."""
         self._has_refused_client = False
 
     def _settings(self) -> tuple[Given, ...]:
@@ -144,11 +146,15 @@ class ZooKeeperServer:
             self._connections.add(writer.transport)
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 command = await reader.readexactly(len(COMMAND))
-                if command == COMMAND:
-                    request = membership.decode(Request, await reader.readline())
-                    writer.write(membership.encode(await self._respond(request)))
-                else:
-                    writer.write((await self._four_letters(command)).encode())
+                line = await reader.readline() if command == COMMAND else b""
+                if self._responding.locked():
+                    return
+                async with self._responding:
+                    if command == COMMAND:
+                        request = membership.decode(Request, line)
+                        writer.write(membership.encode(await self._respond(request)))
+                    else:
+                        writer.write((await self._four_letters(command)).encode())
 
     async def _respond(self, request: Request) -> Response:
         response = Response(cluster_id=self._cluster_id)

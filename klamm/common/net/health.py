@@ -23,6 +23,8 @@ REQUEST_BYTES_MAX = 8_192
 REQUEST_TIMEOUT_S = 5.0
 CONNECTIONS_MAX = 128
 """Nobody logs in here, so all connections are `Strangers`."""
+SCRAPES_MAX = 64
+"""Requests for metrics that wait for their turn, which they do even if their client has left."""
 BACKLOG = 100
 """Connections that the kernel queues until they are accepted."""
 
@@ -58,6 +60,7 @@ class HealthServer:
         self._pages = pages
         self._server: asyncio.Server | None = None
         self._connections = Strangers(CONNECTIONS_MAX)
+        self._scrapes = asyncio.Semaphore(SCRAPES_MAX)
         self._formatting = asyncio.Lock()
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
@@ -137,17 +140,20 @@ class HealthServer:
         as_json = "format=json" in query or "accept: application/json" in headers
         match path:
             case "/metrics":
-                pages = self._pages
-                async with (
-                    self._formatting
-                ):  # Only one thread at a time, since others flush the log.
-                    text = await asyncio.to_thread(pages.metrics())
-                return _Answer("200 OK", text, pages.metrics_content_type)
+                return await self._metrics()
             case "/livez" | "/healthz":
                 return _health(self._pages.not_alive(), as_json=as_json)
             case "/readyz":
                 return _health(self._pages.not_ready(), as_json=as_json)
         return _Answer("404 Not Found", b"/metrics, /livez or /readyz\n")
+
+    async def _metrics(self) -> _Answer:
+        if self._scrapes.locked():
+            return _Answer("503 Service Unavailable", b"too many requests for metrics\n")
+        # Only one thread at a time, since others flush the log.
+        async with self._scrapes, self._formatting:
+            text = await asyncio.to_thread(self._pages.metrics())
+        return _Answer("200 OK", text, self._pages.metrics_content_type)
 
 
 def _health(reasons: Sequence[str], *, as_json: bool) -> _Answer:

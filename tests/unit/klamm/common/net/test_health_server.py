@@ -4,6 +4,7 @@ import asyncio
 import json
 import socket
 import ssl
+import threading
 from collections.abc import AsyncIterator
 
 import pytest
@@ -173,3 +174,27 @@ async def test_the_port_is_logged(caplog: pytest.LogCaptureFixture) -> None:
         port = await server.start("127.0.0.1", 0)
     await server.close()
     assert [vars(record)["fields"] for record in caplog.records] == [{"port": port}]
+
+
+async def test_only_a_limited_number_of_requests_wait_for_metrics(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(health, "SCRAPES_MAX", 1)
+    monkeypatch.setattr(health, "REQUEST_TIMEOUT_S", DEADLINE_S)
+    has_begun = threading.Event()
+    may_end = threading.Event()
+
+    def page() -> bytes:
+        has_begun.set()
+        may_end.wait(DEADLINE_S)
+        return b"up 1\n"
+
+    pages = Pages(not_alive=list, not_ready=list, metrics=lambda: page, metrics_content_type="a/b")
+    server = HealthServer(pages)
+    port = await server.start("127.0.0.1", 0)
+    first = asyncio.create_task(get(port, "/metrics"))
+    await wait_until(has_begun.is_set)
+    assert [(await get(port, target))[0] for target in ("/metrics", "/livez")] == [503, 200]
+    may_end.set()
+    assert await first == (200, b"up 1\n")
+    await server.close()
