@@ -9,7 +9,7 @@
 
 The table is immutable and depends only on the log. So leader, followers and a restarted broker have
 the same one, and duplicates are recognised after a change of leader, too. Source: KIP-98, KIP-360,
-KIP-890. As in Kafka, idempotent producers may have five batches in flight
+KIP-890, KIP-1228. As in Kafka, idempotent producers may have five batches in flight
 (`max.in.flight.requests.per.connection`).
 """
 
@@ -27,6 +27,12 @@ NO_SEQUENCE = -1
 
 SEQUENCE_MAX = (1 << 31) - 1
 """The largest sequence number; the next one is 0."""
+
+EPOCH_MAX = 32_767
+"""The largest producer epoch. Only markers have it: the producer gets a new producer id."""
+
+TRANSACTION_V2 = 2
+"""The transaction version from which on the epoch is raised at the end of every transaction."""
 
 NO_OFFSET = Offset(-1)
 
@@ -103,6 +109,9 @@ class Marker(NamedTuple):
     epoch: int
     is_commit: bool
     coordinator_epoch: int
+    transaction_version: int = 0
+    """From TRANSACTION_V2 on, the marker's epoch is one higher than that of its transaction. The
+    log does not store this, and older coordinators do not send it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,12 +198,14 @@ def check_transaction(
     return ErrorCode.NONE if is_in_time else ErrorCode.INVALID_TXN_STATE
 
 
-def check_marker(producers: Producers, marker: Marker) -> ErrorCode:
+def check_marker(producers: Producers, marker: Marker) -> Duplicate | ErrorCode:
     """Whether this marker may be appended.
 
     Returns:
         NONE: It may.
-        INVALID_PRODUCER_EPOCH: There is a newer epoch of the producer.
+        Duplicate: It is in the log already.
+        INVALID_PRODUCER_EPOCH: There is a newer epoch of the producer, or the open transaction
+            began after the one that this marker ends (KIP-1228).
         TRANSACTION_COORDINATOR_FENCED: A newer coordinator has written a marker.
     """
     known = producers.get(marker.producer_id)
@@ -204,6 +215,13 @@ def check_marker(producers: Producers, marker: Marker) -> ErrorCode:
         return ErrorCode.INVALID_PRODUCER_EPOCH
     if marker.coordinator_epoch < known.coordinator_epoch:
         return ErrorCode.TRANSACTION_COORDINATOR_FENCED
+    if marker.transaction_version < TRANSACTION_V2 or marker.epoch > known.epoch:
+        return ErrorCode.NONE
+    if known.began_at != NO_OFFSET:
+        # No transaction follows the last epoch, so one that is open in it must be able to end.
+        return ErrorCode.NONE if marker.epoch == EPOCH_MAX else ErrorCode.INVALID_PRODUCER_EPOCH
+    if known.ended_at != NO_OFFSET:
+        return Duplicate(known.ended_at, known.ended_at)
     return ErrorCode.NONE
 
 

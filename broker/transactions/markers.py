@@ -16,6 +16,7 @@ from broker.transactions.marker_log import MarkerLog, Outcomes
 from broker.transactions.state import by_topic
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId, TopicPartition
+from klamm.common.metadata.features import VERSIONED_MARKERS
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.write_txn_markers import (
     WritableTxnMarker,
@@ -27,7 +28,9 @@ from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 
-WRITE_TXN_MARKERS_VERSION = 1
+VERSION = 2
+OLD_VERSION = 1
+"""Versions of WriteTxnMarkers. The old one lacks the transaction version."""
 
 AGAIN_S = 0.02
 AGAIN_S_MAX = 1.0
@@ -38,7 +41,7 @@ MARKERS_MAX = 1_000
 
 _FINAL_CODES = (ErrorCode.NONE, ErrorCode.INVALID_PRODUCER_EPOCH)
 """Results after which a marker is not sent again. INVALID_PRODUCER_EPOCH means that the partition
-knows a newer epoch of the producer: the transaction has ended there already."""
+knows a newer epoch or a later transaction of the producer: this one has ended there already."""
 
 
 @dataclass(slots=True, eq=False)
@@ -113,7 +116,7 @@ class MarkerSender:
             del self._waiting[leader][:MARKERS_MAX]
             try:
                 response = await self._peers.ask(
-                    leader, ApiKey.WRITE_TXN_MARKERS, WRITE_TXN_MARKERS_VERSION, _request(waiting)
+                    leader, ApiKey.WRITE_TXN_MARKERS, self._version_for(leader), _request(waiting)
                 )
                 answers = {marker.producer_id: _outcomes(marker) for marker in response.markers}
             except OSError as error:
@@ -128,6 +131,12 @@ class MarkerSender:
                 ):  # Cancelled if this broker is no longer the coordinator.
                     answer = answers.get(marker.marker.producer_id, {})
                     marker.outcomes.set_result(lost | answer)
+
+    def _version_for(self, leader: NodeId) -> int:
+        """A broker closes the connection after a version that it does not know."""
+        broker = self._replicas.image.brokers.get(leader)
+        is_known = broker is not None and VERSIONED_MARKERS in broker.features
+        return VERSION if is_known else OLD_VERSION
 
     async def close(self) -> None:
         tasks = list(self._sending.values())
@@ -145,6 +154,7 @@ def _request(waiting: Iterable[_Waiting]) -> WriteTxnMarkersRequest:
                 producer_epoch=marker.marker.epoch,
                 transaction_result=marker.marker.is_commit,
                 coordinator_epoch=marker.marker.coordinator_epoch,
+                transaction_version=marker.marker.transaction_version,
                 topics=[
                     WritableTxnMarkerTopic(name=topic, partition_indexes=indexes)
                     for topic, indexes in by_topic(marker.partitions).items()

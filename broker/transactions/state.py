@@ -18,17 +18,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
-from broker.replica.producer_state import ProducerEpoch
+from broker.replica.producer_state import EPOCH_MAX, TRANSACTION_V2, ProducerEpoch
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition
 
-EPOCH_MAX = 32_767
-"""The largest producer epoch. Only markers have it: the producer gets a new producer id."""
-
 NO_ID = -1
-
-TRANSACTION_V2 = 2
-"""The transaction version from which on the epoch is raised at the end of every transaction."""
 
 
 class Status(IntEnum):
@@ -71,7 +65,8 @@ class Transaction:
     next_producer_id: int = NO_ID
     """The producer id to use after this transaction; NO_ID if it stays the same."""
     version: int = 0
-    """Transaction version that the producer uses."""
+    """Transaction version that the producer uses. In PREPARED, it is TRANSACTION_V2 only if the
+    epoch was raised for the markers."""
 
     @property
     def producer(self) -> ProducerEpoch:
@@ -255,7 +250,7 @@ def fenced(known: Transaction, new_id: int, now_ms: int) -> Transaction:
     `new_id` is an unused producer id, if there are no epochs left.
     """
     assert known.status is Status.ONGOING, f"nothing to abort: {known.status.title}"
-    aborted = replace(known, status=Status.PREPARE_ABORT, changed_ms=now_ms)
+    aborted = replace(known, status=Status.PREPARE_ABORT, changed_ms=now_ms, version=TRANSACTION_V2)
     return _with_next_epoch(aborted, new_id)
 
 

@@ -136,6 +136,7 @@ class TransactionPartition(CoordinatedPartition[Change]):
             epoch=ending.epoch,
             is_commit=ending.status is state.Status.PREPARE_COMMIT,
             coordinator_epoch=self.leader_epoch,
+            transaction_version=ending.version,
         )
         try:
             while self.leads and entry.is_ending:

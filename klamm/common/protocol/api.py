@@ -40,7 +40,7 @@ class ApiKey(IntEnum):
     ADD_PARTITIONS_TO_TXN = 24, 0, 5, 3
     ADD_OFFSETS_TO_TXN = 25, 0, 4, 3
     END_TXN = 26, 0, 5, 3
-    WRITE_TXN_MARKERS = 27, 1, 1, 1
+    WRITE_TXN_MARKERS = 27, 1, 2, 1
     TXN_OFFSET_COMMIT = 28, 0, 6, 3
     DESCRIBE_ACLS = 29, 1, 3, 2
     CREATE_ACLS = 30, 1, 3, 2

@@ -1,6 +1,16 @@
-"""WriteTxnMarkers (key 27), version 1: writes transaction markers to partitions (KIP-98)."""
+"""WriteTxnMarkers (key 27), versions 1-2: writes transaction markers (KIP-98, KIP-1228)."""
 
-from klamm.common.protocol.schema import Bool, Int16, Int32, Int64, String, array, message
+from klamm.common.protocol.schema import (
+    Bool,
+    Int8,
+    Int16,
+    Int32,
+    Int64,
+    String,
+    array,
+    message,
+    wire,
+)
 
 
 @message
@@ -16,6 +26,7 @@ class WritableTxnMarker:
     transaction_result: Bool = False
     topics: list[WritableTxnMarkerTopic] = array()
     coordinator_epoch: Int32 = 0
+    transaction_version: Int8 = wire("2+", default=0)
 
 
 @message

@@ -10,7 +10,9 @@ from hypothesis import strategies as st
 from broker.replica import producer_state_manager
 from broker.replica.markers import marker_batch
 from broker.replica.producer_state import (
+    EPOCH_MAX,
     NO_PRODUCERS,
+    Duplicate,
     Incoming,
     Marker,
     Producers,
@@ -49,6 +51,11 @@ def batch(sequence: int = 0, epoch: int = 1, transactional: bool = True) -> Inco
 
 def marker(epoch: int = 1, coordinator_epoch: int = 3) -> Marker:
     return Marker(PID, epoch, is_commit=True, coordinator_epoch=coordinator_epoch)
+
+
+def raised(epoch: int) -> Marker:
+    """A marker of transaction version 2."""
+    return marker(epoch)._replace(transaction_version=2)
 
 
 def after(*events: Incoming | Marker) -> Producers:
@@ -99,12 +106,17 @@ def test_which_transactional_batches_are_accepted(
         ([batch(), marker()], marker(), ErrorCode.NONE),
         ([marker()], marker(coordinator_epoch=2), FENCED),
         ([marker(), batch()], marker(coordinator_epoch=2), FENCED),
+        ([], raised(2), ErrorCode.NONE),
+        ([batch()], raised(2), ErrorCode.NONE),
+        ([batch(), raised(2)], raised(2), Duplicate(Offset(11), Offset(11))),
+        ([batch(), raised(2), batch(epoch=2)], raised(2), ErrorCode.INVALID_PRODUCER_EPOCH),
+        ([batch(epoch=EPOCH_MAX)], raised(EPOCH_MAX), ErrorCode.NONE),
     ],
 )
 def test_which_markers_are_accepted(
-    before: list[Incoming | Marker], now: Marker, code: ErrorCode
+    before: list[Incoming | Marker], now: Marker, code: Duplicate | ErrorCode
 ) -> None:
-    assert check_marker(after(*before), now) is code
+    assert check_marker(after(*before), now) == code
 
 
 def test_a_marker_does_not_change_the_sequence_number() -> None:

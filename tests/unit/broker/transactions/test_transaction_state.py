@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from broker.replica.producer_state import ProducerEpoch
+from broker.replica.producer_state import EPOCH_MAX, ProducerEpoch
 from broker.transactions import state
-from broker.transactions.state import EPOCH_MAX, Status, Transaction
+from broker.transactions.state import Status, Transaction
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition
 

@@ -11,9 +11,9 @@ import pytest
 from broker.coordination.coordinated_partition import Entry
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.replica.partition import Partition
-from broker.replica.producer_state import ProducerEpoch
+from broker.replica.producer_state import EPOCH_MAX, ProducerEpoch
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
-from broker.transactions.state import EPOCH_MAX, Transaction
+from broker.transactions.state import Transaction
 from klamm.common import turns
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition

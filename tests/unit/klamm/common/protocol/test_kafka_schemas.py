@@ -25,9 +25,6 @@ pytestmark = pytest.mark.skipif(not JARS.exists(), reason="needs `make kafka-jar
 FORMER_NAMES = {("TxnOffsetCommitRequest", "GenerationIdOrMemberEpoch"): "GenerationId"}
 """Fields that Kafka has renamed. Names are not sent, but they reveal swapped fields."""
 
-UNSUPPORTED_VERSIONS = {"WRITE_TXN_MARKERS": 2}
-"""The latest version of APIs where Klamm is behind. This one is sent only by brokers and tools."""
-
 Schema = dict[str, Any]
 """A message or a field, as Kafka's JSON has it."""
 
@@ -85,7 +82,7 @@ def test_the_latest_stable_versions_are_supported(schemas: dict[tuple[int, str],
             latest -= 1
         if api.versions[-1] < latest:
             behind[api.name] = latest
-    assert behind == UNSUPPORTED_VERSIONS
+    assert behind == {}
 
 
 def has(schema: Schema, key: str, version: int) -> bool:
