@@ -129,7 +129,7 @@ NO_PRODUCERS: Producers = Map()
 
 def check(producers: Producers, batch: Incoming, *, is_new: bool = False) -> Duplicate | ErrorCode:
     """Whether this batch may be appended. `is_new`: its producer cannot have written to this
-    partition before.
+    partition before, in the batch's epoch.
 
     Returns:
         NONE: It may.

@@ -143,3 +143,14 @@ async def test_a_late_marker_of_a_fence_does_not_end_the_next_transaction(
     assert (await end(one, new)).error_code == 0
     await in_state(one, "CompleteCommit")
     assert (await fetched(one))[0] == [b"committed"]
+
+
+async def test_in_version_2_a_second_batch_does_not_overtake_the_first(one: OneBroker) -> None:
+    other = ProducerEpoch(5, 0)
+    assert await send(one, other, b"other", transactional=False, transactional_id=None) is ALL
+    producer = await begin(one)
+    codes = [
+        await send(one, producer, b"x", sequence=sequence, version=ADDS_VERSION)
+        for sequence in (1, 0, 1)
+    ]
+    assert codes == [ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ALL, ALL]
