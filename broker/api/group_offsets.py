@@ -4,7 +4,7 @@ Changes are answered when all in-sync replicas of the group's partition have the
 """
 
 import asyncio
-from collections.abc import Awaitable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 from uuid import UUID
 
@@ -25,7 +25,7 @@ from broker.api.declaration import (
 from broker.coordination.record_writer import resolve
 from broker.groups.classic import ClassicGroup
 from broker.groups.group_partition import GroupEntry, GroupPartition
-from broker.groups.group_records import NO_EXPIRY, Committed
+from broker.groups.group_records import NO_EXPIRY, Committed, SeenTopic
 from broker.groups.share import ShareGroup
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.errors import ApiError, ErrorCode
@@ -77,7 +77,7 @@ NOTHING = Committed(NOTHING_COMMITTED, -1, "", -1)
 PENDING = Committed(NOTHING_COMMITTED, -1, "", -1)
 """Stands for an offset that an open transaction may change (KIP-447)."""
 
-Wanted = Iterable[tuple[str, Iterable[int]]] | None
+Wanted = Sequence[tuple[str, Sequence[int]]] | None
 """Topics and partitions; None: all with a committed offset."""
 
 
@@ -91,10 +91,12 @@ def commit(
     for topic in request.topics:
         answered = []
         name = name_of(services, topic.topic_id) if by_id else topic.name
+        seen = seen_topic(services, name)
         for row in topic.partitions:
             code = commit_error(services, name, row)
             if name is not None and code is ErrorCode.NONE:
-                taken[name, row.partition_index] = committed(row, now_ms, request.retention_time_ms)
+                offset = committed(row, seen, now_ms, request.retention_time_ms)
+                taken[name, row.partition_index] = offset
             answered.append(
                 OffsetCommitResponsePartition(partition_index=row.partition_index, error_code=code)
             )
@@ -157,6 +159,7 @@ def check_commit(
         in_transaction=in_transaction,
         is_old=is_old,
     )
+    partition.check_topics(entry, offsets, services.image)
     services.groups.memory.take(entry.added_bytes(offsets))
     return partition
 
@@ -185,8 +188,16 @@ def commit_error(
     return ErrorCode.NONE
 
 
+def seen_topic(services: BrokerServices, name: str | None) -> SeenTopic | None:
+    """The topic that has this name now; None if there is none."""
+    image = services.image
+    topic_id = None if name is None else image.topics.by_name.get(name)
+    return None if topic_id is None else SeenTopic(topic_id, image.provenance.offset)
+
+
 def committed(
     row: OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition,
+    topic: SeenTopic | None,
     now_ms: int,
     retention_ms: int = NO_EXPIRY,
 ) -> Committed:
@@ -196,6 +207,7 @@ def committed(
         metadata=row.committed_metadata or "",
         commit_ms=now_ms,
         expire_ms=min(now_ms + retention_ms, LONG_MAX) if retention_ms >= 0 else NO_EXPIRY,
+        topic=topic,
     )
 
 
@@ -246,7 +258,7 @@ def _fetched_group(
 ) -> OffsetFetchResponseGroup:
     known = services.image.topics.by_name
     unknown: list[OffsetFetchResponseTopics] = []
-    wanted: list[tuple[str, Iterable[int]]] = []
+    wanted: list[tuple[str, Sequence[int]]] = []
     for topic in request.topics or ():
         name = name_of(services, topic.topic_id) if by_id else topic.name
         if name is None:
@@ -259,11 +271,20 @@ def _fetched_group(
         found = _offsets(services, request.group_id, asked, is_stable)
     except ApiError as error:
         return OffsetFetchResponseGroup(group_id=request.group_id, error_code=error.code)
-    if by_id:  # Omit topics that were deleted since.
-        found = {name: rows for name, rows in found.items() if name in known}
+    if by_id:
+        found = {
+            name: [(index, _of_topic(offset, known[name])) for index, offset in rows]
+            for name, rows in found.items()
+            if name in known
+        }
     return OffsetFetchResponseGroup(
         group_id=request.group_id, topics=[*_fetched_topics(found, known), *unknown]
     )
+
+
+def _of_topic(offset: Committed, topic_id: TopicId) -> Committed:
+    """The offset, unless it is for a later topic that has the same name."""
+    return offset if offset.topic is None or offset.topic.topic_id == topic_id else NOTHING
 
 
 def _fetched_topics(
@@ -335,11 +356,10 @@ def _offsets(
         ApiError: This broker does not coordinate the group.
     """
     partition = services.groups.partitions.of(group_id)
-    entry = partition.groups.get(group_id)
-    known = {} if entry is None else dict(entry.offsets)
+    places = None if wanted is None else [(name, at) for name, indexes in wanted for at in indexes]
+    known = partition.valid_offsets(group_id, services.image, places)
     if is_stable:
-        for topic, index in partition.pending.of(group_id):
-            known[topic, index] = PENDING
+        known |= dict.fromkeys(partition.unstable(group_id, services.image), PENDING)
     found: dict[str, list[tuple[int, Committed]]] = {}
     if wanted is None:
         for (name, index), offset in sorted(known.items()):

@@ -203,7 +203,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
     def decode(cls, written: Iterable[Record]) -> Iterator[Change]:
         for record in written:
             try:
-                change = cls.read(record.key, record.value)
+                change = cls.read(record)
             except ValueError as error:
                 _log.warning("skipping an invalid record", offset=record.offset, error=error)
                 continue
@@ -223,7 +223,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
 
     @staticmethod
     @abstractmethod
-    def read(key: bytes | None, value: bytes | None) -> Change | None:
+    def read(record: Record) -> Change | None:
         """Decode a record. None: it has a version that is not known here.
 
         Raises:

@@ -11,7 +11,7 @@ that order.
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
@@ -76,6 +76,14 @@ def resolve(ticket: "asyncio.Future[Answer]", answer: Answer) -> None:
         ticket.set_result(answer)
 
 
+class _Soon(NamedTuple):
+    """The arguments of `write_soon`."""
+
+    records: Sequence[NewRecord]
+    on_appended: Callable[[Offset], None]
+    outcome: Outcome
+
+
 class RecordWriter:
     """Writes to one partition in one leader epoch."""
 
@@ -97,15 +105,17 @@ class RecordWriter:
         self._pending_outcomes = 0
         """Number of callbacks for earlier writes that were not called yet."""
         self._timeout_s = timeout_ms / 1_000
-        self._soon: list[tuple[Sequence[NewRecord], Outcome]] = []
+        self._soon: list[_Soon] = []
 
-    def write_soon(self, records: Sequence[NewRecord], outcome: Outcome) -> None:
-        """Append records at the end of this iteration of the event loop. `outcome` is called with
-        the result. If that is not known after the timeout, it is called with
-        COORDINATOR_NOT_AVAILABLE first."""
+    def write_soon(
+        self, records: Sequence[NewRecord], on_appended: Callable[[Offset], None], outcome: Outcome
+    ) -> None:
+        """Append records at the end of this iteration of the event loop. If they are appended,
+        `on_appended` is called with the end offset. `outcome` is called with the result. If that is
+        not known after the timeout, it is called with COORDINATOR_NOT_AVAILABLE first."""
         if not self._soon:
             self._loop.call_soon(self.flush)
-        self._soon.append((records, outcome))
+        self._soon.append(_Soon(records, on_appended, outcome))
 
     def flush(self) -> None:
         """Append the records of `write_soon` now."""
@@ -114,24 +124,26 @@ class RecordWriter:
         if soon:
             self._write_together(soon)
 
-    def _write_together(self, soon: list[tuple[Sequence[NewRecord], Outcome]]) -> None:
+    def _write_together(self, soon: list[_Soon]) -> None:
         try:
-            end_offset = self.append([record for records, _ in soon for record in records])
+            end_offset = self.append([record for write in soon for record in write.records])
         except ApiError as error:
             if len(soon) > 1 and error.code is ErrorCode.INVALID_COMMIT_OFFSET_SIZE:
                 for write in soon:  # One may be too large, or only all together.
                     self._write_together([write])
                 return
-            for _, outcome in soon:
-                outcome(error.code)
+            for write in soon:
+                write.outcome(error.code)
             return
+        for write in soon:
+            write.on_appended(end_offset)
         timer: asyncio.TimerHandle | None = None
 
         def report(code: ErrorCode) -> None:
             if timer is not None:
                 timer.cancel()
-            for _, outcome in soon:
-                outcome(code)
+            for write in soon:
+                write.outcome(code)
 
         if not self.on_committed(end_offset, report):
             late = ErrorCode.COORDINATOR_NOT_AVAILABLE

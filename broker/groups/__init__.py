@@ -8,10 +8,11 @@
     assignors         assign partitions to the members of the consumer protocol. Pure
     topic_patterns    subscriptions by regular expression
     configs           configs that are set on a single group
+    offset_topics     whether an offset belongs to the topic that has its name now. Pure
     group_records     the records of __consumer_offsets that groups and offsets are stored in. Pure
     consumer_records  the records of groups in the consumer protocol. Pure
     share_records     the records of share groups. Pure
-    pending_offsets   offsets that open transactions have committed. Pure
+    pending_offsets   offsets that are written, but not valid yet. Pure
     group_partition   all groups of one partition of __consumer_offsets, see broker/coordination
     coordinator       all groups that this broker coordinates
     lag               the consumer lag of these groups, for metrics

@@ -2,8 +2,11 @@
 
     request ─▶ the group decides ─▶ `execute`: write ─▶ replay ─▶ committed ─▶ response
 
-The offsets that a group has committed are replayed only when they are committed to the log, because
-OffsetFetch returns them at once, and no decision depends on them.
+Offsets and transaction markers are replayed only when the high watermark has passed them, because
+OffsetFetch returns offsets at once, and no decision depends on them. So the offsets are always what
+the next coordinator would load from the committed records.
+
+Long because groups and their offsets share one log, and a group exists as long as it has either.
 """
 
 import asyncio
@@ -11,7 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, NamedTuple, TypeVar, get_args
+from typing import Any, TypeVar, get_args
 
 from broker.coordination.coordinated_partition import CoordinatedPartition, Entry
 from broker.coordination.decision import Decision, Response, Ticket
@@ -23,7 +26,8 @@ from broker.groups.consumer import ConsumerGroup
 from broker.groups.conversion import to_classic, to_consumer
 from broker.groups.group import GroupKey, GroupLimits, GroupRecord, GroupState, Now
 from broker.groups.group_records import Committed, TopicOffset
-from broker.groups.pending_offsets import PendingOffsets
+from broker.groups.offset_topics import OffsetTopics, Place, check_not_older
+from broker.groups.pending_offsets import PendingOffsets, TransactionalOffset, UncommittedChanges
 from broker.groups.share import ShareGroup
 from broker.groups.topic_patterns import EVERYTHING, VisibleTopics
 from broker.replica.manager import ReplicaManager
@@ -34,7 +38,8 @@ from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
 from klamm.common.log.record_batch import BatchHeader, read_records
-from klamm.common.log.records import NewRecord
+from klamm.common.log.records import NewRecord, Record
+from klamm.common.metadata.image import MetadataImage
 from klamm.common.telemetry.logs import logger
 from klamm.common.turns import Turns
 
@@ -58,14 +63,6 @@ _CONVERSIONS: Mapping[tuple[type, type], Callable[[Any, Now], list[GroupRecord]]
 Kind = TypeVar("Kind", bound=AnyGroup)
 
 
-class TransactionalOffset(NamedTuple):
-    """An offset that was committed in a transaction."""
-
-    producer_id: int
-    offset: TopicOffset
-    value: Committed
-
-
 Change = group_records.Change | TransactionalOffset | Marker
 """A change that is in the log."""
 
@@ -75,9 +72,8 @@ class GroupEntry(Entry):
     """A group with its committed offsets, and the timer for its next deadline."""
 
     group: AnyGroup
-    offsets: dict[tuple[str, int], Committed] = field(default_factory=dict)
-    committing: set[tuple[str, int]] = field(default_factory=set)
-    """Topics and partitions of commits that have no outcome yet."""
+    offsets: dict[Place, Committed] = field(default_factory=dict)
+    """Also those of deleted topics, until their tombstones are committed; see `valid_offsets`."""
     timer: asyncio.TimerHandle | None = None
     due_ms: int = 0
 
@@ -87,7 +83,7 @@ class GroupEntry(Entry):
         offsets = sum(PARTITION_BYTES + len(offset.metadata) for offset in self.offsets.values())
         return ENTRY_BYTES + len(self.group.group_id) + self.group.size_bytes + offsets
 
-    def added_bytes(self, offsets: Mapping[tuple[str, int], Committed]) -> int:
+    def added_bytes(self, offsets: Mapping[Place, Committed]) -> int:
         """By how much these offsets would increase the memory."""
         added = 0
         for where, offset in offsets.items():
@@ -111,7 +107,9 @@ class GroupPartition(CoordinatedPartition[Change]):
         """`limits` returns those of a group, with its present configs; `timeout_ms` is as in
         `CoordinatedPartition`."""
         self.groups: dict[str, GroupEntry] = {}
-        self.pending = PendingOffsets()
+        self._pending = PendingOffsets()
+        self._uncommitted = UncommittedChanges()
+        self._topics = OffsetTopics()
         self._replicas = replicas
         self._limits = limits
         self._deleted: set[str] = set()
@@ -253,42 +251,90 @@ class GroupPartition(CoordinatedPartition[Change]):
             self._on_time(entry)
             await self.wait_until_committed(entry, None)
 
-    # Offsets.
+    # Reading offsets.
 
-    def commit(
-        self, group_id: str, offsets: Mapping[tuple[str, int], Committed], outcome: Outcome
+    def valid_offsets(
+        self, group_id: str, image: MetadataImage, places: Iterable[Place] | None = None
+    ) -> dict[Place, Committed]:
+        """The group's offsets for these topics and partitions, or all of them, except those whose
+        topic is deleted in `image`."""
+        self._replay_committed()
+        entry = self.groups.get(group_id)
+        offsets = {} if entry is None else entry.offsets
+        return {
+            place: offset
+            for place in (offsets if places is None else places)
+            if (offset := offsets.get(place)) and not self._topics.is_stale(place, offset, image)
+        }
+
+    def unstable(self, group_id: str, image: MetadataImage) -> set[Place]:
+        """Topics and partitions whose offsets an open transaction may change."""
+        self._replay_committed()
+        return {
+            change.offset[1:]
+            for change in (*self._pending.of(group_id), *self._uncommitted.of(group_id))
+            if isinstance(change, TransactionalOffset)
+            and not self._topics.is_stale(change.offset[1:], change.value, image)
+        }
+
+    def changing(self, group_id: str) -> list[tuple[Place, Committed]]:
+        """The offsets that are written, but not valid yet: in an open transaction, or in records
+        that are not committed."""
+        self._log.flush()
+        self._replay_committed()
+        changes = (*self._pending.of(group_id), *self._uncommitted.of(group_id))
+        return [(change[0][1:], change[1]) for change in changes if change[1] is not None]
+
+    def places(self, entry: GroupEntry) -> set[Place]:
+        """Topics and partitions for which the group has an offset, or is about to have one."""
+        return {place for place, _ in self._all_offsets(entry)}
+
+    def _all_offsets(self, entry: GroupEntry) -> list[tuple[Place, Committed]]:
+        return [*self.changing(entry.group.group_id), *entry.offsets.items()]
+
+    # Deleted topics.
+
+    def on_topics_deleted(self, names: set[str]) -> None:
+        """Offsets without a topic id are no longer valid for topics with these names."""
+        self._topics.on_deleted(names, is_loaded=self.loaded)
+
+    def stale(self, entry: GroupEntry) -> set[Place]:
+        """Topics and partitions for which the group has only offsets of deleted topics, so that a
+        tombstone would remove nothing else."""
+        image = self._replicas.image
+        offsets = self._all_offsets(entry)
+        needed = {
+            place for place, offset in offsets if not self._topics.is_stale(place, offset, image)
+        }
+        return {place for place, _ in offsets} - needed
+
+    def check_topics(
+        self, entry: GroupEntry, offsets: Mapping[Place, Committed], image: MetadataImage
     ) -> None:
+        """Check that new offsets, for topics of `image`, would replace none of a later topic.
+
+        Raises:
+            ApiError: COORDINATOR_LOAD_IN_PROGRESS.
+        """
+        if self._topics.is_behind(image):
+            check_not_older(offsets, self._all_offsets(entry), image)
+
+    # Changing offsets.
+
+    def commit(self, group_id: str, offsets: Mapping[Place, Committed], outcome: Outcome) -> None:
         """Commit offsets. `outcome` is called with the error code; after the timeout with
         COORDINATOR_NOT_AVAILABLE, and then with the error code all the same."""
-        written = []
-        for place, offset in offsets.items():
-            key = TopicOffset(group_id, *place)
-            written.append(group_records.offset_record(key, offset))
-            self.pending.supersede(key)
-        entry = self.groups.get(group_id)
-        if entry is not None:
-            entry.committing.update(offsets)
+        changes = [(TopicOffset(group_id, *place), value) for place, value in offsets.items()]
 
         def on_written(code: ErrorCode) -> None:
-            if entry is not None:
-                entry.committing.difference_update(offsets)
-            if code is ErrorCode.NONE:
-                self.entry(group_id).offsets.update(offsets)
+            self._replay_committed()
             outcome(code)
 
-        self._log.write_soon(written, on_written)
-
-    def changing(self, entry: GroupEntry) -> set[tuple[str, int]]:
-        """Topics and partitions whose offsets are written, but not valid yet: in an open
-        transaction, or in records that are not committed."""
-        return entry.committing.union(self.pending.of(entry.group.group_id))
-
-    def places(self, entry: GroupEntry) -> set[tuple[str, int]]:
-        """Topics and partitions for which the group has an offset, or is about to have one."""
-        return self.changing(entry).union(entry.offsets)
+        records = [group_records.offset_record(*change) for change in changes]
+        self._log.write_soon(records, partial(self._uncommitted.add, group_id, changes), on_written)
 
     def delete(
-        self, entry: GroupEntry, places: Iterable[tuple[str, int]], *, keeps_group: bool = False
+        self, entry: GroupEntry, places: Iterable[Place], *, keeps_group: bool = False
     ) -> None:
         """Delete offsets, also changing ones, and the group if nothing is left of it. That takes
         effect when it is committed: see `wait_until_committed`.
@@ -313,23 +359,18 @@ class GroupPartition(CoordinatedPartition[Change]):
                 entry.end = self._log.append([*map(group_records.encode, records)])
             self._log.on_committed(entry.end, on_committed)
 
-    def _delete_offsets(self, entry: GroupEntry, places: Sequence[tuple[str, int]]) -> None:
-        keys = [TopicOffset(entry.group.group_id, *place) for place in places]
-        entry.end = self._log.append([group_records.encode((key, None)) for key in keys])
-        for key in keys:
-            self.pending.supersede(key)
-
-        def on_committed(code: ErrorCode) -> None:
-            for place in places if code is ErrorCode.NONE else ():
-                entry.offsets.pop(place, None)
-
-        self._log.on_committed(entry.end, on_committed)
+    def _delete_offsets(self, entry: GroupEntry, places: Sequence[Place]) -> None:
+        group_id = entry.group.group_id
+        changes = [(TopicOffset(group_id, *place), None) for place in places]
+        entry.end = self._log.append([*map(group_records.encode, changes)])
+        self._uncommitted.add(group_id, changes, entry.end)
+        self._log.on_committed(entry.end, lambda _: self._replay_committed())
 
     def commit_in_transaction(
         self,
         group_id: str,
         producer: ProducerEpoch,
-        offsets: dict[tuple[str, int], Committed],
+        offsets: Mapping[Place, Committed],
         verified_at: Offset | None,
     ) -> "asyncio.Future[ErrorCode]":
         """Write offsets in a transaction. They become valid when it is committed, see
@@ -338,11 +379,13 @@ class GroupPartition(CoordinatedPartition[Change]):
         Raises:
             ApiError: They were not written.
         """
-        changes = [(TopicOffset(group_id, *place), value) for place, value in offsets.items()]
-        end_offset = self._log.append(
-            [group_records.offset_record(*change) for change in changes], producer, verified_at
-        )
-        self.replay([TransactionalOffset(producer.producer_id, *change) for change in changes])
+        changes = [
+            TransactionalOffset(TopicOffset(group_id, *place), value, producer.producer_id)
+            for place, value in offsets.items()
+        ]
+        records = [group_records.offset_record(change.offset, change.value) for change in changes]
+        end_offset = self._log.append(records, producer, verified_at)
+        self._uncommitted.add(group_id, changes, end_offset)
         return self._outcome(end_offset)
 
     def end_transaction(self, marker: Marker) -> "asyncio.Future[ErrorCode]":
@@ -353,22 +396,31 @@ class GroupPartition(CoordinatedPartition[Change]):
             ApiError: The marker was not written.
         """
         self._log.flush()
-        return self._outcome(self.partition.end_transaction(marker).end_offset, marker)
+        end_offset = self.partition.end_transaction(marker).end_offset
+        self._uncommitted.add_marker(marker, end_offset)
+        return self._outcome(end_offset)
 
-    def _outcome(self, end_offset: Offset, *replayed: Marker) -> "asyncio.Future[ErrorCode]":
+    def _outcome(self, end_offset: Offset) -> "asyncio.Future[ErrorCode]":
         known: asyncio.Future[ErrorCode] = self._loop.create_future()
 
         def on_committed(code: ErrorCode) -> None:
-            if code is ErrorCode.NONE:
-                self.replay(replayed)
+            self._replay_committed()
             resolve(known, code)
 
         self._log.on_committed(end_offset, on_committed)
         return known
 
+    def _replay_committed(self) -> None:
+        """The high watermark decides, and not the outcome of a write: after an error, its records
+        may be committed all the same. A follower's high watermark may be that of other records."""
+        if self.leads:
+            self.replay(self._uncommitted.take(self.partition.high_watermark))
+
     # The log.
 
-    read = staticmethod(group_records.read)
+    @staticmethod
+    def read(record: Record) -> Change | None:
+        return group_records.read(record.key, record.value, record.headers)
 
     @classmethod
     def read_transaction(cls, header: BatchHeader, batch: memoryview) -> Iterator[Change]:
@@ -379,7 +431,7 @@ class GroupPartition(CoordinatedPartition[Change]):
             return
         for change in cls.decode(read_records(batch)):
             if isinstance(change[0], TopicOffset) and isinstance(change[1], Committed):
-                yield TransactionalOffset(header.producer_id, change[0], change[1])
+                yield TransactionalOffset(change[0], change[1], header.producer_id)
 
     @staticmethod
     def encode(change: Change) -> NewRecord:
@@ -388,7 +440,7 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     def begin_replay(self) -> None:
         self.groups.clear()
-        self.pending = PendingOffsets()
+        self._pending = PendingOffsets()
         self._deleted.clear()
 
     def replay(self, changes: Sequence[Change]) -> None:
@@ -398,13 +450,14 @@ class GroupPartition(CoordinatedPartition[Change]):
                 continue
             if isinstance(change, TransactionalOffset):
                 self.entry(change.offset.group_id)  # Exists even if the transaction is aborted.
-                self.pending.add(*change)
+                self._pending.add(*change)
+                self._topics.on_replayed(change.offset.topic, change.value)
                 continue
             key, value = change
             if isinstance(key, GroupKey):
                 self._replay_group(key, value)
                 continue
-            self.pending.supersede(key)
+            self._pending.supersede(key)
             self._replay_offset(key, value)
 
     def _replay_group(self, key: GroupKey, value: Any) -> None:
@@ -423,13 +476,16 @@ class GroupPartition(CoordinatedPartition[Change]):
     def _replay_offset(self, key: TopicOffset, value: Committed | None) -> None:
         if value is not None:
             self.entry(key.group_id).offsets[key.topic, key.partition] = value
+            self._topics.on_replayed(key.topic, value)
         elif key.group_id in self.groups:
             self.groups[key.group_id].offsets.pop((key.topic, key.partition), None)
 
     def _on_ended(self, marker: Marker) -> None:
-        ended = self.pending.end(marker.producer_id)
-        for offset, value in ended.items() if marker.is_commit else ():
-            self._replay_offset(offset, value)
+        if marker.is_commit:
+            for offset, value in self._pending.commit(marker.producer_id).items():
+                self._replay_offset(offset, value)
+        else:
+            self._pending.abort(marker.producer_id)
 
     async def on_loaded(self) -> int:
         turns = Turns()

@@ -9,6 +9,9 @@
 Every key and value begins with its version, an int16. This module writes version 1 (keys of
 offsets), 2 (keys of groups) and 3 (both values), and reads earlier ones, too. Source: Kafka's
 group-coordinator schemas.
+
+The id of an offset's topic is in a header of its record, which other readers ignore. Kafka has it
+in version 4 of the value, but older brokers of Klamm would skip such a record (decision 64).
 """
 
 import struct
@@ -16,10 +19,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, NamedTuple
+from uuid import UUID
 
 from broker.groups import consumer_records, share_records
 from broker.groups.group import GroupKey, GroupRecord
-from klamm.common.log.records import NewRecord
+from klamm.common.ids import Offset, TopicId
+from klamm.common.log.records import Header, NewRecord
+from klamm.common.metadata.image import MetadataImage
 from klamm.common.protocol.embedded import Embedded
 from klamm.common.protocol.errors import MalformedFrameError
 from klamm.common.protocol.schema import Bytes, Int32, Int64, String, array, wire
@@ -29,6 +35,10 @@ CLASSIC_GROUP = 2
 VALUE_VERSION = 3
 
 NO_EXPIRY = -1
+
+TOPIC_HEADER = "topic"
+_SEEN_TOPIC = struct.Struct(">16sq")
+"""The name and the value of the header that has a `SeenTopic`."""
 
 KEYS_REMEMBERED_MAX = 10_000
 """Encoded keys that are cached: a group commits offsets for the same partitions again and again."""
@@ -46,6 +56,20 @@ class TopicOffset(NamedTuple):
     partition: int
 
 
+class SeenTopic(NamedTuple):
+    """The topic for which an offset was committed."""
+
+    topic_id: TopicId
+    metadata_offset: Offset
+    """The end offset of metadata that had this topic."""
+
+    def is_deleted(self, image: MetadataImage) -> bool:
+        """Whether the image proves that the topic was deleted. An older image may lack the topic
+        because it was created later."""
+        is_recent = image.provenance.offset >= self.metadata_offset
+        return is_recent and self.topic_id not in image.topics.by_id
+
+
 class Committed(NamedTuple):
     """A committed offset."""
 
@@ -56,6 +80,8 @@ class Committed(NamedTuple):
     """In milliseconds since 1970."""
     expire_ms: int = NO_EXPIRY
     """When it expires, if the client has set that."""
+    topic: SeenTopic | None = None
+    """None if an older broker has stored the offset."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -90,7 +116,9 @@ CODECS: Mapping[int, Any] = {
 }
 """For the records of all kinds of groups, by the version of their keys."""
 
-Change = tuple[TopicOffset, Committed | None] | GroupRecord
+OffsetChange = tuple[TopicOffset, Committed | None]
+
+Change = OffsetChange | GroupRecord
 """A key and its value; None: deleted."""
 
 
@@ -115,7 +143,10 @@ def offset_record(key: TopicOffset, value: Committed | None) -> NewRecord:
     else:
         head = struct.pack(">hqi", VALUE_VERSION, value.offset, value.leader_epoch)
         data = head + _string(value.metadata) + struct.pack(">q", value.commit_ms)
-    return NewRecord(key=_offset_key(key), value=data)
+    if value.topic is None:
+        return NewRecord(data, _offset_key(key))
+    seen = _SEEN_TOPIC.pack(value.topic.topic_id.bytes, value.topic.metadata_offset)
+    return NewRecord(data, _offset_key(key), ((TOPIC_HEADER, seen),))
 
 
 @lru_cache(maxsize=KEYS_REMEMBERED_MAX)
@@ -129,7 +160,7 @@ def _string(text: str) -> bytes:
     return struct.pack(">h", len(data)) + data
 
 
-def read(key: bytes | None, value: bytes | None) -> Change | None:
+def read(key: bytes | None, value: bytes | None, headers: tuple[Header, ...] = ()) -> Change | None:
     """Decode a record. None: it has a version that is not known here.
 
     Raises:
@@ -140,7 +171,7 @@ def read(key: bytes | None, value: bytes | None) -> Change | None:
         version = keys.number(">h")
         if version in OFFSET_KEYS:
             offset_key = TopicOffset(keys.text(), keys.text(), keys.number(">i"))
-            return offset_key, None if value is None else _committed(_Reader(value))
+            return offset_key, None if value is None else _committed(_Reader(value), headers)
         if version in CODECS:
             group_key = GroupKey(version, keys.text(), keys.text() if keys.has_more else "")
             return group_key, None if value is None else CODECS[version].read(value)
@@ -176,7 +207,7 @@ class _Reader:
         return data.decode()
 
 
-def _committed(value: _Reader) -> Committed:
+def _committed(value: _Reader, headers: tuple[Header, ...]) -> Committed:
     version = value.number(">h")
     if not 0 <= version <= VALUE_VERSION:
         raise UnknownVersionError(f"unknown version {version}")
@@ -185,4 +216,14 @@ def _committed(value: _Reader) -> Committed:
     metadata = value.text()
     commit_ms = value.number(">q")
     expire_ms = value.number(">q") if version == 1 else NO_EXPIRY
-    return Committed(offset, leader_epoch, metadata, commit_ms, expire_ms)
+    return Committed(offset, leader_epoch, metadata, commit_ms, expire_ms, _seen_topic(headers))
+
+
+@lru_cache(maxsize=KEYS_REMEMBERED_MAX)
+def _seen_topic(headers: tuple[Header, ...]) -> SeenTopic | None:
+    """Cached, so that the offsets of a topic share one object."""
+    for name, value in headers:
+        if name == TOPIC_HEADER:
+            topic_id, metadata_offset = _SEEN_TOPIC.unpack_from(value or b"")
+            return SeenTopic(TopicId(UUID(bytes=topic_id)), metadata_offset)
+    return None

@@ -8,7 +8,8 @@ import asyncio
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from broker.groups.group_partition import GroupEntry, GroupPartition
+from broker.groups.group_partition import GroupPartition
+from broker.groups.offset_topics import Place
 from broker.peers import Link, tcp_connector
 from broker.replica.manager import ReplicaManager
 from klamm.common.config.broker import BrokerConfig
@@ -38,9 +39,6 @@ more."""
 ASK_TIMEOUT_MS = 2_000
 
 LIST_OFFSETS_VERSION = 9
-
-Place = tuple[str, int]
-"""A topic and a partition."""
 
 
 class Log(NamedTuple):
@@ -82,13 +80,14 @@ class LagGauges:
         self, partitions: Iterable[GroupPartition]
     ) -> dict[tuple[str, Place], int]:
         """The offsets by group id and partition: the first ROWS_MAX, in the order of group ids."""
-        entries: dict[str, GroupEntry] = {}
+        coordinators: dict[str, GroupPartition] = {}
         for partition in partitions:
-            entries |= partition.groups
+            coordinators |= dict.fromkeys(partition.groups, partition)
         committed: dict[tuple[str, Place], int] = {}
-        for group_id in sorted(entries):
+        for group_id in sorted(coordinators):
             await self._turns.wait()
-            for place, offset in entries[group_id].offsets.items():
+            offsets = coordinators[group_id].valid_offsets(group_id, self._replicas.image)
+            for place, offset in offsets.items():
                 if len(committed) == ROWS_MAX:
                     if not self._is_cut:
                         what = "too many groups to report the lag of all of them"

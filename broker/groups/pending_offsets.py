@@ -1,46 +1,123 @@
-"""Offsets that were committed in transactions that are still open. Pure.
+"""Offsets that are written, but not valid yet. Pure.
 
-They become valid when the transaction is committed, unless the offset was deleted meanwhile, or
-committed without a transaction: compaction keeps only that later record (KAFKA-14505). Until then,
-clients that ask for stable offsets (`require_stable`, KIP-447) have to retry.
+    appended ──▶ UncommittedChanges ──high watermark──▶ valid
+                                                    └─▶ PendingOffsets ──commit marker──▶ valid
+
+Of all records for an offset, the last one in the log counts, unless its transaction is open or
+aborted: compaction keeps only that record (KAFKA-14505). So the order of markers does not matter.
+While an offset is in an open transaction, clients that ask for stable offsets (`require_stable`,
+KIP-447) have to retry.
 """
 
-from broker.groups.group_records import Committed, TopicOffset
+from collections import deque
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from broker.groups.group_records import Committed, OffsetChange, TopicOffset
+from broker.replica.producer_state import Marker
+from klamm.common.ids import Offset
+
+
+class TransactionalOffset(NamedTuple):
+    """An offset that was committed in a transaction."""
+
+    offset: TopicOffset
+    value: Committed
+    producer_id: int
+
+
+class _Write(NamedTuple):
+    end_offset: Offset
+    group_id: str | None
+    changes: Sequence[OffsetChange | TransactionalOffset | Marker]
+
+
+class UncommittedChanges:
+    """The offsets, their tombstones and the markers above the high watermark, in log order."""
+
+    def __init__(self) -> None:
+        self._writes: deque[_Write] = deque()
+        self._of_group: dict[str, deque[Sequence[OffsetChange | TransactionalOffset]]] = {}
+
+    def add(
+        self,
+        group_id: str,
+        changes: Sequence[OffsetChange | TransactionalOffset],
+        end_offset: Offset,
+    ) -> None:
+        """Changes of one group were appended, in a batch that ends at `end_offset`."""
+        self._writes.append(_Write(end_offset, group_id, changes))
+        self._of_group.setdefault(group_id, deque()).append(changes)
+
+    def add_marker(self, marker: Marker, end_offset: Offset) -> None:
+        """A marker was appended, and ends at `end_offset`."""
+        self._writes.append(_Write(end_offset, None, (marker,)))
+
+    def of(self, group_id: str) -> Iterator[OffsetChange | TransactionalOffset]:
+        """The changes of one group."""
+        for changes in self._of_group.get(group_id, ()):
+            yield from changes
+
+    def take(self, high_watermark: Offset) -> list[OffsetChange | TransactionalOffset | Marker]:
+        """Remove the changes below the high watermark, and return them."""
+        taken: list[OffsetChange | TransactionalOffset | Marker] = []
+        while self._writes and self._writes[0].end_offset <= high_watermark:
+            _, group_id, changes = self._writes.popleft()
+            taken += changes
+            if group_id is not None:
+                self._of_group[group_id].popleft()
+                if not self._of_group[group_id]:
+                    del self._of_group[group_id]
+        return taken
 
 
 class PendingOffsets:
-    """Pending offsets of all groups of one partition of `__consumer_offsets`."""
+    """The offsets in open transactions, of all groups of one partition of `__consumer_offsets`. Its
+    methods must be called in the order of the log."""
 
     def __init__(self) -> None:
         self._of_producer: dict[int, dict[TopicOffset, Committed]] = {}
-        self._of_group: dict[str, dict[TopicOffset, set[int]]] = {}
-        """For each offset, the producer ids with open transactions that have written it."""
+        self._of_group: dict[str, dict[TopicOffset, list[int]]] = {}
+        """For each offset, the producer ids that have it pending, in the order of their records."""
 
-    def of(self, group_id: str) -> list[tuple[str, int]]:
-        """Topics and partitions for which the group has pending offsets."""
-        return [(offset.topic, offset.partition) for offset in self._of_group.get(group_id, ())]
+    def of(self, group_id: str) -> list[TransactionalOffset]:
+        """The pending offsets of a group."""
+        return [
+            TransactionalOffset(offset, self._of_producer[producer_id][offset], producer_id)
+            for offset, producer_ids in self._of_group.get(group_id, {}).items()
+            for producer_id in producer_ids
+        ]
 
-    def add(self, producer_id: int, offset: TopicOffset, value: Committed) -> None:
+    def add(self, offset: TopicOffset, value: Committed, producer_id: int) -> None:
         """An offset was written in the producer's open transaction."""
+        if offset in self._of_producer.get(producer_id, ()):
+            self._remove(producer_id, offset)
         self._of_producer.setdefault(producer_id, {})[offset] = value
-        self._of_group.setdefault(offset.group_id, {}).setdefault(offset, set()).add(producer_id)
+        self._of_group.setdefault(offset.group_id, {}).setdefault(offset, []).append(producer_id)
 
     def supersede(self, offset: TopicOffset) -> None:
-        """An offset was deleted, or committed without a transaction, later than the pending ones:
-        they are void."""
+        """An offset was deleted, or committed without a transaction: the pending ones are void."""
         if of_group := self._of_group.get(offset.group_id):
             for producer_id in list(of_group.get(offset, ())):
                 self._remove(producer_id, offset)
 
-    def end(self, producer_id: int) -> dict[TopicOffset, Committed]:
-        """The producer's transaction has ended. Returns the offsets that were pending in it."""
-        ended = dict(self._of_producer.get(producer_id, {}))
-        for offset in ended:
+    def commit(self, producer_id: int) -> dict[TopicOffset, Committed]:
+        """The producer's transaction is committed. Returns the offsets that become valid. Those
+        that other transactions have written before them are void."""
+        valid = dict(self._of_producer.get(producer_id, {}))
+        for offset in valid:
+            producer_ids = self._of_group[offset.group_id][offset]
+            for earlier_id in producer_ids[: producer_ids.index(producer_id) + 1]:
+                self._remove(earlier_id, offset)
+        return valid
+
+    def abort(self, producer_id: int) -> None:
+        """The producer's transaction is aborted."""
+        for offset in list(self._of_producer.get(producer_id, ())):
             self._remove(producer_id, offset)
-        return ended
 
     def _remove(self, producer_id: int, offset: TopicOffset) -> None:
-        """Leaves no empty dict or set behind."""
+        """Leaves no empty dict or list behind."""
         of_producer = self._of_producer[producer_id]
         del of_producer[offset]
         if not of_producer:

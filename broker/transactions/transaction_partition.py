@@ -23,7 +23,7 @@ from broker.transactions.markers import MarkerSender
 from broker.transactions.state import PREPARED, Transaction
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.log.records import NewRecord
+from klamm.common.log.records import NewRecord, Record
 from klamm.common.telemetry.logs import logger
 from klamm.common.turns import Turns
 
@@ -156,7 +156,9 @@ class TransactionPartition(CoordinatedPartition[Change]):
 
     # The log, see `CoordinatedPartition`.
 
-    read = staticmethod(transaction_records.read)
+    @staticmethod
+    def read(record: Record) -> Change | None:
+        return transaction_records.read(record.key, record.value)
 
     @staticmethod
     def encode(change: Change) -> NewRecord:

@@ -11,7 +11,6 @@ from typing import Any
 
 from broker.coordination.record_writer import Outcome, RecordWriter
 from broker.groups.group_partition import GroupPartition
-from broker.groups.pending_offsets import PendingOffsets
 from broker.replica import producer_state
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, ProducerEpoch
@@ -217,7 +216,7 @@ MUTANTS = (
     Mutant(
         "unstable offsets are returned",
         "requests for stable offsets ignore open transactions (KIP-447)",
-        _patch(PendingOffsets, "of", lambda *_: []),
+        _patch(GroupPartition, "unstable", lambda *_: set()),
         "heirs",
     ),
     Mutant(

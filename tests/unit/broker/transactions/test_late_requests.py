@@ -1,5 +1,6 @@
 """Requests that arrive late, or wait at the broker, act only on what they were meant for."""
 
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -8,14 +9,18 @@ from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.replica.producer_state import EPOCH_MAX, ProducerEpoch
 from klamm.common.errors import ErrorCode
+from klamm.common.metadata.records import RemoveTopicRecord
 from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.leave_group import LeaveGroupRequest
+from klamm.common.protocol.messages.sync_group import SyncGroupRequest
 from klamm.common.protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,
 )
 from tests.unit.broker.api.asking import ask
-from tests.unit.broker.api.one_broker import OneBroker
+from tests.unit.broker.api.one_broker import OneBroker, write_topic
+from tests.unit.broker.groups import coordinator as group
 from tests.unit.broker.transactions.steps import (
     ADDS_VERSION,
     ALL,
@@ -154,3 +159,59 @@ async def test_in_version_2_a_second_batch_does_not_overtake_the_first(one: OneB
         for sequence in (1, 0, 1)
     ]
     assert codes == [ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ALL, ALL]
+
+
+def while_verifying(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch, event: Callable[[], Awaitable[None]]
+) -> None:
+    """Let something happen after the transaction coordinator has answered the next request of a
+    leader, and before the leader gets that response."""
+    verification = one.transactions.verification
+    verify = verification.verify
+
+    async def verify_slowly(*arguments: Any, **more: Any) -> Any:
+        monkeypatch.setattr(verification, "verify", verify)
+        verified = await verify(*arguments, **more)
+        await event()
+        return verified
+
+    monkeypatch.setattr(verification, "verify", verify_slowly)
+
+
+def create_again(one: OneBroker) -> None:
+    one.metadata.write(RemoveTopicRecord(topic_id=one.replicas.image.topics.by_name["t"]))
+    write_topic(one, "t")
+
+
+async def test_a_member_that_is_replaced_while_it_waits_commits_nothing(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its successor has fetched the offset by then, and would process the same records."""
+    member = await group.join(one)
+    sync = SyncGroupRequest(group_id="g", generation_id=1, member_id=member.member_id)
+    assert (await ask(one, ApiKey.SYNC_GROUP, sync, 3)).error_code == 0
+
+    async def take_over() -> None:
+        leave = LeaveGroupRequest(group_id="g", member_id=member.member_id)
+        assert (await ask(one, ApiKey.LEAVE_GROUP, leave, 2)).error_code == 0
+        assert (await group.join(one)).error_code == 0
+        assert await committed(one, require_stable=True) == -1
+
+    while_verifying(one, monkeypatch, take_over)
+    code = await commit(one, await begin(one), 5, 5, generation_id=1, member_id=member.member_id)
+    assert code is ErrorCode.UNKNOWN_MEMBER_ID
+    assert await committed(one, require_stable=True) == -1
+
+
+async def test_an_offset_that_waits_does_not_replace_that_of_a_later_topic(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def use_a_new_topic() -> None:
+        create_again(one)
+        assert await group.commit(one, partition_index=0, committed_offset=1) is ALL
+
+    while_verifying(one, monkeypatch, use_a_new_topic)
+    producer = await begin(one)
+    assert await commit(one, producer, 500, version=5) is ALL
+    await complete(one, producer, is_commit=True)
+    assert await committed(one, require_stable=True) == 1
