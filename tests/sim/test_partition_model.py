@@ -8,13 +8,13 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.sim.mutants import WRECKED
 from tests.sim.partition.deadlines import check_deadlines, check_rolls
+from tests.sim.partition.machine import PartitionMachine
 from tests.sim.partition.mutants import MUTANTS
 from tests.sim.partition.node import PRODUCER_EXPIRATION_MS
-from tests.sim.partition.search import run_seed
 from tests.sim.partition.world import World
-from tests.sim.planting import Mutant, planted
+from tests.sim.planting import Mutant
+from tests.sim.stateful import is_found, run_machine
 
 pytestmark = pytest.mark.slow
 
@@ -37,13 +37,13 @@ def no_logs() -> Iterator[None]:
 
 
 def test_a_short_search_finds_nothing() -> None:
-    run_seed(0, examples=25)
+    run_machine(PartitionMachine, 0, examples=25)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(1, 21))
 def test_a_long_search_finds_nothing(seed: int) -> None:
-    run_seed(seed)
+    run_machine(PartitionMachine, seed)
 
 
 def go_on(world: World, rounds: int = 3, producer: int = -1) -> None:
@@ -192,17 +192,6 @@ SCENARIOS = {
 each_mutant = pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 
 
-def is_found(mutant: Mutant, run: Callable[[], None]) -> bool:
-    with planted(mutant):
-        try:
-            run()
-        except WRECKED:
-            raise
-        except Exception:
-            return True
-    return False
-
-
 @each_mutant
 def test_steps_fail_only_with_their_planted_bug(mutant: Mutant) -> None:
     scenario = SCENARIOS[mutant.name]
@@ -213,4 +202,6 @@ def test_steps_fail_only_with_their_planted_bug(mutant: Mutant) -> None:
 @pytest.mark.long
 @each_mutant
 def test_a_search_finds_the_planted_bug(mutant: Mutant) -> None:
-    assert any(is_found(mutant, partial(run_seed, seed)) for seed in range(SEEDS_MAX))
+    assert any(
+        is_found(mutant, partial(run_machine, PartitionMachine, seed)) for seed in range(SEEDS_MAX)
+    )

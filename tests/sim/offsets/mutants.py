@@ -1,0 +1,101 @@
+"""Planted bugs that the model of offsets must find. Most of them were real ones."""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from broker.coordination.record_writer import Outcome
+from broker.groups import group_records
+from broker.groups.group_partition import GroupPartition
+from broker.groups.group_records import Committed, SeenTopic, TopicOffset
+from broker.groups.offset_topics import OffsetTopics, Place
+from broker.groups.pending_offsets import PendingOffsets, UncommittedChanges
+from klamm.common.errors import ApiError
+from klamm.common.ids import Offset
+from klamm.common.log.record_batch import OFFSET_MAX
+from klamm.common.metadata.image import MetadataImage
+from tests.sim.planting import Mutant, Patch
+
+_commit = GroupPartition.commit
+_take = UncommittedChanges.take
+
+
+def _nothing(*_: Any, **__: Any) -> None:
+    return None
+
+
+def _in_order_of_markers(self: PendingOffsets, producer_id: int) -> dict[TopicOffset, Committed]:
+    valid = dict(self._of_producer.get(producer_id, {}))
+    self.abort(producer_id)
+    return valid
+
+
+def _void_at_once(
+    self: GroupPartition, group_id: str, offsets: Mapping[Place, Committed], outcome: Outcome
+) -> None:
+    for place in offsets:
+        self._pending.supersede(TopicOffset(group_id, *place))
+    _commit(self, group_id, offsets, outcome)
+
+
+def _delete_by_name(self: GroupPartition, names: set[str]) -> None:
+    for entry in list(self.groups.values()):
+        with suppress(ApiError):
+            self.delete(entry, [place for place in self.places(entry) if place[0] in names])
+
+
+def _is_unknown(self: SeenTopic, image: MetadataImage) -> bool:
+    return self.topic_id not in image.topics.by_id
+
+
+def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
+    return lambda: [(owner, name, value)]
+
+
+MUTANTS = (
+    Mutant(
+        "offsets in the order of markers",
+        "a transaction whose marker is slow sets the offset of a later one back",
+        _patch(PendingOffsets, "commit", _in_order_of_markers),
+    ),
+    Mutant(
+        "refused commit counts",
+        "a commit voids a pending offset before it is written",
+        _patch(GroupPartition, "commit", _void_at_once),
+    ),
+    Mutant(
+        "offsets are deleted by name",
+        "the deletion of a topic also removes an offset of the next topic with that name",
+        _patch(GroupPartition, "on_topics_deleted", _delete_by_name),
+    ),
+    Mutant(
+        "topic id is not loaded",
+        "a topic that is created again while its groups have no coordinator inherits offsets",
+        _patch(group_records, "_seen_topic", _nothing),
+    ),
+    Mutant(
+        "unknown topic counts as deleted",
+        "a coordinator whose metadata lag drops the offsets of a new topic",
+        _patch(SeenTopic, "is_deleted", _is_unknown),
+    ),
+    Mutant(
+        "former topic replaces an offset",
+        "a coordinator whose metadata lag overwrites the offset of a new topic",
+        _patch(GroupPartition, "check_topics", _nothing),
+    ),
+    Mutant(
+        "offsets without an id stay",
+        "the offsets of an older broker outlive their topic",
+        _patch(OffsetTopics, "on_deleted", _nothing),
+    ),
+    Mutant(
+        "uncommitted offsets show",
+        "offsets and markers take effect before they are replicated",
+        _patch(UncommittedChanges, "take", lambda self, _: _take(self, Offset(OFFSET_MAX))),
+    ),
+    Mutant(
+        "changing offsets expire",
+        "the tombstone of an expired offset follows its next value in the log",
+        _patch(GroupPartition, "changing", lambda *_: []),
+    ),
+)
