@@ -158,10 +158,10 @@ class Nodes:
         for data in self.directory.glob("*/data"):
             shutil.rmtree(data)
 
-    def with_traceback(self) -> list[str]:
-        """The names of the nodes that have logged a traceback."""
-        logs = sorted(self.directory.glob("*/log"))
-        return [log.parent.name for log in logs if "Traceback (" in log.read_text(errors="replace")]
+    def logs(self) -> dict[str, str]:
+        """What each node has logged, by its name."""
+        paths = sorted(self.directory.glob("*/log"))
+        return {path.parent.name: path.read_text(errors="replace") for path in paths}
 
     def _home(self, server: Server) -> Path:
         return self.directory / f"{server.role}-{server.node_id}"

@@ -40,7 +40,6 @@ JAVA = ("java", "-Xmx2g", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 JOBS = 3
 SILENCE_S_MAX = 600.0
 """A JVM that has begun no test for so long is killed."""
-ERROR_CHARACTERS_MAX = 500
 
 
 def add_arguments(options: "argparse._ArgumentGroup") -> None:
@@ -68,7 +67,7 @@ def passes(only: str, jobs: int, *, anew: bool) -> bool:
         print(f"Going on after {len(done)} methods. --anew starts again.", flush=True)
     _Run(classes, only, done, expected).run(jobs)
     # Some tests depend on timing, with Kafka's servers too.
-    if again := {result.method for result in verdict.surprises(_read_results(), expected)}:
+    if again := verdict.second_tries(_read_results(), expected):
         print(f"Trying {len(again)} methods once more.", flush=True)
         pattern = f"^({'|'.join(map(re.escape, again))})$"
         _Run(classes, pattern, (), expected).run(jobs)
@@ -77,7 +76,7 @@ def passes(only: str, jobs: int, *, anew: bool) -> bool:
 
 
 def _judge(results: list[Result], expected: Expected, *, is_whole: bool) -> bool:
-    problems = [_describe(result) for result in verdict.surprises(results, expected)]
+    problems = [_describe(result, expected) for result in verdict.surprises(results, expected)]
     if is_whole:
         problems += (
             f"{name} is listed, but unknown" for name in verdict.unknown(results, expected)
@@ -90,9 +89,11 @@ def _judge(results: list[Result], expected: Expected, *, is_whole: bool) -> bool
     return not problems
 
 
-def _describe(surprise: Result) -> str:
+def _describe(surprise: Result, expected: Expected) -> str:
     if surprise.status == FAILED:
-        return f"{surprise.test} has failed: {surprise.error}"
+        entry = verdict.entry_of(surprise, expected)
+        listed = "" if entry is None else f", and is listed with {entry.error.pattern!r}"
+        return f"{surprise.test} has failed{listed}: {surprise.error}"
     return f"{surprise.test} has passed, but is listed as a failure"
 
 
@@ -164,7 +165,7 @@ class _Run:
         with self._lock, RESULTS.open("a") as file:
             print(json.dumps(results), file=file)
             for surprise in verdict.surprises(results, self._expected):
-                print(_describe(surprise), flush=True)
+                print(_describe(surprise, self._expected), flush=True)
 
 
 class _Worker:
@@ -233,7 +234,9 @@ class _Worker:
     def on_test_ended(self, test: str, status: str, error: str, trace: str) -> None:
         nodes = self._nodes
         nodes.kill_all()
-        if names := nodes.with_traceback():
+        logs = nodes.logs()
+        error = verdict.describe_error(test, error, trace, "".join(logs.values()))
+        if names := [name for name, log in logs.items() if "Traceback (" in log]:
             status = FAILED
             error = f"{' and '.join(names)} logged a traceback. {error}"
         kept = FAILURES / test
@@ -245,8 +248,7 @@ class _Worker:
             nodes.directory.rename(kept)
         shutil.rmtree(nodes.directory, ignore_errors=True)
         seconds = round(time.monotonic() - self._began_s, 1)
-        words = " ".join(error.split())[:ERROR_CHARACTERS_MAX]
-        self._results.append(Result(test, status, seconds, words))
+        self._results.append(Result(test, status, seconds, error, has_traceback=bool(names)))
 
     def on_method_ended(self) -> None:
         if self._results:

@@ -1,8 +1,9 @@
 """Compares the results of Kafka's tests with the list of expected failures. Pure."""
 
+import re
 import tomllib
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 MISSING_FEATURE = "missing feature"
@@ -15,6 +16,8 @@ FAILED = "failed"
 SKIPPED = "skipped"
 """By Kafka's own annotations, or because another test is the same with Klamm."""
 
+ERROR_CHARACTERS_MAX = 500
+
 
 class Result(NamedTuple):
     test: str
@@ -22,44 +25,84 @@ class Result(NamedTuple):
     status: str
     seconds: float = 0.0
     error: str = ""
+    """See `describe_error`."""
+    has_traceback: bool = False
+    """A node has logged one. That is never expected."""
 
     @property
     def method(self) -> str:
         return self.test.partition("#")[0]
 
 
-Expected = Mapping[str, str]
-"""The kind of reason for each test that is expected to fail. A method stands for all its runs."""
+def describe_error(test: str, error: str, trace: str, logs: str) -> str:
+    """A test's error on one line, with what tells it from others in the same words: its line in the
+    test's class according to the stack trace, and the API keys that the nodes have refused."""
+    source = re.escape(test.partition(".")[0])
+    lines = [f"line {number}:" for number in re.findall(rf"\({source}\.\w+:(\d+)\)", trace)]
+    keys = sorted(set(re.findall(r"key (\d+) is not supported", logs)))
+    refused = [f"refused key {key}:" for key in keys]
+    return " ".join((*lines[:1], *refused, *error.split()))[:ERROR_CHARACTERS_MAX]
+
+
+class Failure(NamedTuple):
+    """An entry of the list."""
+
+    kind: str
+    error: re.Pattern[str]
+    """What the test's error must contain."""
+
+
+Expected = Mapping[str, Failure]
+"""The tests that are expected to fail. A method stands for all its runs."""
 
 
 def parse(text: str) -> Expected:
     """Read `expected_failures.toml`.
 
     Raises:
-        ValueError: A kind is unknown, a reason is missing, or a test is listed twice.
+        ValueError: A kind is unknown, a reason or an error is missing, or a test is listed twice.
     """
-    expected: dict[str, str] = {}
+    expected: dict[str, Failure] = {}
     for group in tomllib.loads(text).get("failure", ()):
-        if group.get("kind") not in KINDS or not group.get("why"):
-            raise ValueError(f"{group['tests'][0]} needs `why`, and a `kind` out of {KINDS}")
-        for test in group["tests"]:
+        for test, pattern in group["tests"].items():
+            if group.get("kind") not in KINDS or not group.get("why"):
+                raise ValueError(f"{test} needs `why`, and a `kind` out of {KINDS}")
+            if re.search(pattern, ""):
+                raise ValueError(f"{test} needs a pattern that does not match every error")
             if test in expected:
                 raise ValueError(f"{test} is listed twice")
-            expected[test] = group["kind"]
+            expected[test] = Failure(group["kind"], re.compile(pattern))
     return expected
 
 
-def _kind(result: Result, expected: Expected) -> str | None:
+def entry_of(result: Result, expected: Expected) -> Failure | None:
+    """The entry that lists this test; None if it has to pass."""
     return expected.get(result.test) or expected.get(result.method)
 
 
+def _kind(result: Result, expected: Expected) -> str | None:
+    """The kind of reason for which the test has failed; None if the list does not explain that."""
+    entry = entry_of(result, expected)
+    if entry is None or result.has_traceback or not entry.error.search(result.error):
+        return None
+    return entry.kind
+
+
 def surprises(results: Iterable[Result], expected: Expected) -> list[Result]:
-    """The tests that have failed but are not listed, and those that are listed but have passed."""
+    """The tests that have failed in a way that is not listed, and those that are listed but have
+    passed."""
     return [
         result
         for result in results
-        if result.status == (FAILED if _kind(result, expected) is None else PASSED)
+        if (result.status == FAILED and _kind(result, expected) is None)
+        or (result.status == PASSED and entry_of(result, expected) is not None)
     ]
+
+
+def second_tries(results: Sequence[Result], expected: Expected) -> set[str]:
+    """The methods with a surprise that may be due to timing. A traceback is a bug in any case."""
+    buggy = {result.method for result in results if result.has_traceback}
+    return {result.method for result in surprises(results, expected)} - buggy
 
 
 def unknown(results: Iterable[Result], expected: Expected) -> list[str]:
