@@ -20,9 +20,12 @@ from klamm.common.ids import EPOCH_JUMP, NodeId
 from klamm.common.metadata.image import PartitionImage, TopicImage
 from klamm.common.metadata.records import MetadataRecord, PartitionRecord
 
-OFFSETS_TOPIC = "__consumer_offsets"
-"""The topic that cannot get more partitions: a group's coordinator is found by the hash of its id
-modulo their number."""
+COORDINATORS_TOPICS = {
+    "__consumer_offsets": "groups would no longer find their offsets",
+    "__transaction_state": "producers would no longer find their transactions",
+}
+"""The topics that cannot get more partitions, and why: the coordinator of a group or a
+transactional id is found by the hash of that id modulo their number."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,10 +101,10 @@ def _replicas(
 ) -> list[tuple[NodeId, ...]]:
     there = len(topic.partitions)
     more = asked.num_partitions - len(topic.partitions)
-    if topic.name == OFFSETS_TOPIC:
+    if topic.name in COORDINATORS_TOPICS:
         raise ApiError(
             ErrorCode.INVALID_PARTITIONS,
-            f"cannot add partitions to {OFFSETS_TOPIC}: groups would no longer find their offsets",
+            f"cannot add partitions to {topic.name}: {COORDINATORS_TOPICS[topic.name]}",
         )
     if more <= 0:
         raise ApiError(

@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from controller.plan.more_partitions import OFFSETS_TOPIC, GrowResult, MorePartitions, grow
+from controller.plan.more_partitions import GrowResult, MorePartitions, grow
 from controller.plan.view import View
 from controller.recovery.epoch_bump import bump_epochs, epoch_jump
 from klamm.common.errors import ErrorCode
@@ -73,13 +73,16 @@ def test_invalid_requests_are_refused(
     assert decision.results[0].message
 
 
-def test_repeated_topics_and_the_topic_for_offsets_are_refused() -> None:
+def test_repeated_topics_are_refused() -> None:
     view = with_topic(cluster(), *PARTITIONS)
     topic = view.image.topics.by_id[TOPIC]
     twice = MorePartitions(name=topic.name, num_partitions=99)
     codes = [result.error for result in grow(view, (twice, twice), DRAW).results]
     assert codes == [ErrorCode.INVALID_REQUEST] * 2
-    offsets = with_topic(cluster(), *PARTITIONS, name=OFFSETS_TOPIC)
-    asked = MorePartitions(name=OFFSETS_TOPIC, num_partitions=99)
-    (result,) = grow(offsets, (asked,), DRAW).results
+
+
+@pytest.mark.parametrize("name", ["__consumer_offsets", "__transaction_state"])
+def test_the_topics_of_coordinators_are_refused(name: str) -> None:
+    view = with_topic(cluster(), *PARTITIONS, name=name)
+    (result,) = grow(view, (MorePartitions(name=name, num_partitions=99),), DRAW).results
     assert result.error is ErrorCode.INVALID_PARTITIONS
