@@ -51,6 +51,8 @@ class Certificates:
         self.material = tls.load(config)
         """Replaced by another object at each renewal."""
         self._reload_at_s = self.material.reload_at_s
+        self._failure: str | None = None
+        """Why the present files could not be loaded; None if they were."""
         self._client: ssl.SSLContext | None = None
         self._servers: WeakSet[tls.ServerContext] = WeakSet()
         self._lock = threading.Lock()
@@ -84,22 +86,26 @@ class Certificates:
             await asyncio.to_thread(self.renew)
 
     def renew(self) -> None:
-        """Load the files again if they have changed."""
+        """Load the files again if they have changed, or if that has failed the last time: the
+        reason may be gone, such as their rights, although their stamps are the same."""
         with self._lock:
             stamps = _stamps(self.config)
-            if stamps == self._stamps and time.time() < self._reload_at_s:
+            is_same = stamps == self._stamps
+            if is_same and self._failure is None and time.time() < self._reload_at_s:
                 return
             self._stamps = stamps
-            self._reload_at_s = tls.NEVER_S
             try:
                 self._use(tls.load(self.config))
             except StartError as error:
-                _log.error(
-                    "failed to load the new certificate; keeping the old one",
-                    listener=self.config.listener,
-                    reason=str(error),
-                )
+                if not is_same or str(error) != self._failure:
+                    _log.error(
+                        "failed to load the new certificate; keeping the old one",
+                        listener=self.config.listener,
+                        reason=str(error),
+                    )
+                self._failure = str(error)
             else:
+                self._failure = None
                 _log.info("certificates renewed", listener=self.config.listener)
 
     def _use(self, material: tls.Material) -> None:

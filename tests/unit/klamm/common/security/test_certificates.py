@@ -19,7 +19,7 @@ from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.security import TlsConfig
 from klamm.common.errors import StartError
 from klamm.common.rpc.transport import Transport
-from klamm.common.security import certificates
+from klamm.common.security import certificates, tls
 from klamm.common.telemetry import metrics, node_gauges
 from tests.deadline import DEADLINE_S
 from tests.unit.klamm.common.rpc.echo import Echo, path, serving
@@ -179,6 +179,23 @@ async def test_a_bad_file_is_reported_once_and_changes_nothing(
     assert caplog.text.count("keeping the old one") == 1
     assert "certificates renewed" not in caplog.text
     write(tmp_path, [issue("node", ROOT)], [ROOT])
+    assert certificates.of(config).material.key != before.key
+
+
+def test_a_file_that_could_not_be_read_is_tried_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Correcting its rights changes neither its inode, nor its size or modification time."""
+
+    def refuse(_: TlsConfig) -> None:
+        raise StartError("Permission denied")
+
+    config = write(tmp_path, [issue("node", ROOT)], [ROOT])
+    before = certificates.of(config).material
+    write(tmp_path, [issue("node", ROOT)], [ROOT])
+    with monkeypatch.context() as unreadable:
+        unreadable.setattr(tls, "load", refuse)
+        assert certificates.of(config).material is before
     assert certificates.of(config).material.key != before.key
 
 
