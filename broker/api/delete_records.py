@@ -72,7 +72,7 @@ async def _delete(partition: Partition, before: int, deadline_s: float) -> Offse
 
     Raises:
         ApiError: Nothing was deleted. REQUEST_TIMED_OUT: The leader has deleted them, but not all
-            replicas.
+            replicas. NOT_LEADER_OR_FOLLOWER may also mean that.
     """
     partition.leading()
     if "delete" not in partition.config.cleanup_policy:
@@ -86,6 +86,7 @@ async def _delete(partition: Partition, before: int, deadline_s: float) -> Offse
         async with asyncio.timeout_at(deadline_s):
             while (low_watermark := partition.low_watermark) < offset:
                 await partition.retention.follower_moved.wait()
+                partition.leading()  # Only a leader knows where the followers' logs begin.
     except TimeoutError:
         raise ApiError(
             ErrorCode.REQUEST_TIMED_OUT, "not every replica has deleted the records yet"

@@ -67,7 +67,7 @@ async def fetch(
             row.acknowledge_error_code = error.code
             row.acknowledge_error_message = error.message
     if request.share_session_epoch == FINAL_EPOCH:
-        _end_session(services, context, member)
+        _end_session(services, context, session)
     hints = LeaderHints(services.image, context.listener, services.node_id)
     return fetching.ShareFetchResponse(
         throttle_time_ms=fetched.throttle_ms,
@@ -119,9 +119,11 @@ async def _session(
     return session
 
 
-def _end_session(services: BrokerServices, context: RequestContext, member: Member) -> None:
-    context.connection.on_closed.pop(member, None)
-    services.shares.end_session(member)
+def _end_session(services: BrokerServices, context: RequestContext, session: ShareSession) -> None:
+    """The member may have begun another session while its last request has waited."""
+    if services.shares.sessions.is_open(session):
+        context.connection.on_closed.pop(session.member, None)
+        services.shares.end_session(session.member)
 
 
 async def acknowledge(
@@ -136,10 +138,10 @@ async def acknowledge(
         why = "ShareAcknowledge cannot begin a share session."
         raise ApiError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, why)
     shares = services.shares
-    shares.sessions.next(member, epoch)
+    session = shares.sessions.next(member, epoch)
     errors = await _acknowledge(services, context, request, member, _given(request))
     if epoch == FINAL_EPOCH:
-        _end_session(services, context, member)
+        _end_session(services, context, session)
     rows = {
         place: acknowledging.PartitionData(
             partition_index=place[1],
@@ -320,6 +322,7 @@ class _Fetch:
         self._services = services
         self._context = context
         self._request = request
+        self._session = session
         self.throttle_ms = 0
         places = list(session.partitions)
         turn = request.share_session_epoch % len(places) if places else 0
@@ -388,6 +391,8 @@ class _Fetch:
         self, partitions: Mapping[Partition, SharePartition], *, is_deadline: bool
     ) -> dict[Partition, fetching.PartitionData] | None:
         """Acquire what there is. None: not enough yet."""
+        if not self._services.shares.sessions.is_open(self._session):
+            return {}  # Nobody would acknowledge the records, or release them.
         rows: dict[Partition, fetching.PartitionData] = {}
         reads: list[_Read] = []
         size_bytes = 0

@@ -100,6 +100,10 @@ class ShareSessions:
             return None
         return self._of.pop(member, None)
 
+    def is_open(self, session: ShareSession) -> bool:
+        """Whether the session has not ended."""
+        return self._of.get(session.member) is session
+
     def client_id(self, member: Member) -> str:
         """Empty if the member has no session."""
         session = self._of.get(member)

@@ -115,3 +115,14 @@ async def test_invalid_requests_are_refused(
     led(replicas := Replicas(tmp_path), ME, cleanup_policy=policy)
     answer = await delete(replicas, offset, partition=partition)
     assert (answer.error_code, answer.low_watermark) == (code, -1)
+
+
+async def test_a_former_leader_does_not_vouch_for_the_followers(tmp_path: Path) -> None:
+    led(replicas := Replicas(tmp_path), ME, TWO)
+    response = asyncio.create_task(delete(replicas, 2))
+    await wait_until(lambda: replicas.partition().log_start_offset == 2)
+    fetched(replicas, 3, 1)
+    replicas.publish(
+        partition_image(leader=TWO, leader_epoch=2, partition_epoch=2, replicas=(ME, TWO))
+    )
+    assert (await response).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from broker import records_thread
 from broker.api import list_offsets, offset_for_leader_epoch
 from klamm.common.errors import ErrorCode
 from klamm.common.protocol.api import ApiKey
@@ -157,3 +158,17 @@ def test_a_follower_responds_only_to_the_replica_id_for_debugging(replicas: Repl
     assert find(replicas, -1).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert [find(replicas, wanted, replica_id=-2).offset for wanted in (-1, -2, 101)] == [3, 0, 1]
     assert find(replicas, -1, epoch=3, replica_id=-2).error_code == ErrorCode.FENCED_LEADER_EPOCH
+
+
+def test_a_lookup_fails_if_the_leader_changes_meanwhile(
+    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A follower's log may be emptied at any time, and the lookup would find nothing."""
+    run = records_thread.run
+
+    async def lose_the_lead(*arguments: Any) -> Any:
+        replicas.publish(partition_image(leader=TWO, leader_epoch=4, partition_epoch=4))
+        return await run(*arguments)
+
+    monkeypatch.setattr(records_thread, "run", lose_the_lead)
+    assert find(replicas, 101).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER

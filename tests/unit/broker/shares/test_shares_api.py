@@ -8,6 +8,7 @@ from uuid import UUID
 
 import pytest
 
+from broker.shares.stored_state import StoredState
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.record_batch import build_batch, iter_batches, read_records
@@ -169,6 +170,43 @@ async def test_a_fetch_waits_for_records(one: OneBroker, member: Member) -> None
     assert acquired(await other.fetch(0, max_wait_ms=20)) == []
     append(one, "a")
     assert acquired(await waiting) == [(0, 0, 1)]
+
+
+async def test_a_fetch_of_an_ended_session_acquires_nothing(one: OneBroker, member: Member) -> None:
+    """The member has given that request up, so the records would be locked for nobody."""
+    waiting = asyncio.create_task(member.fetch(0, max_wait_ms=60_000))
+    await wait_until(lambda: one.shares.sessions.is_read("g", (member.topic_id, 0)))
+    other = await another(one, "n")  # So that the broker keeps the group's state of the partition.
+    assert acquired(await other.fetch(0, max_wait_ms=0)) == []
+    again = await another(one, member.member_id)
+    assert acquired(await again.fetch(0, max_wait_ms=0)) == []
+    append(one, "a")
+    assert acquired(await waiting) == []
+    assert acquired(await again.fetch(1)) == [(0, 0, 1)]
+
+
+async def test_a_slow_last_request_does_not_end_the_next_session(
+    one: OneBroker, member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_writing = asyncio.Event()
+    may_write = asyncio.Event()
+    write = StoredState.write
+
+    async def write_slowly(*arguments: Any) -> None:
+        is_writing.set()
+        await may_write.wait()
+        await write(*arguments)
+
+    append(one, "a")
+    assert acquired(await member.fetch(0)) == [(0, 0, 1)]
+    monkeypatch.setattr(StoredState, "write", write_slowly)
+    last = asyncio.create_task(member.acknowledge(-1, (0, 0, ACCEPT)))
+    await wait_until(lambda: not list(one.shares.unfinished("g")) and is_writing.is_set())
+    again = await another(one, member.member_id)
+    assert (await again.fetch(0, max_wait_ms=0)).error_code == 0
+    may_write.set()
+    await last
+    assert (await again.fetch(1, max_wait_ms=0)).error_code == 0
 
 
 async def test_others_get_the_records_of_a_closed_connection(

@@ -215,3 +215,18 @@ async def test_an_offset_that_waits_does_not_replace_that_of_a_later_topic(
     assert await commit(one, producer, 500, version=5) is ALL
     await complete(one, producer, is_commit=True)
     assert await committed(one, require_stable=True) == 1
+
+
+async def test_a_batch_that_waits_is_not_appended_to_a_later_topic(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its marker went to the former topic, so nobody would end its transaction."""
+    producer = await begin(one)
+
+    async def abort_and_create_again() -> None:
+        await complete(one, producer, is_commit=False)
+        create_again(one)
+
+    while_verifying(one, monkeypatch, abort_and_create_again)
+    code = await send(one, producer, b"late", version=ADDS_VERSION)
+    assert (code, await latest(one, 0)) == (ErrorCode.NOT_LEADER_OR_FOLLOWER, 0)
