@@ -32,21 +32,29 @@ class SegmentSummary(NamedTuple):
     that is not known either, or if compaction has left no records."""
 
 
-def summaries(log: Log, now_ms: int) -> Iterator[SegmentSummary]:
-    """Those of all segments, the oldest first. `now_ms` is the present time since 1970.
+def summary(reader: SegmentReader, now_ms: int) -> SegmentSummary:
+    """That of one segment. `now_ms` is the present time since 1970.
 
     Raises:
         StorageError.
     """
-    for reader in log.readers():
-        segment = reader.segment
-        with reading(segment):
-            newest_ms = _newest_ms(reader, now_ms)
-            if newest_ms == NO_TIMESTAMP and _may_have_records(segment):
-                newest_ms = segment.modified_ms
-        if newest_ms != NO_TIMESTAMP:
-            newest_ms = max(0, newest_ms - segment.added_ms)
-        yield SegmentSummary(segment.end_offset, segment.size_bytes, newest_ms)
+    segment = reader.segment
+    with reading(segment):
+        newest_ms = _newest_ms(reader, now_ms)
+        if newest_ms == NO_TIMESTAMP and _may_have_records(segment):
+            newest_ms = segment.modified_ms
+    if newest_ms != NO_TIMESTAMP:
+        newest_ms = max(0, newest_ms - segment.added_ms)
+    return SegmentSummary(segment.end_offset, segment.size_bytes, newest_ms)
+
+
+def _confirm_timestamp(segment: Segment) -> bool:
+    """As `Segment.confirm_timestamp`. Damage ends the search, and does not keep the segment."""
+    with reading(segment):
+        try:
+            return segment.confirm_timestamp()
+        except CorruptLogError:
+            return True
 
 
 def _may_have_records(segment: Segment) -> bool:
@@ -112,6 +120,9 @@ class Retention:
         self._start = min(start, log.end_offset)
         self._is_removing = False
         """Whether segments have left the log, but a crash may still bring their files back."""
+        self.is_confirming = False
+        """Whether the last `expire` has kept a segment only because it is not sure of its age yet.
+        The next call goes on from there."""
         self._of_followers: dict[NodeId, Offset] = {}
         self.follower_moved = asyncio.Event()
         """Set, and replaced by a new event, whenever a follower reports another log start
@@ -170,13 +181,15 @@ class Retention:
         Raises:
             StorageError: The disk failed.
         """
+        self.is_confirming = False
         if "delete" in config.cleanup_policy:
+            retention_ms = config.retention_ms if by_time else -1
             start = expired_before(
-                summaries(self._log, now_ms),
+                self._confirmed_summaries(now_ms, retention_ms),
                 size_bytes=self._log.size_bytes,
                 high_watermark=high_watermark,
                 now_ms=now_ms,
-                retention_ms=config.retention_ms if by_time else -1,
+                retention_ms=retention_ms,
                 retention_bytes=config.retention_bytes,
             )
             self.raise_to(start if start is not None else self.start)
@@ -189,3 +202,16 @@ class Retention:
             expired = self._log.detach_before(self.start)
         self._is_removing |= bool(expired)
         return expired
+
+    def _confirmed_summaries(self, now_ms: int, retention_ms: int) -> Iterator[SegmentSummary]:
+        """Those of all segments, the oldest first. One that seems to have expired counts as new
+        until its batches have confirmed that."""
+        for reader in self._log.readers():
+            found = summary(reader, now_ms)
+            if 0 <= retention_ms < now_ms - found.max_timestamp_ms:
+                if _confirm_timestamp(reader.segment):
+                    found = summary(reader, now_ms)
+                else:
+                    self.is_confirming = True
+                    found = found._replace(max_timestamp_ms=now_ms)
+            yield found

@@ -54,6 +54,8 @@ REBUILD_WALK_BYTES = 256 * 1024
 """Bytes that are read at a time to check for zeros."""
 FIRST_HEADERS_MAX = 1_000
 """Batches among which the first timestamp is searched."""
+CONFIRMED_HEADERS_MAX = 1_000
+"""Batches that one call of `confirm_timestamp` examines."""
 MEMO_MAX = 16
 """Limit for cached positions, for readers that continue where they stopped."""
 INDEX_ENTRIES_KEPT = 256
@@ -128,6 +130,8 @@ class Segment:
         """None after a start, until they are needed."""
         self.flushed_timestamp_ms: int | None = None
         """The largest timestamp according to `FlushedLog`, until the indexes are loaded."""
+        self._confirmed_to = base_offset
+        """No batch before this offset has a larger timestamp than `max_timestamp_ms`."""
         self._first_timestamp_ms: int | None = None
         self._memo: dict[Offset, int] = {}
         """Cached positions of batches, by their base offsets."""
@@ -241,6 +245,7 @@ class Segment:
         self._indexes = (OffsetIndex(self.base_offset), TimeIndex(self.base_offset))
         self._bytes_since_entry = 0
         self._youngest = TimeEntry(NO_TIMESTAMP, self.base_offset)
+        self._confirmed_to = Offset(OFFSET_MAX)
         self.end_offset = self.base_offset
         self._memo.clear()
 
@@ -374,6 +379,21 @@ class Segment:
             self.rebuild_indexes()
             entry = self._time_index.at_or_before(timestamp_ms)
         return 0 if entry is None else self.position_of(entry.last_offset)
+
+    def confirm_timestamp(self) -> bool:
+        """Compare `max_timestamp_ms` with some more of the batches after its own, and rebuild the
+        indexes if one is younger: a time index that has lost its end looks whole. Returns whether
+        all were compared. If timestamps ascend, or this process has seen all batches, they are."""
+        if self._confirmed_to >= self.end_offset:
+            return True
+        youngest = self._youngest_entry()
+        walk = self.walk(self.position_of(max(self._confirmed_to, youngest.last_offset)))
+        for _, header in islice(walk, CONFIRMED_HEADERS_MAX):
+            if header.max_timestamp_ms > youngest.timestamp_ms:
+                self.rebuild_indexes()
+                return True
+            self._confirmed_to = header.next_offset
+        return next(walk, None) is None
 
     def youngest_batch(self) -> int | None:
         """The position of the first batch with the largest timestamp; None if there is none."""
@@ -615,6 +635,7 @@ class Segment:
                 self.note_batch(header, position)
         except BaseException:
             self._indexes = None
+            self._confirmed_to = self.base_offset
             self.end_offset = end_offset
             raise
         if self.end_offset != end_offset:

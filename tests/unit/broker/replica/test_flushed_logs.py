@@ -10,7 +10,7 @@ import pytest
 
 from broker.replica.disk.checkpoint_files import RECOVERY_POINTS
 from broker.replica.disk.log_directory import LogDirectory, Stored
-from broker.replica.retention import summaries
+from broker.replica.retention import summary
 from klamm.common.clock import SystemClock
 from klamm.common.config.topic import TopicConfig
 from klamm.common.ids import LOG_START, Epoch, Offset, TopicId, TopicPartition
@@ -96,7 +96,7 @@ def test_no_file_of_an_unchanged_log_is_opened(
     end(tmp_path, 3)
     found, opened = start(tmp_path)
     assert opened == []
-    assert [segment.max_timestamp_ms for segment in summaries(found.log, 2**62)] == [
+    assert [summary(reader, 2**62).max_timestamp_ms for reader in found.log.readers()] == [
         1_700_000_000_000
     ]
     assert (found.topic_id, found.log.end_offset, found.log.epochs.last_epoch) == (TOPIC_ID, 3, 0)

@@ -20,10 +20,11 @@ from klamm.common.ids import Offset, TopicId
 from klamm.common.log.index import NO_TIMESTAMP
 from tests.deadline import wait_until
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
-from tests.unit.broker.replica.brokers import OTHER_ID, restarted
+from tests.unit.broker.replica.brokers import OTHER_ID, restarted, started
 
 HOUR_MS = 3_600_000
 YEAR_MS = 365 * 24 * HOUR_MS
+TIME_ENTRY_BYTES = 12
 
 
 def segments(*ages_ms: int | None) -> list[SegmentSummary]:
@@ -252,3 +253,30 @@ def test_segment_ms_limits_the_time_between_a_segments_records(replicas: Replica
         record = batch(b"v", timestamp_ms=replicas.clock.wall_ms() - age_ms)
         held.append_as_leader(record, needs_in_sync=False)
     assert files(replicas) == [0, 2, 3]
+
+
+@pytest.mark.parametrize("old_batches", [5, 2_500])
+async def test_a_time_index_without_its_end_lets_no_young_record_expire(
+    replicas: Replicas, old_batches: int
+) -> None:
+    """The young record is not among the last ones, which the loading of the index looks at."""
+    await replicas.manager.load()
+    configs = {"min.insync.replicas": "1", "index.interval.bytes": "0", "retention.ms": "1000"}
+    replicas.publish(partition_image(isr=(ME,)), configs=configs)
+    for age_ms in (*[5_000] * old_batches, 10, 5_000, 5_000):
+        record = batch(b"v", timestamp_ms=replicas.clock.wall_ms() - age_ms)
+        replicas.partition().append_as_leader(record, needs_in_sync=False)
+    replicas.partition().log.roll()
+    await replicas.manager.stop()
+    index = replicas.directory / "orders-0" / f"{0:020d}.timeindex"
+    index.write_bytes(index.read_bytes()[:TIME_ENTRY_BYTES])
+    again = await started(replicas)
+    again.publish(partition_image(isr=(ME,)), configs=configs)
+    partition = again.partition()
+    partition.log.read(Offset(1), 1)  # This loads the indexes.
+    await maintenance._expire(partition)
+    assert partition.log_start_offset == 0
+    again.clock.now_ms += 1_000
+    await maintenance._expire(partition)
+    assert partition.log_start_offset == partition.log.end_offset
+    await again.manager.stop()
