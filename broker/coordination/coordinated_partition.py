@@ -170,6 +170,8 @@ class CoordinatedPartition(ABC, Generic[Change]):
                 data = self.partition.read_verified(at, LOAD_BYTES, end)
             except ApiError:
                 after = self.partition.skip_damage(at)
+                if after <= at:
+                    raise  # This batch is whole. The next attempt begins after a pause.
                 _log.error("records lost", partition=self.partition.name, start=at, end=after)
                 at = after
                 continue

@@ -12,6 +12,9 @@ stays responsive.
 A pass also begins when a tombstone or a transaction marker has expired, though nothing is dirty. A
 leader keeps those that one of its followers has yet to fetch (decision 58).
 
+A broker has one pass at a time, so each must end. It does when its log is truncated or copied anew,
+and it fails when its reads do not advance.
+
 Source: Kafka's LogCleanerManager.
 """
 
@@ -32,7 +35,7 @@ from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import ApiError, CorruptLogError, NoRoomError, StorageError
-from klamm.common.ids import Offset, OffsetAndEpoch
+from klamm.common.ids import LOG_START, Offset, OffsetAndEpoch
 from klamm.common.log.cleaner import KEY_BYTES, Cleaner, Expiry, LatestOffsets
 from klamm.common.log.damage import append_damaged
 from klamm.common.log.index import NO_TIMESTAMP, RELATIVE_OFFSET_MAX
@@ -53,6 +56,28 @@ for."""
 
 PAUSE_MS_MAX = 1_000
 """After this time, a new log.cleaner.backoff.ms has an effect."""
+
+READS_MAX = 3
+"""Reads at the same offset. The first one may meet a damaged header, and have it repaired."""
+
+
+class _Progress:
+    """Watches a loop that reads a log."""
+
+    def __init__(self) -> None:
+        self._offset = LOG_START
+        self._reads = 0
+
+    def on_read(self, offset: Offset) -> None:
+        """The loop is about to read at this offset.
+
+        Raises:
+            RuntimeError: It does not advance.
+        """
+        self._reads = 1 if offset > self._offset else self._reads + 1
+        self._offset = max(self._offset, offset)
+        if self._reads > READS_MAX:
+            raise RuntimeError(f"reads do not get beyond offset {offset}")
 
 
 class DirtyPart(NamedTuple):
@@ -115,6 +140,13 @@ class Compaction:
         self._clock = clock
         self._compacting = asyncio.Lock()
         self._without_room = RepeatedFailures(_log, "failed to compact log")
+        self._round_ended_ms = clock.monotonic_ms()
+
+    @property
+    def last_round_age_ms(self) -> int:
+        """The time since `run` has last been through all partitions; 0 if compaction is off."""
+        is_on = self._config.log_cleaner_enable
+        return self._clock.monotonic_ms() - self._round_ended_ms if is_on else 0
 
     async def run(self) -> None:
         """Compact periodically, until cancelled."""
@@ -125,6 +157,7 @@ class Compaction:
                     await self.compact(partition)
                 elif partition.failed_upkeep and partition.usable:
                     partition.failed_upkeep -= {"compaction"}
+            self._round_ended_ms = self._clock.monotonic_ms()
 
     async def _pause(self) -> None:
         """Wait for log.cleaner.backoff.ms, which may change meanwhile."""
@@ -164,7 +197,7 @@ class Compaction:
                 return
             truncations = log.truncations
             cleaned_up_to, expiry = await _read_checkpoint(log)
-            if log.truncations != truncations or not partition.usable:
+            if _is_obsolete(partition, truncations):
                 return
             closed = log.closed_segments(partition.last_stable_offset)
             now_ms = self._clock.wall_ms()
@@ -202,9 +235,11 @@ class Compaction:
         buffer_bytes = self._config.dynamic.log_cleaner_dedupe_buffer_size
         is_aborted = partition.producers.aborted_predicate()
         latest = LatestOffsets(dirty.start, max(1, buffer_bytes // KEY_BYTES), is_aborted)
+        progress = _Progress()
         while latest.end < dirty.end and not latest.is_full:
-            if not partition.usable:
+            if _is_obsolete(partition, truncations):
                 return
+            progress.on_read(latest.end)
             await _run_at_half_speed(latest.take, _next(partition, latest, dirty.end))
         table = partition.producers.table
         cleaner = Cleaner(
@@ -260,6 +295,12 @@ def _is_compacted(partition: Partition) -> bool:
     return partition.usable and "compact" in partition.config.cleanup_policy
 
 
+def _is_obsolete(partition: Partition, truncations: int) -> bool:
+    """Whether a pass has to end, because its log is gone, or has been truncated or copied anew
+    since `Log.truncations` had this value."""
+    return not partition.usable or partition.log.truncations != truncations
+
+
 def _next(partition: Partition, latest: LatestOffsets, end: Offset) -> bytes:
     """The next batches before `end`; nothing, if a damaged one was skipped."""
     try:
@@ -293,6 +334,7 @@ async def _rewrite(
     log = partition.log
     group = [old[0]]
     replaced = False
+    progress = _Progress()
     new = await asyncio.to_thread(old[0].create_cleaned)
     new.added_ms = cleaner.added_ms = old[0].added_ms
     try:
@@ -303,8 +345,9 @@ async def _rewrite(
                 group.append(segment)
             at = segment.base_offset
             while at < segment.end_offset:
-                if not partition.usable:
+                if _is_obsolete(partition, truncations):
                     return 0
+                progress.on_read(at)
                 try:
                     data = log.read_verified(at, CHUNK_BYTES, segment.end_offset)
                 except CorruptLogError:

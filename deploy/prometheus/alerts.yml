@@ -138,6 +138,13 @@ groups:
         annotations:
           summary: "Compaction or retention fails for {{ $value }} partitions of {{ $labels.instance }}."
 
+      - alert: CompactionStalled
+        expr: broker_compaction_last_round_age_seconds > 3600
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has finished no round of compaction for {{ $value | humanizeDuration }}."
+
       - alert: UnderMinIsrPartitions
         expr: sum by (job) (broker_under_min_isr_partitions) > 0
         for: 1m

@@ -33,6 +33,7 @@ tests:
       - {series: 'broker_unusable_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_damaged_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_failed_upkeep_partitions{job="klamm", instance="b1"}', values: 0x60}
+      - {series: 'broker_compaction_last_round_age_seconds{job="klamm", instance="b1"}', values: 15x60}
       - {series: 'broker_under_min_isr_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_under_replicated_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_partitions_with_late_transactions{job="klamm", instance="b1"}', values: 0x60}
@@ -303,6 +304,17 @@ tests:
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertname="UpkeepFailing", alertstate="firing"})
         eval_time: 5m
+        exp_samples:
+          - {labels: '{instance="b2"}', value: 1}
+
+  - name: one broker finishes a long round of compaction, and another does not
+    interval: 10m
+    input_series:
+      - {series: 'broker_compaction_last_round_age_seconds{job="klamm", instance="b1"}', values: 0+600x5 15x2}
+      - {series: 'broker_compaction_last_round_age_seconds{job="klamm", instance="b2"}', values: 0+600x8}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="CompactionStalled", alertstate="firing"})
+        eval_time: 72m
         exp_samples:
           - {labels: '{instance="b2"}', value: 1}
 

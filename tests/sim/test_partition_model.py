@@ -46,14 +46,14 @@ def test_a_long_search_finds_nothing(seed: int) -> None:
     run_machine(PartitionMachine, seed)
 
 
-def go_on(world: World, rounds: int = 3, producer: int = -1) -> None:
+def go_on(world: World, rounds: int = 3, producer: int = -1, but: int | None = None) -> None:
     """Long enough for tombstones and markers to expire."""
     for _ in range(rounds):
         world.wait(1_000)
         world.produce("z", producer=producer)
         world.end_transaction(producer, is_commit=True)
         world.replicate()
-        world.keep_up()
+        world.keep_up(but)
 
 
 def move_a_compacted_log(world: World) -> None:
@@ -107,6 +107,38 @@ def miss_an_abort_that_a_follower_purges(world: World) -> None:
     world.elect(2)
     world.come_back(3)
     world.replicate()
+
+
+def miss_a_tombstone_beside_a_record(world: World) -> None:
+    world.add_replica(3)
+    world.produce("a")
+    world.replicate()
+    world.go_away(3)
+    world.produce("Ab")
+    for keys in "cde":
+        world.wait(1_000)
+        world.produce(keys)
+        world.replicate()
+        world.keep_up()
+    world.elect(2)
+    world.come_back(3)
+    world.replicate()
+
+
+def copy_anew_during_a_pass(world: World) -> None:
+    world.add_replica(3)
+    for _ in range(3):
+        world.wait(1_000)
+        world.produce("a")
+    world.replicate()
+    world.compact(3, steps=5)
+    world.go_away(3)
+    world.produce("A")
+    go_on(world, but=3)
+    world.elect(2)
+    world.come_back(3)
+    world.replicate()
+    world.compact(3)
 
 
 def copy_slowly(world: World) -> None:
@@ -178,6 +210,8 @@ SCENARIOS = {
     "tombstones wait for new records": Scenario(delete_a_key),
     "purge by time alone": Scenario(miss_a_tombstone),
     "follower ignores a purge": Scenario(miss_an_abort_that_a_follower_purges),
+    "purge without a sign": Scenario(miss_a_tombstone_beside_a_record),
+    "pass outlives its log": Scenario(copy_anew_during_a_pass),
     "leader purges during a copy": Scenario(copy_slowly),
     "abort without its marker": Scenario(restart_with_an_old_abort),
     "transaction open for ever": Scenario(restart_with_an_old_transaction),

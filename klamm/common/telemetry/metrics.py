@@ -416,6 +416,12 @@ BROKER_FAILED_UPKEEP = _gauge(
     "uncleanable-partitions-count",
     "Replicas whose last compaction or retention failed with an unexpected error.",
 )
+BROKER_COMPACTION_AGE = _gauge(
+    _B,
+    "broker_compaction_last_round_age_seconds",
+    "time-since-last-run-ms",
+    "Time since compaction has last been through all partitions; 0 if it is turned off.",
+)
 BROKER_TOMBSTONES_HELD = _gauge(
     _B,
     "broker_tombstones_held_partitions",

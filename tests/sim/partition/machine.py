@@ -67,6 +67,12 @@ BATCHES = st.tuples(
     st.just(["now"]) | st.lists(STAMPS, min_size=1, max_size=2),
     st.sampled_from((NO_PRODUCER, NO_PRODUCER, IDEMPOTENT, *TRANSACTIONAL)),
 )
+PRODUCERS = st.sampled_from((NO_PRODUCER, NO_PRODUCER, *TRANSACTIONAL))
+FEW_KEYS = st.tuples(st.sampled_from(("a", "ab", "b")), PRODUCERS)
+ENDING_KEYS = st.lists(st.sampled_from("AABbc"), min_size=1, max_size=2).map("".join)
+TRANSACTION_ENDS = st.tuples(st.sampled_from(TRANSACTIONAL), st.booleans())
+LATER_BATCHES = st.tuples(st.sampled_from("ddb"), PRODUCERS)
+"""For `miss_the_end`, where later batches must often delete what earlier ones have set."""
 WAITS = st.sampled_from((1_000, 60_000, 0, 10, 8 * DAY_MS))
 Batch = tuple[str, list[Stamp], int]
 
@@ -169,49 +175,72 @@ class PartitionMachine(RuleBasedStateMachine):
 
     @rule(
         broker=BROKERS,
-        absence=st.sampled_from(("away", "new", "power")),
-        outcome=st.sampled_from(("abort", "delete", "commit")),
-        later_producer=st.sampled_from(TRANSACTIONAL),
-        successor=st.none() | BROKERS,
+        absence=st.sampled_from(("away", "away", "new", "power")),
+        had=st.lists(FEW_KEYS, min_size=1, max_size=3),
+        pass_steps=st.none() | st.integers(1, 12),
+        missed=st.lists(ENDING_KEYS | TRANSACTION_ENDS, min_size=1, max_size=3),
+        later=st.lists(LATER_BATCHES, min_size=3, max_size=4),
         ms=st.sampled_from((8 * DAY_MS, 60_000, 1_000)),
+        successor=st.sampled_from((1, 1, 2, 0)),
+        fetches=st.integers(0, 3),
     )
     def miss_the_end(
         self,
         broker: int,
         absence: str,
-        outcome: str,
-        later_producer: int,
-        successor: int | None,
+        had: list[tuple[str, int]],
+        pass_steps: int | None,
+        missed: list[str | tuple[int, bool]],
+        later: list[tuple[str, int]],
         ms: int,
+        successor: int,
+        fetches: int,
     ) -> None:
-        """A replica, or its snapshot of producers, has a record, and lacks the tombstone or the
-        marker that follows it."""
+        """A replica, or its snapshot of producers, has the batches `had`, and lacks the tombstones
+        or markers `missed`, which the others may purge while they get the `later` batches.
+
+        Args:
+            pass_steps: The replica has begun a pass, and goes on with it only when it is back.
+            successor: See `World.elect_next`.
+            fetches: After so many, there is one more election.
+        """
         world = self.world
-        producer = TRANSACTIONAL[0]
+        for other in (1, 2, 3):
+            world.add_replica(other)
         if absence == "new":
             world.remove_replica(broker)
             world.add_replica(broker)
-        world.produce("a", producer=NO_PRODUCER if outcome == "delete" else producer)
+        for keys, producer in had:
+            world.wait(ms)
+            world.produce(keys, producer=producer)
         world.replicate()
+        if pass_steps is not None:
+            world.compact(broker, pass_steps)
         if absence == "power":
             world.checkpoint(broker)
         else:
             world.go_away(broker)
-        if outcome == "delete":
-            world.produce("A")
-        world.end_transaction(producer, is_commit=outcome == "commit")
-        for _ in range(3):
+        for end in missed:
+            if isinstance(end, str):
+                world.produce(end)
+            else:
+                world.end_transaction(*end)
+        for keys, producer in later:
             world.wait(ms)
-            world.produce("d", producer=later_producer)
-            world.end_transaction(later_producer, is_commit=True)
+            world.produce(keys, producer=producer)
+            for open_producer in TRANSACTIONAL:
+                world.end_transaction(open_producer, is_commit=True)
             world.replicate()
-            world.keep_up()
+            world.keep_up(but=None if pass_steps is None else broker)
         if absence == "power":
             world.restart(broker, "power")
-        if successor is not None:
-            world.elect(successor)
+        world.elect_next(successor)
         world.come_back(broker)
+        if fetches:
+            world.fetch(broker, fetches)
+            world.elect_next(successor)
         world.replicate()
+        world.compact(broker)
 
     @rule(broker=BROKERS, fetches=st.integers(0, 4))
     def reassign(self, broker: int, fetches: int) -> None:

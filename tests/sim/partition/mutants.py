@@ -17,7 +17,8 @@ from klamm.common.log import cleaner, timestamp_lookup
 from klamm.common.log.cleaner import Cleaner
 from klamm.common.log.fillers import Filtered
 from klamm.common.log.log import LogConfig
-from klamm.common.log.record_batch import BatchHeader
+from klamm.common.log.record_batch import PURGED_HORIZON_MS, BatchHeader, with_records
+from klamm.common.log.records import Record
 from klamm.common.log.segment import Segment
 from klamm.common.log.timestamp_lookup import FoundRecord
 from tests.sim.planting import Mutant, Patch
@@ -63,6 +64,11 @@ def _all_aborted(self: PartitionLog, start: Offset, batches: Filtered) -> list[A
 def _any_jitter(config: TopicConfig) -> LogConfig:
     segment_ms = max(1, config.segment_ms - randint(0, config.segment_jitter_ms))
     return replace(_log_config(config), segment_ms=min(segment_ms, _log_config(config).segment_ms))
+
+
+def _unsigned(header: BatchHeader, kept: list[Record], horizon_ms: int | None) -> bytes:
+    is_purge = bool(kept) and horizon_ms == PURGED_HORIZON_MS
+    return with_records(header, kept, None if is_purge else horizon_ms)
 
 
 def _patches(*patches: Patch) -> Callable[[], list[Patch]]:
@@ -119,6 +125,16 @@ MUTANTS = (
         "follower ignores a purge",
         "a replica keeps its log, though a former follower has purged what it has missed",
         _patches(_IGNORES_PURGES),
+    ),
+    Mutant(
+        "purge without a sign",
+        "a batch that keeps other records does not show that its tombstone was purged",
+        _patches((cleaner, "with_records", _unsigned)),
+    ),
+    Mutant(
+        "pass outlives its log",
+        "compaction goes on with the offsets of a log that was copied anew",
+        _patches((compaction, "_is_obsolete", lambda partition, _: not partition.usable)),
     ),
     Mutant(
         "leader purges during a copy",

@@ -25,6 +25,8 @@ T = TypeVar("T")
 
 DATA = Path("/data")
 PRODUCER_EXPIRATION_MS = 86_400_000
+PASS_STEPS_MAX = 20_000
+"""Steps of the event loop within which a pass of compaction must end."""
 
 
 class SteppedLoop(SimulatedLoop):
@@ -147,7 +149,7 @@ class Node:
 
     # Upkeep.
 
-    def compact(self, steps: int = 1 << 30) -> None:
+    def compact(self, steps: int = PASS_STEPS_MAX) -> None:
         """Go on with the present pass, or begin one, for some steps of the event loop."""
         if self.replica is None or not self.replica.usable:
             return
@@ -161,6 +163,9 @@ class Node:
         self._loop.resume(self._process)
         self._loop.run_while(lambda: self._goes_on(task) and self._loop.steps < last)
         self._loop.pause(self._process)
+        assert steps < PASS_STEPS_MAX or not self._goes_on(task), (
+            f"broker {self.id} compacts for ever"
+        )
         if task.done():
             self._compacting = None
             with suppress(Killed):

@@ -22,7 +22,7 @@ from tests.sim import disk
 from tests.sim.partition import consumer
 from tests.sim.partition.cluster import Cluster
 from tests.sim.partition.model import NO_PRODUCER, Entry, Kind, Settings
-from tests.sim.partition.node import PRODUCER_EXPIRATION_MS, Node, file_times
+from tests.sim.partition.node import PASS_STEPS_MAX, PRODUCER_EXPIRATION_MS, Node, file_times
 
 Parameters = ParamSpec("Parameters")
 
@@ -253,7 +253,7 @@ class World:
         self.clock.now_ms += ms
 
     @step
-    def compact(self, broker: int, steps: int = 1 << 30) -> None:
+    def compact(self, broker: int, steps: int = PASS_STEPS_MAX) -> None:
         """With few `steps`, the pass is continued by a later call."""
         self._allow_upkeep(self._node(broker))
         self._node(broker).compact(steps)
@@ -275,12 +275,13 @@ class World:
                 node.partition.log.flush()
 
     @step
-    def keep_up(self) -> None:
-        """Retention and compaction on all brokers, also on those that are away."""
+    def keep_up(self, but: int | None = None) -> None:
+        """Retention and compaction on all brokers but one, also on those that are away."""
         for node in self.cluster.nodes.values():
-            self._allow_upkeep(node)
-            node.expire()
-            node.compact()
+            if node.id != but:
+                self._allow_upkeep(node)
+                node.expire()
+                node.compact()
 
     def _allow_upkeep(self, node: Node) -> None:
         if node.replica is not None:
@@ -303,6 +304,12 @@ class World:
         if broker in self.cluster.image.isr:
             self.cluster.elect(self._node(broker))
             self.cluster.publish()
+
+    def elect_next(self, places: int) -> None:
+        """Elect the member of the ISR that comes so many places after the leader; with 0, none."""
+        image = self.cluster.image
+        if places:
+            self.elect(image.isr[(image.isr.index(image.leader) + places) % len(image.isr)])
 
     @step
     def go_away(self, broker: int) -> None:

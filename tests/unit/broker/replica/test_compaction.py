@@ -20,7 +20,7 @@ from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import empty_batch, iter_batches, read_records
 from klamm.common.telemetry import metrics
-from tests.deadline import wait_until
+from tests.deadline import DEADLINE_S, wait_until
 from tests.sim.disk import PowerCutError
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, partition_image
 from tests.unit.broker.replica.disks import CompactedPartition, keyed
@@ -352,3 +352,29 @@ async def test_a_metric_shows_tombstones_that_wait_for_a_replica(tmp_path: Path)
         await world.compact()
         world.replicas.manager.show_gauges()
         assert next(iter(metrics.BROKER_TOMBSTONES_HELD.collect())).samples[0].value == expected
+
+
+async def test_a_pass_whose_reads_do_not_advance_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise no other partition of the broker would be compacted any more."""
+    world = CompactedPartition(tmp_path)
+    world.produce(Random(1), 40)
+    monkeypatch.setattr(Log, "read_verified", lambda *_: b"")
+    async with asyncio.timeout(DEADLINE_S):
+        await world.compact()
+    assert world.partition.failed_upkeep == {"compaction"}
+
+
+async def test_a_metric_shows_the_time_since_the_last_round(tmp_path: Path) -> None:
+    replicas = Replicas(tmp_path, log_cleaner_backoff_ms="1")
+
+    def age_s() -> float | None:
+        replicas.manager.show_gauges()
+        return metrics.BROKER.get_sample_value("broker_compaction_last_round_age_seconds")
+
+    replicas.clock.now_ms += HOUR_MS
+    assert age_s() == 3_600
+    running = asyncio.create_task(replicas.manager._compaction.run())
+    await wait_until(lambda: age_s() == 0)
+    running.cancel()
