@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.sim.brokers import flip_mutants, flips
+from tests.sim.brokers import flip_mutants, flips, straggler_mutants, stragglers
 from tests.sim.brokers import mutants as brokers
 from tests.sim.brokers.replay import run_seed as run_brokers
 from tests.sim.driver import mutants as driver
@@ -56,9 +56,10 @@ QUORUM = Simulator("quorum", _run_quorum, 150, quorum.MUTANTS)
 DRIVER = Simulator("driver", run_driver, 60, driver.MUTANTS)
 BROKERS = Simulator("brokers", run_brokers, 100, brokers.MUTANTS)
 FLIPS = Simulator("flips", flips.run_case, 96, flip_mutants.MUTANTS)
+STRAGGLERS = Simulator("stragglers", stragglers.run_case, 100, straggler_mutants.MUTANTS)
 REGISTRY = tuple(
     (simulator, mutant)
-    for simulator in (QUORUM, DRIVER, BROKERS, FLIPS)
+    for simulator in (QUORUM, DRIVER, BROKERS, FLIPS, STRAGGLERS)
     for mutant in simulator.mutants
 )
 

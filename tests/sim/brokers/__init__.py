@@ -28,6 +28,7 @@ share_members  the clients of these scenarios
 share_history  what members of a share group have seen, and what must hold for it
 fault_profiles the faults that happen meanwhile
 flips          flips one bit on one disk, in every place of a small partition
+stragglers     holds back each message between brokers in turn, in small `stories`
 replay         runs scenarios with faults from a seed, on the command line
 …mutants       planted bugs that the simulator must find
 

@@ -78,11 +78,9 @@ class Transactional(Client):
         index = partition_of(name, PARTITIONS)
         return await self.settle(topic, index, key, version, message, codes)
 
-    async def begin(self, name: str) -> ProducerEpoch:
+    async def begin(self, name: str, timeout_ms: int = TRANSACTION_TIMEOUT_MS) -> ProducerEpoch:
         """InitProducerId for this transactional id."""
-        request = InitProducerIdRequest(
-            transactional_id=name, transaction_timeout_ms=TRANSACTION_TIMEOUT_MS
-        )
+        request = InitProducerIdRequest(transactional_id=name, transaction_timeout_ms=timeout_ms)
         key = ApiKey.INIT_PRODUCER_ID
         begun = await self.coordinate(TRANSACTIONS_TOPIC, name, key, 4, request, top_code)
         return ProducerEpoch(begun.producer_id, begun.producer_epoch)

@@ -24,7 +24,7 @@ def _nothing(*_: Any, **__: Any) -> None:
     return None
 
 
-def _in_order_of_markers(self: PendingOffsets, producer_id: int) -> dict[TopicOffset, Committed]:
+def in_order_of_markers(self: PendingOffsets, producer_id: int) -> dict[TopicOffset, Committed]:
     valid = dict(self._of_producer.get(producer_id, {}))
     self.abort(producer_id)
     return valid
@@ -56,7 +56,7 @@ MUTANTS = (
     Mutant(
         "offsets in the order of markers",
         "a transaction whose marker is slow sets the offset of a later one back",
-        _patch(PendingOffsets, "commit", _in_order_of_markers),
+        _patch(PendingOffsets, "commit", in_order_of_markers),
     ),
     Mutant(
         "refused commit counts",

@@ -1,0 +1,57 @@
+"""Planted bugs that show only if one message between brokers is late. All were real ones. The
+profile of each is its story."""
+
+from collections.abc import Callable
+from typing import Any
+
+from broker.api import produce, transactions
+from broker.api.context import BrokerServices
+from broker.api.group_offsets import check_commit
+from broker.groups.pending_offsets import PendingOffsets
+from broker.transactions.markers import OLD_VERSION, MarkerSender
+from tests.sim.offsets.mutants import in_order_of_markers
+from tests.sim.planting import Mutant, Patch
+
+
+def _check_once() -> list[Patch]:
+    checked: list[object] = []
+
+    def check(services: BrokerServices, request: Any, *more: Any, **options: Any) -> Any:
+        if any(request is earlier for earlier in checked):
+            return services.groups.partitions.of(request.group_id)
+        checked.append(request)
+        return check_commit(services, request, *more, **options)
+
+    return [(transactions, "check_commit", check)]
+
+
+def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
+    return lambda: [(owner, name, value)]
+
+
+MUTANTS = (
+    Mutant(
+        "late marker commits",
+        "a marker that was given up commits the producer's next transaction (KIP-1228)",
+        _patch(MarkerSender, "_version_for", lambda *_: OLD_VERSION),
+        "commit then abort",
+    ),
+    Mutant(
+        "slow marker sets an offset back",
+        "transactional offsets take effect in the order of their markers",
+        _patch(PendingOffsets, "commit", in_order_of_markers),
+        "pool",
+    ),
+    Mutant(
+        "replaced member commits",
+        "TxnOffsetCommit checks its member only before it asks the transaction coordinator",
+        _check_once,
+        "takeover",
+    ),
+    Mutant(
+        "batch for a former topic",
+        "a batch that has waited for its verification is appended to the next topic of that name",
+        _patch(produce, "_replaced", lambda *_: {}),
+        "given up",
+    ),
+)
