@@ -8,12 +8,14 @@ quorum       the pure Raft core (controller/raft) under faults
 driver       the quorum's real I/O code (controller/quorum) around that core
 brokers      whole brokers, with producers, transactions and consumer groups
 partition    the replicas of one partition, compared with a model of what consumers may see
+offsets      the offsets of groups, compared with a model of what OffsetFetch may return
 replication  all short histories of one partition, against the predicates in promise.py
 model        an independent model of Raft against which each step of the core is checked
 mutants.py   planted bugs, which the simulators must find
 planting.py  puts a planted bug into the code, and removes it again
 chance.py    random draws that are the same on every machine
 searching.py runs a simulator with one seed after the other
+stateful.py  the same for a model whose steps Hypothesis chooses
 shrinking.py reduces a failing run to a smaller one
 histories.py summarises runs, so that processes can be compared
 linearizability.py  checks whether a history of operations is linearizable
