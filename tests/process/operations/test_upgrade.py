@@ -14,7 +14,8 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka import OFFSET_INVALID, Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient
 
 from klamm.common.telemetry import build
 from klamm.local_cluster.processes.layout import NodeLayout
@@ -251,3 +252,52 @@ def test_a_log_that_the_baseline_has_compacted_goes_on(tmp_path: Path, versions:
             leader = cluster.leader("table", 0)
             cluster.stop(leader)
             cluster.start_node(leader)
+
+
+def test_offsets_and_open_transactions_of_the_baseline_go_on(
+    tmp_path: Path, versions: Versions
+) -> None:
+    """Those offsets have no topic id. They are valid until their topic is deleted."""
+    prepare = partial(source.format_with, versions.baseline)
+    overrides = {"transaction.state.log.num.partitions": "1", "offsets.topic.num.partitions": "1"}
+    with (
+        running(
+            tmp_path / "cluster", overrides, prepare, versions.command, secure=False, controllers=1
+        ) as cluster,
+        closing(Consumer({**cluster.client_settings, "group.id": "readers"})) as consumer,
+    ):
+        cluster.fresh_topic("input", 2)
+        cluster.fresh_topic("output", 1)
+
+        def has_offsets(*expected: int) -> bool:
+            partitions = [TopicPartition("input", index) for index in range(2)]
+            try:
+                committed = consumer.committed(partitions, timeout=ATTEMPT_S)
+            except KafkaException:
+                return False  # The group's coordinator is still loading.
+            return tuple(partition.offset for partition in committed) == expected
+
+        settings = {"transactional.id": "writer", "transaction.timeout.ms": "900000"}
+        producer = Producer({**cluster.client_settings, **settings})
+        producer.init_transactions(PROCESSES_S)
+        group = consumer.consumer_group_metadata()
+        for index, offset in enumerate((5, 7)):
+            producer.begin_transaction()
+            producer.produce("output", str(offset))
+            producer.send_offsets_to_transaction(
+                [TopicPartition("input", index, offset)], group, PROCESSES_S
+            )
+            producer.flush(PROCESSES_S)
+            if index == 0:
+                producer.commit_transaction(PROCESSES_S)
+        for node in cluster.brokers:
+            cluster.stop(node)
+            versions.upgraded.add(node)
+            start_and_wait(cluster, node)
+        producer.commit_transaction(PROCESSES_S)
+        until(partial(has_offsets, 5, 7), "both offsets")
+        until(lambda: cluster.records("output") == ["5", "7"], "both records")
+        admin = AdminClient({**cluster.client_settings})
+        admin.delete_topics(["input"])["input"].result(PROCESSES_S)
+        cluster.fresh_topic("input", 2)
+        until(partial(has_offsets, OFFSET_INVALID, OFFSET_INVALID), "a topic without offsets")
