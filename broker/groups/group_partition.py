@@ -445,20 +445,19 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     def replay(self, changes: Sequence[Change]) -> None:
         for change in changes:
-            if isinstance(change, Marker):
+            key: Any = change[0]
+            value: Any = change[1]
+            if type(change) is tuple and type(key) is TopicOffset:  # Nearly all are.
+                self._pending.supersede(key)
+                self._replay_offset(key, value)
+            elif isinstance(change, Marker):
                 self._on_ended(change)
-                continue
-            if isinstance(change, TransactionalOffset):
-                self.entry(change.offset.group_id)  # Exists even if the transaction is aborted.
+            elif isinstance(change, TransactionalOffset):
+                self.entry(key.group_id)  # Exists even if the transaction is aborted.
                 self._pending.add(*change)
-                self._topics.on_replayed(change.offset.topic, change.value)
-                continue
-            key, value = change
-            if isinstance(key, GroupKey):
+                self._topics.on_replayed(key.topic, value)
+            else:
                 self._replay_group(key, value)
-                continue
-            self._pending.supersede(key)
-            self._replay_offset(key, value)
 
     def _replay_group(self, key: GroupKey, value: Any) -> None:
         kind = _KIND_OF_RECORD[key.record_type]

@@ -145,8 +145,14 @@ def offset_record(key: TopicOffset, value: Committed | None) -> NewRecord:
         data = head + _string(value.metadata) + struct.pack(">q", value.commit_ms)
     if value.topic is None:
         return NewRecord(data, _offset_key(key))
-    seen = _SEEN_TOPIC.pack(value.topic.topic_id.bytes, value.topic.metadata_offset)
-    return NewRecord(data, _offset_key(key), ((TOPIC_HEADER, seen),))
+    topic_id, metadata_offset = value.topic
+    return NewRecord(data, _offset_key(key), _headers(topic_id.int, metadata_offset))
+
+
+@lru_cache(maxsize=KEYS_REMEMBERED_MAX)
+def _headers(topic_id: int, metadata_offset: Offset) -> tuple[Header, ...]:
+    """The id is a number here, because a UUID takes longer to hash than to encode."""
+    return ((TOPIC_HEADER, _SEEN_TOPIC.pack(UUID(int=topic_id).bytes, metadata_offset)),)
 
 
 @lru_cache(maxsize=KEYS_REMEMBERED_MAX)
