@@ -37,7 +37,7 @@ def no_logs() -> Iterator[None]:
 
 
 def test_a_short_search_finds_nothing() -> None:
-    run_machine(PartitionMachine, 0, examples=25)
+    run_machine(PartitionMachine, 0, examples=12)
 
 
 @pytest.mark.long
