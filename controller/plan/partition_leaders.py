@@ -225,9 +225,10 @@ def _elect_incomplete(partition: PartitionImage, may_lead: MayLead, brokers: Bro
     """Elect a leader that may lack committed records, if no replica with all of them is left, not
     even on a broker that is down."""
     recovery = partition.recovery
-    if unclean_recovery.is_under_way(partition) and unclean_recovery.is_supported(
-        partition, brokers
-    ):
+    is_supported = unclean_recovery.is_supported(partition, brokers)
+    if is_supported and unclean_recovery.waits_for_ends(partition, brokers, may_lead):
+        return _Election(NO_NODE)
+    if is_supported and unclean_recovery.is_under_way(partition):
         leader = unclean_recovery.elect(partition, brokers, may_lead)
         if leader == NO_NODE:
             return _Election(NO_NODE)

@@ -125,14 +125,24 @@ def lengths(partition: PartitionImage, brokers: Brokers) -> dict[NodeId, Length]
     return found
 
 
+def waits_for_ends(
+    partition: PartitionImage, brokers: Brokers, is_active: Callable[[NodeId], bool]
+) -> bool:
+    """Whether the power has failed, and an awaited or active replica has yet to report its end."""
+    awaited = partition.recovery.awaited
+    if not awaited:
+        return False
+    reported = lengths(partition, brokers)
+    needed = (*awaited, *filter(is_active, partition.replicas))
+    return any(replica not in reported for replica in needed)
+
+
 def elect(
     partition: PartitionImage, brokers: Brokers, is_active: Callable[[NodeId], bool]
 ) -> NodeId:
-    """The first active replica with the longest log; NO_NODE while the recovery has to wait."""
+    """The first active replica with the longest log, once all ends are reported; NO_NODE while no
+    such replica is active."""
     reported = lengths(partition, brokers)
-    needed = (*partition.recovery.awaited, *filter(is_active, partition.replicas))
-    if any(replica not in reported for replica in needed):
-        return NO_NODE
     damaged = {end.replica for end in partition.recovery.ends if end.is_damaged}
     intact = {replica: length for replica, length in reported.items() if replica not in damaged}
     longest = _longest(partition.recovery, intact)

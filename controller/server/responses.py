@@ -200,9 +200,10 @@ def offline_reason(topic_name: str, of: PartitionImage) -> str:
     if silent:
         names = " and ".join(map(str, silent))
         way_out = f"Start broker {names}, which may have the longest log. Otherwise {way_out}"
-    names = " and ".join(map(str, unclean_recovery.unfit(of) or of.lost)) or "all"
+    names = " and ".join(map(str, unclean_recovery.unfit(of) or of.lost))
+    who = f"broker {names}" if names else "each broker"
     return (
-        f"no replica is known to have all committed records: broker {names} lost some, or had a "
+        f"no replica is known to have all committed records: {who} lost some, or had a "
         f"disk that was replaced, older or damaged. {way_out}"
     )
 

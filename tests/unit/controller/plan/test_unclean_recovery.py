@@ -336,6 +336,17 @@ def test_the_last_known_leader_waits_for_the_logs_that_may_be_longer() -> None:
     assert world.leader == 3
 
 
+def test_the_last_known_leader_also_waits_for_an_active_broker_that_was_down() -> None:
+    world = blackout()
+    world.register(2)
+    world.unfence(2)
+    world.boot(1, (-1, 0), damaged=True, ran=(1, 3))
+    world.boot(3, (0, 5), ran=(1, 3))
+    assert world.leader == NO_NODE
+    world.report(2, ends=(world.end(2, (0, 5)),))
+    assert world.leader == 3
+
+
 def test_an_empty_log_is_not_taken_for_one_whose_records_have_expired() -> None:
     world = blackout()
     world.register(2)
