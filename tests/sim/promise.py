@@ -52,7 +52,7 @@ class Debt(NamedTuple):
     is_old: bool = False
     """It was committed more than one flush interval ago."""
     is_excused: bool = False
-    """A power failure has come at a moment that guarantees.md names as an exception."""
+    """A fault has come at a moment that guarantees.md names as an exception."""
 
 
 class Ledger(NamedTuple):
@@ -93,8 +93,8 @@ class Ledger(NamedTuple):
         debts: list[Debt] = []
         for debt in self.debts:
             others = debt.flushed_by - set(dropped)
-            is_old = debt.is_old and bool(others or not self.replaced)
-            debts.append(debt._replace(flushed_by=others, is_old=is_old))
+            is_excused = debt.is_excused or bool(self.replaced and not others)
+            debts.append(debt._replace(flushed_by=others, is_excused=is_excused))
         return self._replace(debts=tuple(debts))
 
     def on_power_failure(self, serving: Collection[NodeId], contradicted: Records = ()) -> Self:

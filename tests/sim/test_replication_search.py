@@ -33,6 +33,22 @@ def test_no_short_history_breaks_the_promise(start: str) -> None:
             assert_no_finding(result)
 
 
+@pytest.mark.parametrize(
+    ("settings", "history"),
+    [
+        (DEFAULTS, "commit, stop 2, power 3, empty 1"),
+        (DEFAULTS, "commit, stop 2, flush 1, power 3, empty 1, serve 1, serve 3"),
+        (DEFAULTS, "commit, wait, blackout, new-disk 2, move 2, start 2, move 2 3 4"),
+        (
+            DEFAULTS._replace(replicas=(ONE,)),
+            "stop 1, blackout, move 2 3 4, elect, serve 2, cancel",
+        ),
+    ],
+)
+def test_histories_that_a_deeper_search_has_found(settings: Settings, history: str) -> None:
+    assert search.run(settings, histories.parse(history)) is None
+
+
 def test_no_long_history_breaks_the_promise() -> None:
     result = search.Result()
     for seed in range(SEEDS):

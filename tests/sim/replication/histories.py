@@ -143,7 +143,7 @@ KINDS = {
         World.checkpoint,
         lambda world, node: _runs(world, node) and world.running[node].are_losses_reported,
     ),
-    "wait": Kind("a flush interval passes", World.wait, _leads),
+    "wait": Kind("a flush interval passes", World.wait, World.can_wait),
     "lag": Kind("replica.lag.time.max.ms passes without a fetch", World.lag, _leads),
     "isr": Kind("the leader's change of the ISR arrives", World.change_isr, World.proposal.__get__),
     "kill": Kind("broker {} is killed", World.kill, _runs),
@@ -237,7 +237,7 @@ PREPARED = {
     "catching up": (f"{FOLLOWERS_AWAY}, serve 1, fetch 1, fetch 1, power 3, serve 3, report 1"),
     "recovering": f"{FOLLOWERS_AWAY}, serve 2, commit, checkpoint 3, blackout, fence 2, serve 3",
     "moving": "commit, wait, commit, move 4",
-    "after a blackout": "commit, wait, commit, commit, stop 1, blackout",
+    "after a blackout": "commit, wait, commit, commit, stop 1, blackout, fence 3, serve 2",
     "diverged": (
         "commit, wait, stop 3, append, kill 2, die 1, fence 2, serve 2, append, flush 2, die 2, "
         "serve 1, serve 3, catch-up 3"

@@ -181,7 +181,8 @@ def main() -> int:
     total = Result()
     if arguments.seconds is None:
         for settings, start, result in search_all(arguments.depth, arguments.start or PREPARED):
-            print(f"{result.states:9,} states  {start}: {settings}", flush=True)
+            verdict = " BROKEN" if result.findings else ""
+            print(f"{result.states:9,} states  {start}: {settings}{verdict}", flush=True)
             total.states += result.states
             total.events += result.events
             total.avoidable_losses += result.avoidable_losses
