@@ -21,6 +21,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from broker.coordination.led_partitions import REMEMBERED_CHARACTERS_MAX
 from broker.groups import consumer_records, share_records
 from broker.groups.group import GroupKey, GroupRecord
 from klamm.common.ids import Offset, TopicId
@@ -155,10 +156,17 @@ def _headers(topic_id: int, metadata_offset: Offset) -> tuple[Header, ...]:
     return ((TOPIC_HEADER, _SEEN_TOPIC.pack(UUID(int=topic_id).bytes, metadata_offset)),)
 
 
-@lru_cache(maxsize=KEYS_REMEMBERED_MAX)
 def _offset_key(key: TopicOffset) -> bytes:
+    is_short = len(key.group_id) <= REMEMBERED_CHARACTERS_MAX
+    return _remembered_offset_key(key) if is_short else _encode_offset_key(key)
+
+
+def _encode_offset_key(key: TopicOffset) -> bytes:
     head = struct.pack(">h", OFFSET_KEYS[-1])
     return head + _string(key.group_id) + _string(key.topic) + struct.pack(">i", key.partition)
+
+
+_remembered_offset_key = lru_cache(maxsize=KEYS_REMEMBERED_MAX)(_encode_offset_key)
 
 
 def _string(text: str) -> bytes:
