@@ -37,6 +37,7 @@ def test_no_short_history_breaks_the_promise(start: str) -> None:
     ("settings", "history"),
     [
         (DEFAULTS, "commit, stop 2, power 3, empty 1"),
+        (DEFAULTS, "commit, wait, move 2 3 4, catch-up 4, new-disk 4, move 4"),
         (DEFAULTS, "commit, stop 2, flush 1, power 3, empty 1, serve 1, serve 3"),
         (DEFAULTS, "commit, wait, blackout, new-disk 2, move 2, start 2, move 2 3 4"),
         (
