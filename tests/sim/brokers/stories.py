@@ -138,7 +138,7 @@ class Story(Scenario):
 
     async def tell(self) -> tuple[list[bytes], int]:
         """Take the steps. Returns the records and the offset that must be there in the end."""
-        raise NotImplementedError
+        raise NotImplementedError("each story has its own steps")
 
     async def step(self, action: Callable[..., Awaitable[Any]], *arguments: object) -> Any:
         await self._before_step()
