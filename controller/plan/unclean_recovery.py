@@ -7,7 +7,8 @@
     a follower has committed records that ───────▶ the recovery runs again, with that log
     this leader lacks
 
-Logs are compared by the leader epoch of their last batch, and then by their end offset. The
+Logs are compared by the leader epoch of their last batch, and then by their end offset. But a
+broker that was down does not win by its epoch alone, and `best_of` ranks logs for a person. The
 election counts as unclean if the longest log lacks records that are known to have been committed.
 
 The recovery does not apply if a replica is damaged or has another disk, since that one may have had
