@@ -187,6 +187,7 @@ def main() -> int:
             total.events += result.events
             total.avoidable_losses += result.avoidable_losses
             for finding in result.findings.values():
+                print(finding, flush=True)  # At once, because the whole search takes long.
                 total.add(*finding)
         print(f"{total.states:,} states and {total.events:,} events, to depth {arguments.depth}.")
     else:
