@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from klamm.common.errors import StartError
 from klamm.local_cluster.harness import OPERATION_TIMEOUT_S
 from klamm.local_cluster.host.messages import ROOT
-from klamm.local_cluster.host.remote import Link, Remote
+from klamm.local_cluster.host.remote import HostEndedError, Link, Remote
 from klamm.local_cluster.processes.environment import helper_environment
 
 if TYPE_CHECKING:
@@ -48,8 +48,16 @@ class _Host:
 
     @property
     def is_usable(self) -> bool:
-        """A fork needs a host of its own, so that its clusters end when it ends."""
-        return os.getpid() == self._parent and self._process.poll() is None
+        """Whether the host responds. Its exit status cannot tell, because a process that is killed
+        closes its sockets some time before it has one. A fork needs a host of its own, so that
+        its clusters end when it ends."""
+        if os.getpid() != self._parent:
+            return False
+        try:
+            self.clusters.read("__doc__")
+        except HostEndedError:
+            return False
+        return True
 
     def _last_words(self) -> str:
         if self._output.closed:
@@ -62,7 +70,7 @@ class _Host:
     def _end(self) -> None:
         """Wait until the host has closed its clusters, so that nothing outlives this process."""
         with closing(self._control), self._output:
-            if not self.is_usable:
+            if os.getpid() != self._parent:
                 return
             # After Ctrl-C, the host finishes on its own.
             with suppress(OSError, KeyboardInterrupt):

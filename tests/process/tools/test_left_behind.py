@@ -47,9 +47,12 @@ def test_waits(kafka):
 """
 
 LOSES_ITS_HOST = """
-import pathlib
+import pathlib, subprocess
 import pytest
 from klamm.common.errors import CommandError
+
+# A process that is killed closes its sockets some time before its parent can see that it has ended.
+subprocess.Popen.poll = lambda process: None
 
 def test_signals_the_host(kafka):
     kafka.application(["sh", "-c", "read _ < fifo; kill -s {signal} $PPID"])
