@@ -187,6 +187,8 @@ class Authentication:
             step = await self._step(message)
         except (ScramError, TokenError) as error:
             raise AuthenticationError(f"{self._mechanism}: {error}") from None
+        if not self._mechanism:  # Another message has ended the exchange while this one has waited.
+            raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, "the client is already authenticated")
         if isinstance(step, bytes):
             return step, 0
         principal = USER + step.user

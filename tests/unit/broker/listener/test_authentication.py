@@ -1,8 +1,10 @@
 """The session of an authenticated connection: begin, expiry and re-authentication, as in Apache
 Kafka 4.4."""
 
+import asyncio
 from base64 import b64decode
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +16,7 @@ from klamm.common.metadata.access import ScramCredential, ScramMechanism, ScramU
 from klamm.common.protocol.api import ApiKey
 from klamm.common.security import scram
 from klamm.common.security.scram import ClientSession
+from klamm.common.security.tokens import Token
 from tests.clock import FakeClock
 
 SCRAM = "SCRAM-SHA-256"
@@ -153,3 +156,28 @@ async def test_sessions_do_not_expire_without_connections_max_reauth_ms(clock: F
     with pytest.raises(ApiError) as again:
         client.choose_mechanism("PLAIN")
     assert again.value.code is ErrorCode.ILLEGAL_SASL_STATE
+
+
+async def test_a_second_token_at_the_same_time_does_not_prolong_the_session(
+    clock: FakeClock,
+) -> None:
+    """A client can send it while the first one waits for the issuer's keys."""
+
+    async def verify_after_waiting(_: str) -> Token:
+        await asyncio.sleep(0)
+        return Token("alice", clock.wall_ms() + 1_000_000)
+
+    sasl = replace(SASL, mechanisms=("OAUTHBEARER",), max_reauth_ms={"OAUTHBEARER": 5_000})
+    authenticator = Authenticator(ListenerSecurity(sasl=sasl), clock, dict, "cluster")
+    authenticator.tokens = Mock(verify=verify_after_waiting)
+    client = Authentication(authenticator, sasl)
+    client.choose_mechanism("OAUTHBEARER")
+    message = b"n,,\x01auth=Bearer a.b.c\x01\x01"
+    first, second = await asyncio.gather(
+        client.authenticate(message), client.authenticate(message), return_exceptions=True
+    )
+    clock.now_ms += 5_000
+    assert "has expired" in client.refusal(ApiKey.PRODUCE)
+    assert first == (b"", 5_000)
+    assert isinstance(second, ApiError)
+    assert second.code is ErrorCode.ILLEGAL_SASL_STATE
