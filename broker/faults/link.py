@@ -71,6 +71,8 @@ class FaultLink:
         """Ask whether the fault with this number affects a request that matches it; `Matched`
         describes the arguments. If the fault holds or delays the request, this returns when the
         request may continue."""
+        if self._writer.is_closing():  # The service has ended since the request has arrived.
+            return False
         number = next(self._numbers)
         self._decisions[number] = asyncio.get_running_loop().create_future()
         self.send(messages.Matched(number, fault, affected, group, fetched))

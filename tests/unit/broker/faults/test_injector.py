@@ -203,6 +203,20 @@ async def test_a_held_request_is_handled_even_if_its_client_has_gone(world: Faul
     await wait_until(lambda: world.end_offset("t") != 0)
 
 
+async def test_a_request_goes_on_when_the_service_ends_between_its_faults(
+    world: FaultyBroker,
+) -> None:
+    client = await world.client()
+    held = await world.inject(api="Produce", then="request held")
+    await world.inject(api="Produce", then="response lost")
+    client.writer.write(client.frame(ApiKey.PRODUCE, 9, records(("t", 0))))
+    await reached(held, hits=1)
+    for broker in world.service._brokers:
+        broker._writer.close()
+    await client.receive()
+    assert world.end_offset("t") == 1
+
+
 async def test_faults_follow_each_other(world: FaultyBroker) -> None:
     """The first one that is not used up takes effect."""
     client = await world.client()
