@@ -211,6 +211,24 @@ async def test_an_unregistered_broker_stays_out(
         assert not await world.session.shut_down(DEADLINE_MS, DEADLINE_MS)
 
 
+async def test_a_broker_stays_out_if_it_learns_of_its_removal_between_two_attempts(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with started() as world:
+        await world.serve()
+        epoch = world.session.broker_epoch
+
+        async def fail_once(*_: object) -> None:
+            monkeypatch.undo()
+            world.session.on_unregistered(ME, epoch)
+            raise ApiError(ErrorCode.NOT_CONTROLLER, "there is an election")
+
+        monkeypatch.setattr(world.session, "_register", fail_once)
+        world.quorum.broker_epochs[ME] = epoch + 1
+        await wait_until(lambda: "will stay out" in caplog.text or world.registrations() > 1)
+        assert world.registrations() == 1
+
+
 async def test_a_broker_knows_when_its_session_has_ended() -> None:
     async with (
         started(replace(TIMES, session_timeout_ms=400)) as world,
