@@ -176,7 +176,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
                 at = after
                 continue
             if not data:
-                break
+                raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"nothing was read at offset {at}")
             at, changes = await records_thread.run(self._read_batches, data)
             self.replay(changes)
         await self._log.wait_until_committed(end)

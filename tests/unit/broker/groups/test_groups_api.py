@@ -11,7 +11,7 @@ from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.groups.group_records import Committed
 from klamm.common.clock import SystemClock
-from klamm.common.errors import ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
 from klamm.common.metadata.records import RemoveTopicRecord
 from klamm.common.protocol.api import ApiKey
@@ -81,6 +81,32 @@ async def test_a_damaged_offset_is_skipped_only_if_no_other_replica_is_complete(
     held._complete = complete
     await loaded(one)
     assert (1, 5, "m") in await committed(one)
+
+
+@pytest.mark.parametrize("outcome", [ApiError(ErrorCode.KAFKA_STORAGE_ERROR, "not now"), b""])
+async def test_a_load_whose_read_does_not_advance_begins_again_after_a_pause(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch, outcome: ApiError | bytes
+) -> None:
+    """It neither takes the unread records for absent, nor keeps the event loop to itself."""
+    monkeypatch.setattr(coordinated_partition, "LOAD_AGAIN_S", 0.001)
+    assert await commit(one) is ErrorCode.NONE
+    partition = one.groups.partitions.of("g").partition
+    read_verified = partition.read_verified
+    events: list[str] = []
+
+    def fail_once(*arguments: Any) -> bytes:
+        events.append("read")
+        if len(events) > 1:
+            return read_verified(*arguments)
+        asyncio.get_running_loop().call_soon(events.append, "other work")
+        if isinstance(outcome, ApiError):
+            raise outcome
+        return outcome
+
+    monkeypatch.setattr(partition, "read_verified", fail_once)
+    await next_coordinator(one)
+    assert (1, 5, "m") in await committed(one)
+    assert events == ["read", "other work", "read"]
 
 
 def test_the_partition_of_a_group_is_the_same_as_in_kafka() -> None:
