@@ -5,9 +5,11 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from broker.replica import maintenance
 from broker.replica.context import FetchRow
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.follower import FetchAnswer
@@ -318,6 +320,18 @@ class TestDamage:
         while at < held.log.end_offset:
             at = held.verify_from(at, 1)
         assert again.losses.reported == [(0, None, False)]
+
+
+async def test_a_verification_that_does_not_advance_leaves_its_partition(
+    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise no other log of the broker would be verified again."""
+    replicas.publish(partition_image())
+    append(replicas, b"1")
+    read = Mock(side_effect=[b"", AssertionError("the same offset is read again")])
+    monkeypatch.setattr(replicas.partition().log, "read_verified", read)
+    await maintenance._verify(replicas.partition())
+    read.assert_called_once()
 
 
 async def test_a_leader_whose_disk_has_failed_asks_for_another_one(replicas: Replicas) -> None:
