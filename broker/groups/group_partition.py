@@ -111,6 +111,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         self._uncommitted = UncommittedChanges()
         self._topics = OffsetTopics()
         self._replicas = replicas
+        self._first_metadata = replicas.image.provenance
         self._limits = limits
         self._deleted: set[str] = set()
         """Groups that were deleted, while the partition is loaded. They may have offsets."""
@@ -296,6 +297,10 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     def on_topics_deleted(self, names: set[str]) -> None:
         """Offsets without a topic id are no longer valid for topics with these names."""
+        image = self._replicas.image
+        if image.provenance == self._first_metadata:
+            # The former coordinator may have seen this, and stored offsets for the next topics.
+            names = {name for name in names if name not in image.topics.by_name}
         self._topics.on_deleted(names, is_loaded=self.loaded)
 
     def stale(self, entry: GroupEntry) -> set[Place]:

@@ -119,6 +119,16 @@ def test_steps_fail_only_with_their_planted_bug(mutant: Mutant) -> None:
     assert is_found(mutant, run)
 
 
+@pytest.mark.parametrize("lag", [0, 1], ids=["created again", "only deleted"])
+def test_a_coordinator_learns_of_a_deletion_together_with_its_election(lag: int) -> None:
+    """An older broker may have stored its offset for the next topic with that name."""
+    with closing(World()) as world:
+        world.create_again(KEY.topic)
+        world.new_coordinator(lag, stored=[KEY])
+        world.replicate()
+        world.reload()
+
+
 def test_compaction_removes_records_in_this_world() -> None:
     """Otherwise a reload would prove nothing about it."""
     with closing(World()) as world:

@@ -100,10 +100,10 @@ class Model:
                 write.is_hidden = write.topic.is_deleted_in(version)
             write.may_be_gone |= write.is_hidden
 
-    def on_new_coordinator(self, version: int) -> None:
+    def on_new_coordinator(self, version: int, deleted_names: set[str]) -> None:
         for write in self.writes:
             write.is_hidden = False
-        self.on_metadata(version, set())
+        self.on_metadata(version, deleted_names)
 
     def _has_ended(self, write: Write) -> bool:
         marker_end = None if write.transaction is None else write.transaction.marker_end

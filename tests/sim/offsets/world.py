@@ -305,14 +305,18 @@ class World:
             assert not changed, f"a reload has changed {changed}"
 
     async def _new_coordinator(self, version: int, stored: Sequence[Key]) -> None:
+        """The broker learns of its election together with the changes up to `version`."""
         broker = self.broker
+        topics = self._topics_in(version)
+        deleted = [topic for topic in self._topics_in(self._seen) if topic.is_deleted_in(version)]
         self._seen = version
-        broker.begin_leader_epoch(version, self._topics_in(version))
+        broker.begin_leader_epoch(version, topics)
         for key in stored:
             self._store_without_id(key)
         broker.follow_to(broker.partition.log.end_offset)
-        broker.publish(version, self._topics_in(version))
-        self.model.on_new_coordinator(version)
+        broker.publish(version, topics, deleted)
+        unused_names = {topic.name for topic in deleted} - {topic.name for topic in topics}
+        self.model.on_new_coordinator(version, unused_names)
         await asyncio.wait([partition.loading for partition in broker.groups.partitions])
 
     def _store_without_id(self, key: Key) -> None:
