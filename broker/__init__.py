@@ -18,6 +18,7 @@
     peers           sends requests to other brokers
     long_work       limits what long requests take from the others
     records_thread  decodes records outside the event loop
+    collisions      keeps clients from choosing keys that collide in a dict
     advanced_clock  the coordinators' clock, which a test can advance
     boot_id         detects a restart of the machine
 

@@ -12,9 +12,11 @@ def main() -> int:
     # gRPC reads this when it is first imported. Its own log lines do not help users.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from broker.app import serve
+    from broker.collisions import salt_uuids
     from klamm.common import node
     from klamm.common.config.load import load_broker
 
+    salt_uuids()
     return node.main("broker", sys.argv[1:], load_broker, serve)
 
 

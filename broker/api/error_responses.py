@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any
 
+from broker import collisions
 from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
@@ -153,7 +154,7 @@ def _make(layout: StructLayout, identity: Mapping[str, str], results: Results | 
         if results and make_result:
             elements = getattr(element, results.elements) or ()
             if results.element is None:
-                elements = dict.fromkeys(elements)  # A group has one result.
+                elements = collisions.distinct(elements)  # A group has one result.
             if message is not None and len(elements) > WHOLE_MESSAGES_MAX:
                 message = message[:REPEATED_CHARACTERS_MAX]
             values[results.results] = [make_result(element, code, message) for element in elements]

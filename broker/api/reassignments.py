@@ -6,6 +6,7 @@ KIP-455.
 
 from collections.abc import Iterable
 
+from broker import collisions
 from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, DESCRIBE, Api, Rule, on_cluster
@@ -85,7 +86,7 @@ def list_all(
             count = len(topic.partitions)
             numbers = (
                 partition_index
-                for partition_index in dict.fromkeys(asked.partition_indexes)
+                for partition_index in collisions.distinct(asked.partition_indexes)
                 if 0 <= partition_index < count
             )
             found.append(_moving(topic, (topic.partitions[number] for number in numbers)))

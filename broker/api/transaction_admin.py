@@ -73,14 +73,14 @@ async def list_all(
     now_ms = services.clock.wall_ms()
     titles = {status.title for status in Status}
     states = set(request.state_filters)
-    producer_ids = set(request.producer_id_filters)
+    producer_ids = set(map(str, request.producer_id_filters))  # See broker/collisions.py.
     found = {
         entry.transactional_id: known
         for partition in services.transactions.coordinator.partitions.loaded()
         for entry in partition.transactions.values()
         if (known := entry.known) is not None
         and (not states or known.status.title in states)
-        and (not producer_ids or known.producer_id in producer_ids)
+        and (not producer_ids or str(known.producer_id) in producer_ids)
         and (request.duration_filter < 0 or now_ms - known.began_ms > request.duration_filter)
     }
     names = [name for name in found if may(services, context, DESCRIBE, TRANSACTIONAL_ID, name)]

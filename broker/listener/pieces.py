@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import fields, replace
 from typing import Any
 
+from broker import collisions
 from klamm.common.protocol.results import Results
 
 PIECE_ELEMENTS_MAX = 1_000
@@ -33,7 +34,7 @@ def without_repetitions(results: Results, message: Any) -> Any:
     if not elements:
         return message
     if inner is None:
-        return replace(message, **{results.elements: list(dict.fromkeys(elements))})
+        return replace(message, **{results.elements: collisions.distinct(elements)})
     merged: dict[tuple[object, ...], Any] = {}
     for element in elements:
         name = tuple(getattr(element, field, None) for field in _NAMES)
