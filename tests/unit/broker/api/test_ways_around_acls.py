@@ -17,6 +17,7 @@ from klamm.common.metadata.access import (
 from klamm.common.metadata.records import AccessControlEntryRecord
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.metadata import MetadataRequest
+from klamm.common.protocol.schema import ZERO_UUID
 from klamm.local_cluster.processes.certificate_authority import Authority
 from tests.unit.broker.api.asking import message
 from tests.unit.broker.api.one_broker import OneBroker, RawClient, write_topic
@@ -48,6 +49,21 @@ async def test_a_second_batch_for_a_partition_does_not_skip_the_check_of_transac
         partition = broker.replicas.partition("orders", 0)
         assert partition is not None
         assert partition.high_watermark == 0
+
+
+async def test_two_topics_without_ids_are_no_repetition(tmp_path: Path) -> None:
+    """A producer may send the zero id for each topic that its metadata lacks. It needs an error
+    after which it tries again, and its other batches have to be appended."""
+    async with OneBroker(tmp_path).serving() as broker:
+        write_topic(broker, "orders")
+        ids = (ZERO_UUID, ZERO_UUID, broker.metadata.image.topics.by_name["orders"])
+        rows = [{"index": 0, "records": batch(b"x")}]
+        topics = [{"topic_id": topic_id, "partition_data": rows} for topic_id in ids]
+        client = await RawClient.connect(broker.listeners.ports["PLAINTEXT"])
+        request = message(ApiKey.PRODUCE, {"acks": 1, "topic_data": topics})
+        response = await client.ask(ApiKey.PRODUCE, 13, request)
+        codes = [row.error_code for of in response.responses for row in of.partition_responses]
+        assert codes == [ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.NONE]
 
 
 async def test_share_fetch_does_not_tell_the_name_of_a_hidden_topic(tmp_path: Path) -> None:
