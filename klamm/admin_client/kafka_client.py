@@ -519,6 +519,8 @@ class KafkaClient:
         except OSError as error:
             reason = str(error).rstrip(".") or "it closed the connection"
             why = f"The broker at {_text(address)} is not responding: {reason}"
+            if isinstance(error, ConnectionResetError) and self._security.tls is None:
+                why += "; if it requires TLS, pass --command-config FILE"
             raise UnreachableError(why + _SEE_STATUS) from error
         self._links[address] = link
         self._versions[address] = {row.api_key: row.max_version for row in answer.api_keys}

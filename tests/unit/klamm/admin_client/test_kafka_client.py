@@ -186,6 +186,18 @@ def test_a_broker_with_an_unknown_certificate_is_not_waited_for() -> None:
         run(client, KafkaClient.brokers)
 
 
+async def test_a_broker_that_closes_a_plain_connection_may_require_tls() -> None:
+    async def close(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read(1_000)
+        writer.close()
+
+    async with await asyncio.start_server(close, "127.0.0.1", 0) as server:
+        address = "127.0.0.1", server.sockets[0].getsockname()[1]
+        client = KafkaClient("one:9092", DEADLINE_S)
+        with pytest.raises(UnreachableError, match="if it requires TLS, pass --command-config"):
+            await client.ask(address, ApiKey.METADATA, None)
+
+
 class Link:
     """A connection to a broker that needs `delay_s` for ApiVersions, and then gives `response`."""
 
