@@ -30,6 +30,10 @@ from klamm.common.protocol.messages.list_transactions import (
     ListTransactionsResponse,
 )
 
+STEPS_FOR_AN_ID_MAX = 25_000_000
+"""Limit for the instructions of a pattern times the characters of an id. Matching one id cannot be
+interrupted, and the batches of producers wait for the same thread."""
+
 
 def describe(
     services: BrokerServices, context: RequestContext, request: DescribeTransactionsRequest
@@ -109,9 +113,12 @@ async def _matching(pattern: str, names: list[str]) -> list[str]:
     a single transactional id can be too long for a step of the event loop.
 
     Raises:
-        ApiError: INVALID_REGULAR_EXPRESSION.
+        ApiError: INVALID_REGULAR_EXPRESSION, also if it is too large for the longest name.
     """
     expression = await records_thread.run(checked, pattern)
+    if expression.programsize * max(map(len, names), default=0) > STEPS_FOR_AN_ID_MAX:
+        why = "the pattern is too large for the longest transactional id"
+        raise ApiError(ErrorCode.INVALID_REGULAR_EXPRESSION, why)
     matching = []
     while names:
         found, _ = await records_thread.run(match_some, expression, names, STEPS_AT_ONCE)

@@ -244,3 +244,24 @@ async def test_an_expensive_pattern_is_matched_in_pieces_and_gets_its_assignment
         response = await client.ask(key, 2, message(key, {"transactional_id_pattern": EXPENSIVE}))
         assert [state.transactional_id for state in response.transaction_states] == ["billing"]
         assert [is_on_the_loop for _, is_on_the_loop in pieces] == [False]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "code"),
+    [("bill.*", ErrorCode.NONE), (".*a.{1000}", ErrorCode.INVALID_REGULAR_EXPRESSION)],
+)
+async def test_a_large_pattern_is_not_matched_with_a_very_long_transactional_id(
+    tmp_path: Path, pattern: str, code: ErrorCode
+) -> None:
+    """That is one call, for which the batches of all producers would wait in the thread."""
+    async with OneBroker(tmp_path).serving() as broker:
+        await prepare(broker)
+        client = await RawClient.connect(broker.listeners.ports["PLAINTEXT"])
+        key = ApiKey.INIT_PRODUCER_ID
+        fields = {"transactional_id": "ab" * 16_000, "transaction_timeout_ms": 60_000}
+        async with asyncio.timeout(DEADLINE_S):  # Its coordinator may still be loading.
+            while (await client.ask(key, 4, message(key, fields))).error_code:
+                pass
+        key = ApiKey.LIST_TRANSACTIONS
+        response = await client.ask(key, 2, message(key, {"transactional_id_pattern": pattern}))
+        assert response.error_code == code
