@@ -24,13 +24,14 @@ KEYS_REMEMBERED_MAX = 10_000
 """Keys whose partition number is cached, because every request of a member needs it."""
 
 REMEMBERED_CHARACTERS_MAX = 256
-"""Longer keys are not cached, since any client could fill the memory with them."""
+"""Of longer keys only the last one is cached, since any client could fill the memory with them. A
+request may need it for each of its partitions."""
 
 
 def partition_of(key: str, count: int) -> int:
     """The partition for a group or transactional id, out of `count`: Java's `String.hashCode`, made
     positive."""
-    compute = _remembered if len(key) <= REMEMBERED_CHARACTERS_MAX else _partition_of
+    compute = _remembered if len(key) <= REMEMBERED_CHARACTERS_MAX else _last
     return compute(key, count)
 
 
@@ -44,6 +45,7 @@ def _partition_of(key: str, count: int) -> int:
 
 
 _remembered = lru_cache(maxsize=KEYS_REMEMBERED_MAX)(_partition_of)
+_last = lru_cache(maxsize=1)(_partition_of)
 
 
 def coordinator_of(key: str, topic: str, image: MetadataImage) -> NodeId:

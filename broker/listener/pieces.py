@@ -14,6 +14,10 @@ from klamm.common.protocol.results import Results
 
 PIECE_ELEMENTS_MAX = 1_000
 
+PIECE_BYTES_MAX = 128_000
+"""A larger request is long even with few elements, and a piece has at most so many characters of
+group ids and transactional ids. To find their coordinators takes time for each character."""
+
 _NAMES = ("group_id", "name", "topic_name", "topic_id")
 """The fields that say which group or topic an element is about."""
 
@@ -71,7 +75,7 @@ def _divided(message: Any, results: Results) -> Iterator[Any]:
     size = 0
     for element in elements or ():
         for piece in _divided(element, results.inner) if results.inner else (element,):
-            more = 1 + _size(piece, results.inner)
+            more = _weight(piece) + _size(piece, results.inner)
             if part and size + more > PIECE_ELEMENTS_MAX:
                 yield replace(message, **{results.elements: part})
                 part = []
@@ -79,6 +83,13 @@ def _divided(message: Any, results: Results) -> Iterator[Any]:
             part.append(piece)
             size += more
     yield replace(message, **{results.elements: part or elements})
+
+
+def _weight(element: Any) -> int:
+    """For how many elements one counts: for several, if its key is long."""
+    key = _identity(element)
+    characters = len(key) if isinstance(key, str) else 0
+    return 1 + characters * PIECE_ELEMENTS_MAX // PIECE_BYTES_MAX
 
 
 def _size(message: Any, results: Results | None) -> int:

@@ -6,7 +6,9 @@ from typing import Any
 
 import pytest
 
+from broker.coordination.led_partitions import partition_of
 from broker.listener.pieces import (
+    PIECE_BYTES_MAX,
     PIECE_ELEMENTS_MAX,
     join_results,
     pieces,
@@ -107,6 +109,39 @@ async def test_other_clients_are_served_meanwhile() -> None:
         assert asked[-1] == 1
         await client.close()
         await other.close()
+
+
+async def test_few_keys_that_are_long_are_handled_in_pieces_too() -> None:
+    """Each character of a key takes time to hash: 8 MiB took a second without a pause."""
+    characters: list[int] = []
+
+    def find(services: Any, context: Any, request: FindCoordinatorRequest) -> Any:
+        characters.append(sum(map(len, request.coordinator_keys)))
+        found = [Coordinator(key=coordinator_key) for coordinator_key in request.coordinator_keys]
+        return FindCoordinatorResponse(coordinators=found)
+
+    keys = [str(number).ljust(32_000, "x") for number in range(20)]
+    async with listening({COORDINATOR: find}) as listeners:
+        client = await connect(listeners)
+        request = FindCoordinatorRequest(coordinator_keys=keys)
+        client.writer.write(client.frame(COORDINATOR, KEYS_VERSION, request))
+        assert await _found(client) == keys
+        await client.close()
+    assert max(characters) <= PIECE_BYTES_MAX
+
+
+def test_a_long_key_is_hashed_once_for_all_partitions_of_its_request() -> None:
+    encodings = 0
+
+    class Key(str):
+        def encode(self, *arguments: Any) -> bytes:  # type: ignore[override]
+            nonlocal encodings
+            encodings += 1
+            return super().encode(*arguments)
+
+    key = Key("share".ljust(1_000, "x"))
+    assert len({partition_of(key, 50) for _ in range(10)}) == 1
+    assert encodings == 1
 
 
 @pytest.mark.parametrize("refused_from", [None, 2_000])
