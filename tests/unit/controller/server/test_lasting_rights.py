@@ -9,7 +9,7 @@ import grpc.aio
 import pytest
 
 from controller.server import interceptor, startup_acls
-from klamm.common.metadata.access import AclOperation, AclResourceType, Permission
+from klamm.common.metadata.access import AclOperation, Permission
 from klamm.v1 import admin_pb2, metadata_pb2, quorum_pb2
 from klamm.v1.admin_pb2_grpc import AdminServiceStub
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub
@@ -128,15 +128,15 @@ async def test_streams_end_when_their_right_is_deleted(
 
 
 async def test_an_idle_stream_ends_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A stream of fetches has no response without a request. A watch reports its progress."""
     monkeypatch.setattr(interceptor, "RENEW_S", 0.01)
     async with secured(tmp_path, 1) as cluster:
-        request = metadata_pb2.WatchPartitionsRequest(topics=["orders"])
-        watch: Any = MetadataServiceStub(cluster.channel("guest")).WatchPartitions(request)
-        await watch.read()
-        denial = on_cluster("guest", AclOperation.DESCRIBE, Permission.DENY)
-        denial |= {"resource_type": AclResourceType.TOPIC, "resource_name": "orders"}
-        await cluster.alter_acls(added=[denial])
-        assert await asyncio.wait_for(watch.code(), DEADLINE_S) is DENIED
+        await cluster.alter_acls(added=[on_cluster("leaver")])
+        fetch: Any = QuorumServiceStub(cluster.channel("leaver")).Fetch()
+        await fetch.write(FETCH)
+        await fetch.read()
+        await cluster.alter_acls(deleted=[on_cluster("leaver")])
+        assert await outcome(fetch.read()) is DENIED
 
 
 async def test_acls_cannot_lock_out_a_majority_of_the_controllers(tmp_path: Path) -> None:
