@@ -2,6 +2,7 @@
 
 import gc
 import sys
+import time
 import tracemalloc
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
@@ -15,6 +16,8 @@ class Cost(NamedTuple):
     """Of functions, on the event loop."""
     kept_bytes: int
     """What Python has allocated, and still has after the request."""
+    elapsed_s: float
+    """Only to allow for the node's timers, whose calls are counted, too."""
 
 
 async def measured(request_bytes: int, exchange: Awaitable[int]) -> Cost:
@@ -25,6 +28,7 @@ async def measured(request_bytes: int, exchange: Awaitable[int]) -> Cost:
         nonlocal calls
         calls += event in ("call", "c_call")
 
+    began_s = time.monotonic()
     tracemalloc.start()
     sys.setprofile(count)
     try:
@@ -34,7 +38,7 @@ async def measured(request_bytes: int, exchange: Awaitable[int]) -> Cost:
     finally:
         sys.setprofile(None)
         tracemalloc.stop()
-    return Cost(request_bytes, response_bytes, calls, kept_bytes)
+    return Cost(request_bytes, response_bytes, calls, kept_bytes, time.monotonic() - began_s)
 
 
 @contextmanager

@@ -46,6 +46,13 @@ def test_set_and_delete() -> None:
     assert own(altered(view, ("retention.ms", Operation.DELETE, None))) == {}
 
 
+def test_large_invalid_configs_do_not_stay_in_the_cache() -> None:
+    configs._cached_violations.cache_clear()
+    large = on_orders(("x" * configs.CACHED_CHARACTERS_MAX, Operation.SET, "5"))
+    assert configs.alter(VIEW, (large,)).results[0].error is ErrorCode.INVALID_CONFIG
+    assert configs._cached_violations.cache_info().currsize == 0
+
+
 def test_append_and_subtract_change_lists_without_duplicates() -> None:
     view = altered(VIEW, ("cleanup.policy", Operation.APPEND, "compact"))
     assert own(view) == {"cleanup.policy": "delete,compact"}

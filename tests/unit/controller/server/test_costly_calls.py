@@ -34,13 +34,16 @@ SERVICES = [
 
 TOPIC_ID = TopicId(UUID(int=1))
 COUNT = 100
-LONG_CHARACTERS = 10_000
+LONG_COUNT = 25
+LONG_CHARACTERS = 30_000
 
 CALLS_FOR_AN_ELEMENT = 400
 CALLS_BESIDES = 30_000
-"""A controller's timers run meanwhile."""
+CALLS_IN_A_SECOND = 10_000
+"""A controller's timers run meanwhile, and make half as many."""
 RESULT_BYTES = 320
-KEPT_BYTES = 200_000
+KEPT_BYTES = 500_000
+"""Less than the long names of a request. Code that runs for the first time keeps up to 160 KB."""
 
 _USUAL = {
     "name": "orders",
@@ -92,8 +95,19 @@ def fields_of(descriptor: Any, path: FieldPath, count: int, long_name: str) -> d
             value = bytes(16) if field.type == FieldDescriptor.TYPE_BYTES else value
         else:
             continue
-        fields[field.name] = [value] * (count if len(path) == 1 else 1) if is_on_path else value
+        if is_on_path and len(path) == 1:
+            value = [numbered(value, number) if long_name else value for number in range(count)]
+        elif is_on_path:
+            value = [value]
+        fields[field.name] = value
     return fields
+
+
+def numbered(element: Any, number: int) -> Any:
+    """An element with strings of its own: a repetition may be refused, or kept only once."""
+    if isinstance(element, dict):
+        return {name: numbered(value, number) for name, value in element.items()}
+    return f"{number}-{element}" if isinstance(element, str) else element
 
 
 async def cost_of(channel: Any, method: Any, fields: dict[str, Any]) -> Cost:
@@ -136,11 +150,14 @@ async def test_a_small_call_costs_a_controller_little(tmp_path: Path, service: A
                 kind = method.input_type
                 for path in ((), *lists(kind)):
                     once = await cost_of(channel, method, fields_of(kind, path, 1, ""))
-                    for count, name in ((COUNT, ""), (COUNT // 10, "x" * LONG_CHARACTERS)):
+                    for count, name in ((COUNT, ""), (LONG_COUNT, "x" * LONG_CHARACTERS)):
                         cost = await cost_of(channel, method, fields_of(kind, path, count, name))
                         case = f"{method.name}, {count} of {path}: {cost}; once: {once}"
                         response_bytes = 2 * cost.request_bytes + count * RESULT_BYTES
                         assert cost.response_bytes <= once.response_bytes + response_bytes, case
                         calls = CALLS_BESIDES + count * CALLS_FOR_AN_ELEMENT
-                        assert cost.calls <= 2 * once.calls + calls, case
-                        assert cost.kept_bytes <= KEPT_BYTES, case
+                        timers = cost.elapsed_s * CALLS_IN_A_SECOND
+                        assert cost.calls <= 2 * once.calls + calls + timers, case
+                        # A stream has its request until the server learns of the cancellation.
+                        open_bytes = cost.request_bytes * method.server_streaming
+                        assert cost.kept_bytes <= KEPT_BYTES + open_bytes, case
