@@ -6,7 +6,6 @@ logged the problem in one line.
 
 import struct
 from collections.abc import Iterator
-from uuid import UUID
 
 import pytest
 
@@ -126,12 +125,3 @@ def test_metadata_for_invalid_names_is_refused(leader: str) -> None:
     assert {ErrorCode(topic.error_code) for topic in answer.topics} == {
         ErrorCode.INVALID_TOPIC_EXCEPTION
     }
-
-
-def test_topic_ids_that_have_the_same_hash_do_not_stop_the_broker(leader: str) -> None:
-    """Each was compared with all others, which took many minutes."""
-    ids = [UUID(int=number * (2**61 - 1)) for number in range(1, 50_000)]
-    topics = [MetadataRequestTopic(name=None, topic_id=topic_id) for topic_id in ids]
-    with RawBroker(leader) as raw:
-        response = raw.ask(ApiKey.METADATA, 12, MetadataRequest(topics=topics))
-    assert [topic.topic_id for topic in response.topics] == ids

@@ -3,10 +3,12 @@
 import time
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
 
+from broker import __main__ as entry_point
 from broker import collisions
 from klamm.common.protocol.codec import REQUEST, message_layout
 from klamm.common.protocol.layout import FieldLayout
@@ -22,8 +24,12 @@ SAME_HASH = 2**61 - 1
 
 @pytest.fixture
 def salted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Prepare this process as that of a broker."""
     monkeypatch.setattr(UUID, "__hash__", UUID.__hash__)  # It is restored after the test.
-    collisions.salt_uuids()
+    monkeypatch.setattr(entry_point, "collect_rarely", Mock())
+    monkeypatch.setattr("klamm.common.node.main", Mock())
+    monkeypatch.setenv("GRPC_VERBOSITY", "NONE")
+    entry_point.main()
 
 
 class CollidingRequests(Requests):
