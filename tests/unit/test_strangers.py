@@ -23,8 +23,8 @@ from fastapi import APIRouter
 from broker.listener import frames, listeners
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.security import tls_config
-from klamm.common.net import health
-from klamm.common.net.strangers import Strangers
+from klamm.common.net import descriptors, health
+from klamm.common.net.strangers import SCARCE_COUNT_MAX, Strangers
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.metadata import MetadataRequest
 from klamm.common.security import tls
@@ -257,6 +257,18 @@ async def test_a_port_closes_strangers_after_its_deadline(
             monkeypatch.setattr(*deadline, 0.05)
         with suppress(ConnectionError):  # A slow handshake has missed the deadline.
             assert all(await asyncio.gather(*await come(port, sent, has_tls=has_tls, count=2)))
+
+
+async def test_health_checks_are_served_when_clients_have_taken_all_descriptors(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise a busy broker would be restarted. They get only a few of the reserved ones."""
+    monkeypatch.setattr(health, "REQUEST_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(descriptors, "is_reserved", lambda _: True)
+    async with health_port(tmp_path, has_tls=False) as port:
+        closed = await come(port, b"", has_tls=False, count=2 * SCARCE_COUNT_MAX)
+        await wait_until(lambda: sum(not task.done() for task in closed) <= SCARCE_COUNT_MAX)
+        await port.check()
 
 
 async def test_a_handshake_counts_against_the_limit_of_its_host(

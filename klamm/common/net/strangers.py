@@ -23,6 +23,9 @@ thousand clients that had sent nothing took a gigabyte."""
 
 TLS_SHUTDOWN_TIMEOUT_S = 2.0
 
+SCARCE_COUNT_MAX = 8
+"""The strangers of a server while only reserved descriptors are left: enough for health checks."""
+
 
 class Strangers:
     """The strangers of one server. Those that are closed need not be removed."""
@@ -34,14 +37,14 @@ class Strangers:
         """The address of each connection's client, the oldest first."""
 
     def add(self, transport: asyncio.BaseTransport) -> None:
-        """Count a connection that was just accepted. It is closed if descriptors are scarce."""
+        """Count a connection that was just accepted."""
         assert isinstance(transport, asyncio.Transport), "it is a TCP connection"
+        count_max = self._count_max
         if descriptors.are_scarce(transport):
-            transport.abort()
-            return
-        if len(self._hosts) >= self._count_max:
+            count_max = min(count_max, SCARCE_COUNT_MAX)
+        if len(self._hosts) >= count_max:
             self._forget_closed()
-        if len(self._hosts) >= self._count_max:
+        while len(self._hosts) >= count_max:
             self.close_one()
         self._hosts[transport] = (transport.get_extra_info("peername") or ("?",))[0]
 
