@@ -10,12 +10,20 @@ import pytest
 
 from broker import __main__ as entry_point
 from broker import collisions
+from broker.api.served import APIS
+from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.codec import REQUEST, message_layout
 from klamm.common.protocol.layout import FieldLayout
 from klamm.common.protocol.schema import ZERO_UUID, Kind
-from tests.unit.broker.api.costly_requests import Requests, arrays, exchange, frame_of, prepare
+from tests.unit.broker.api.costly_requests import (
+    Requests,
+    arrays,
+    exchange,
+    frame_of,
+    has_ids,
+    prepare,
+)
 from tests.unit.broker.api.one_broker import OneBroker
-from tests.unit.broker.api.test_costly_requests import KEYS, has_ids
 
 COUNT = 100
 SAME_HASH = 2**61 - 1
@@ -53,7 +61,7 @@ async def test_topic_ids_with_one_hash_are_not_compared_with_each_other(
     async with OneBroker(tmp_path).serving() as broker:
         await prepare(broker)
         monkeypatch.setattr(UUID, "__eq__", counted)
-        for key in KEYS:
+        for key in map(ApiKey, APIS):
             version = key.versions[-1]
             if not has_ids(message_layout(key, version, REQUEST)):
                 continue

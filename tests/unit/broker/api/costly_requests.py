@@ -92,6 +92,13 @@ def arrays(layout: StructLayout) -> Iterator[Path]:
             yield from ((field.name, *rest) for rest in arrays(field.struct))
 
 
+def has_ids(layout: StructLayout) -> bool:
+    return any(
+        field.kind is Kind.UUID or (field.struct is not None and has_ids(field.struct))
+        for field in layout.fields
+    )
+
+
 class Requests:
     """Makes the requests of one API and version."""
 

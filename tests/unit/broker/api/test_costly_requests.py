@@ -20,8 +20,6 @@ from klamm.common.log.compression import Compression
 from klamm.common.metadata.records import ConfigRecord, ResourceType
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.codec import REQUEST, message_layout
-from klamm.common.protocol.layout import StructLayout
-from klamm.common.protocol.schema import Kind
 from tests.costs import quick_collections
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.asking import message
@@ -34,6 +32,7 @@ from tests.unit.broker.api.costly_requests import (
     cost_of,
     exchange,
     frame_of,
+    has_ids,
     prepare,
 )
 from tests.unit.broker.api.one_broker import ME, OneBroker, RawClient, write_topic
@@ -61,13 +60,6 @@ ONLY_FOR_OPERATORS = {
 
 DISTINCT_BYTES = {ApiKey.OFFSET_FETCH: PARTITIONS * 4_000}
 """What a request reads besides its first element's data, if it names all partitions."""
-
-
-def has_ids(layout: StructLayout) -> bool:
-    return any(
-        field.kind is Kind.UUID or (field.struct is not None and has_ids(field.struct))
-        for field in layout.fields
-    )
 
 
 def versions_with_arrays(key: ApiKey) -> list[int]:

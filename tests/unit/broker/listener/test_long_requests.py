@@ -134,7 +134,7 @@ def test_a_long_key_is_hashed_once_for_all_partitions_of_its_request() -> None:
     encodings = 0
 
     class Key(str):
-        def encode(self, *arguments: Any) -> bytes:  # type: ignore[override]
+        def encode(self, *arguments: Any) -> bytes:
             nonlocal encodings
             encodings += 1
             return super().encode(*arguments)
