@@ -15,8 +15,8 @@ from klamm.common.protocol.results import Results
 PIECE_ELEMENTS_MAX = 1_000
 
 PIECE_BYTES_MAX = 128_000
-"""A larger request is long even with few elements, and a piece has at most so many characters of
-group ids and transactional ids. To find their coordinators takes time for each character."""
+"""A larger request, other than Produce, is long even with few elements. A piece has at most so many
+characters of group ids and transactional ids: finding their coordinators takes time for each."""
 
 _NAMES = ("group_id", "name", "topic_name", "topic_id")
 """The fields that say which group or topic an element is about."""

@@ -39,7 +39,14 @@ from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsTopic,
     ListOffsetsTopicResponse,
 )
+from klamm.common.protocol.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    ProduceResponse,
+    TopicProduceData,
+)
 from klamm.common.protocol.results import results_of
+from tests.deadline import wait_until
 from tests.unit.broker.api.one_broker import RawClient
 from tests.unit.broker.listener.live import COORDINATOR, connect, listening
 
@@ -128,6 +135,26 @@ async def test_few_keys_that_are_long_are_handled_in_pieces_too() -> None:
         assert await _found(client) == keys
         await client.close()
     assert max(characters) <= PIECE_BYTES_MAX
+
+
+async def test_large_produce_requests_of_a_connection_wait_for_their_replicas_together() -> None:
+    """Otherwise a producer with large batches would have only one request in flight."""
+    waiting: list[asyncio.Future[ProduceResponse]] = []
+
+    def produce(services: Any, context: Any, request: ProduceRequest) -> Any:
+        waiting.append(asyncio.get_running_loop().create_future())
+        return waiting[-1]
+
+    data = [PartitionProduceData(index=0, records=bytes(2 * PIECE_BYTES_MAX))]
+    request = ProduceRequest(acks=-1, topic_data=[TopicProduceData(name="t", partition_data=data)])
+    async with listening({ApiKey.PRODUCE: produce}) as listeners:
+        client = await connect(listeners)
+        for _ in range(2):
+            client.writer.write(client.frame(ApiKey.PRODUCE, 9, request))
+        await wait_until(lambda: len(waiting) == 2)
+        for response in waiting:
+            response.set_result(ProduceResponse())
+        await client.close()
 
 
 def test_a_long_key_is_hashed_once_for_all_partitions_of_its_request() -> None:
