@@ -112,6 +112,44 @@ def test_committed_records_are_truncated_after_an_unclean_election(
     assert state.high_watermark == (2 if given_up else 3)
 
 
+RESTARTED = EpochChain().begin_at(at(NO_EPOCH, 20)).append(Epoch(2), 5)
+"""It begins at offset 20, and does not know the epoch of the record before that."""
+EMPTIED = EpochChain().begin_at(at(2, 20))
+
+
+@pytest.mark.parametrize(
+    ("log", "diverging", "leaders_start", "unclean_epoch", "effect"),
+    [
+        # The leader has other records before offset 20, or may have them.
+        (RESTARTED, at(2, 10), 4, 3, StartAt(Offset(4))),
+        (RESTARTED, at(1, 22), 4, 3, StartAt(Offset(4))),
+        (EMPTIED, at(2, 10), 4, 3, StartAt(Offset(4))),
+        (EMPTIED, at(1, 20), 20, NO_EPOCH, StartAt(Offset(20))),
+        # Nobody has accepted that it lacks committed records.
+        (RESTARTED, at(2, 10), 4, NO_EPOCH, ReportLeader()),
+        (EMPTIED, at(1, 22), 4, NO_EPOCH, ReportLeader()),
+        # It has only missed the deletion. This follower may be in sync, so it must not begin anew.
+        (RESTARTED, at(2, 20), 4, NO_EPOCH, TruncateTo(Offset(20))),
+        (RESTARTED, at(1, 22), 4, NO_EPOCH, TruncateTo(Offset(20))),
+        (RESTARTED, at(2, 21), 4, 3, TruncateTo(Offset(21))),
+    ],
+)
+def test_a_log_whose_first_records_are_deleted_diverges(
+    log: EpochChain,
+    diverging: OffsetAndEpoch,
+    leaders_start: int,
+    unclean_epoch: int,
+    effect: Effect,
+) -> None:
+    state = replace(STATE, high_watermark=Offset(20), unclean_epoch=Epoch(unclean_epoch))
+    answer = FetchAnswer(
+        position=follower.position_of(state, log),
+        diverging=diverging,
+        log_start_offset=Offset(leaders_start),
+    )
+    assert follower.on_fetch_answered(state, answer, log)[1] == (effect,)
+
+
 @pytest.mark.parametrize(
     "position",
     [

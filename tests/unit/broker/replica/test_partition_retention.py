@@ -16,11 +16,11 @@ from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from broker.replica.retention import SegmentSummary, expired_before
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import Offset, TopicId
+from klamm.common.ids import Epoch, Offset, TopicId
 from klamm.common.log.index import NO_TIMESTAMP
 from tests.deadline import wait_until
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
-from tests.unit.broker.replica.brokers import OTHER_ID, restarted, started
+from tests.unit.broker.replica.brokers import OTHER_ID, append, restarted, started, two_brokers
 
 HOUR_MS = 3_600_000
 YEAR_MS = 365 * 24 * HOUR_MS
@@ -209,6 +209,34 @@ def test_a_follower_has_the_log_start_offset_of_its_leader(replicas: Replicas) -
     assert (held.log_start_offset, held.log.end_offset, held.high_watermark) == (2, 3, 3)
     held.on_fetch_answered(answer(3, high_watermark=Offset(3)), b"")
     assert held.log_start_offset == 3
+
+
+@pytest.mark.parametrize(
+    ("deleted_before", "knows_epoch", "start"), [(3, True, 0), (5, True, 0), (5, False, 5)]
+)
+async def test_a_follower_copies_new_records_at_offsets_that_it_had_deleted(
+    tmp_path: Path, deleted_before: int, knows_epoch: bool, start: int
+) -> None:
+    """Unless no leader epoch shows that they are new. That is the exception "deleted offsets that
+    are used again" in docs/explanation/guarantees.md."""
+    async with two_brokers(tmp_path) as (one, two):
+        held = filled(one, *[0] * 5)
+        held.delete_before(Offset(deleted_before))
+        expire(held)
+        if not knows_epoch:  # As after a restart with an empty log.
+            held.storage.start_at(Offset(deleted_before))
+        elected = partition_image(leader=TWO, leader_epoch=2, partition_epoch=2, isr=(TWO,))
+        elected = elected._replace(unclean_epoch=Epoch(2))
+        two.publish(elected)
+        append(two, *[b"new"] * 7)
+        one.publish(elected)
+
+        def has_caught_up() -> bool:
+            one.clock.now_ms += 10  # A back-off follows each flush.
+            return held.log.end_offset == 7
+
+        await wait_until(has_caught_up)
+        assert held.log_start_offset == start
 
 
 def test_a_follower_expires_records_only_as_far_as_its_leader_has(replicas: Replicas) -> None:
