@@ -146,25 +146,36 @@ def elect(
     reported = lengths(partition, brokers)
     damaged = {end.replica for end in partition.recovery.ends if end.is_damaged}
     intact = {replica: length for replica, length in reported.items() if replica not in damaged}
-    longest = _longest(partition.recovery, intact)
+    longest = _longest(partition, intact)
     for replica in partition.replicas:
         if intact.get(replica) == longest and is_active(replica):
             return replica
     return NO_NODE
 
 
-def _longest(recovery: UncleanRecovery, intact: dict[NodeId, Length]) -> Length:
+def _longest(partition: PartitionImage, intact: dict[NodeId, Length]) -> Length:
     """The length of the log that a recovery elects.
 
     A later epoch does not prove that a log has all committed records, because a leader commits
     records of earlier epochs without writing one of its own (figure 8 of the Raft paper). So a
     broker that was down at the power failure does not win by its epoch, unless all awaited logs are
-    empty, or are known to lack committed records.
+    empty, or are known to lack committed records; or unless its own last record is committed, and
+    no unclean election has given that up.
     """
+    recovery = partition.recovery
     last_epoch, offset = max(intact[replica] for replica in recovery.awaited)
     if offset == LOG_START or any(offset < end.high_watermark for end in recovery.ends):
         return max(intact.values())
-    return max(length for length in intact.values() if length[0] <= last_epoch)
+    committed = {
+        end.replica
+        for end in recovery.ends
+        if end.offset <= end.high_watermark and end.last_epoch >= partition.unclean_epoch
+    }
+    return max(
+        length
+        for replica, length in intact.items()
+        if length[0] <= last_epoch or replica in committed
+    )
 
 
 def best_of(partition: PartitionImage, brokers: Brokers, replicas: Collection[NodeId]) -> NodeId:

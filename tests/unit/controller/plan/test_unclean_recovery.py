@@ -366,13 +366,24 @@ def test_an_only_replica_returns_with_an_older_disk() -> None:
 @pytest.mark.parametrize(
     ("committed", "leader"), [(0, 3), (5, 3), (6, 2)], ids=["none", "all that it has", "more"]
 )
-def test_a_broker_that_was_down_wins_by_its_epoch_only_if_records_are_known_to_be_lost(
+def test_a_broker_that_was_down_wins_by_its_epoch_if_records_are_known_to_be_lost(
     committed: int, leader: int
 ) -> None:
     """Its later epoch may be that of records which were never committed."""
     world = blackout()
     world.boot(2, (1, 9), committed=committed, ran=(2,))
     world.boot(3, (0, 5), ran=(3,))
+    assert world.leader == leader
+
+
+@pytest.mark.parametrize(("committed", "leader"), [(4, 3), (5, 2)])
+def test_a_broker_that_was_down_wins_by_its_epoch_if_its_last_record_is_committed(
+    committed: int, leader: int
+) -> None:
+    """The awaited log is longer, but then its last records are those of a deposed leader."""
+    world = blackout()
+    world.boot(2, (1, 5), committed=committed, ran=(2,))
+    world.boot(3, (0, 9), ran=(3,))
     assert world.leader == leader
 
 
