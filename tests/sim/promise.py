@@ -9,17 +9,17 @@ tell a `Ledger` what an observer can see, and it says which records a leader may
 
 With `log.flush.interval.messages=1` the flush interval is zero, so a record is old at once.
 
-A record is any value that identifies it, such as its offset and its leader epoch. All values here
-are immutable, so that a search can compare them.
+All values here are immutable, so that a search can compare them.
 """
 
-from collections.abc import Collection, Container, Hashable, Mapping, Sequence
+from collections.abc import Collection, Container, Mapping, Sequence
 from enum import Enum
 from typing import NamedTuple, Self
 
-from klamm.common.ids import NodeId
+from klamm.common.ids import Epoch, NodeId
 
-Record = Hashable
+Record = tuple[int, Epoch]
+"""Its offset and its leader epoch, which identify it and all records before it."""
 Records = Container[Record]
 
 
@@ -61,6 +61,8 @@ class Ledger(NamedTuple):
     debts: tuple[Debt, ...] = ()
     replaced: frozenset[NodeId] = frozenset()
     """The brokers that have got an older or emptied disk, and have not caught up since."""
+    lost: frozenset[Record] = frozenset()
+    """The committed records that a leader has lacked, as an exception or a young age allows."""
 
     def on_committed(self, records: Sequence[Record]) -> Self:
         """These records are below the leader's high watermark."""
@@ -97,20 +99,25 @@ class Ledger(NamedTuple):
             debts.append(debt._replace(flushed_by=others, is_excused=is_excused))
         return self._replace(debts=tuple(debts))
 
-    def on_power_failure(self, serving: Collection[NodeId], contradicted: Records = ()) -> Self:
+    def on_power_failure(
+        self, serving: Collection[NodeId], contradicted: Records = (), backlog: Records = ()
+    ) -> Self:
         """One or more machines lose power. This excuses some losses, until a leader is seen.
 
         Args:
-            serving: The brokers that ran and were not fenced until now. The exception "a broker
-                that was down": a young record is not owed if only other brokers had flushed it.
+            serving: The brokers that run and are not fenced. If the processes of all complete
+                replicas have been killed, only those that were so already then. The exception "a
+                broker that was down": a young record is not owed if only others had flushed it.
             contradicted: The exception "a deposed leader that has just returned": the committed
                 records that follow a place where the log of a broker that is not fenced has an
                 uncommitted record with a later leader epoch.
+            backlog: The exception "a recovered leader that is still flushing": the records that a
+                leader from outside the ISR has had no time to flush yet. They count as young.
         """
         debts = (
             debt._replace(is_excused=True)
             if debt.record in contradicted
-            or (not debt.is_old and debt.flushed_by.isdisjoint(serving))
+            or ((not debt.is_old or debt.record in backlog) and debt.flushed_by.isdisjoint(serving))
             else debt
             for debt in self.debts
         )
@@ -139,6 +146,9 @@ class Ledger(NamedTuple):
         """A broker runs, and leads with this log. That the cluster has marked its election as
         unclean excuses nothing.
 
+        The exception "lost records that come back": if it has a record that was lost, it cannot
+        have the records of earlier epochs which were committed in the place of that one.
+
         Args:
             log: Its records, including those before its log start offset.
             elsewhere: The records in the logs of the other replicas.
@@ -147,11 +157,14 @@ class Ledger(NamedTuple):
             BrokenPromiseError: The leader lacks a record that is owed.
         """
         debts: list[Debt] = []
+        lost = self.lost
         for debt in self.debts:
             if debt.record in log:
                 debts.append(debt._replace(is_excused=False) if debt.is_excused else debt)
                 continue
-            if debt.is_excused:
+            lost |= {debt.record}
+            is_displaced = any(other in log and other[1] > debt.record[1] for other in self.lost)
+            if debt.is_excused or is_displaced:
                 continue
             details = f"broker {leader} leads without {debt.record}"
             if leader in self.replaced and debt.record in elsewhere:
@@ -160,7 +173,7 @@ class Ledger(NamedTuple):
                 raise BrokenPromiseError(Promise.OLD_RECORDS, details)
             if debt.flushed_by:
                 raise BrokenPromiseError(Promise.FLUSHED_RECORDS, details)
-        return self._replace(debts=tuple(debts), replaced=self.replaced - {leader})
+        return self._replace(debts=tuple(debts), replaced=self.replaced - {leader}, lost=lost)
 
 
 def check_election(chosen: NodeId, running: Mapping[NodeId, Sequence[Record]]) -> None:

@@ -3,10 +3,15 @@
 `make sim` searches deeper.
 """
 
+from collections.abc import Callable
+from dataclasses import replace
+
 import pytest
 
+from controller.plan import brokers
+from klamm.common.ids import NO_NODE, NodeId
 from tests.sim.planting import planted
-from tests.sim.promise import Promise
+from tests.sim.promise import Ledger, Promise
 from tests.sim.replication import histories, search
 from tests.sim.replication.histories import ONE, PREPARED, THREE, TWO
 from tests.sim.replication.mutants import BY_EPOCH_FIRST, PLANTED, Planted
@@ -17,6 +22,9 @@ pytestmark = pytest.mark.slow
 DEFAULTS = Settings((ONE, TWO, THREE), 1, flushes_each_batch=False)
 DURABLE = Settings((ONE, TWO, THREE), 2, flushes_each_batch=True)
 SEEDS = 50
+
+CATCHING_UP = "stop 3, stop 1, commit, wait, serve 1, fetch 1, power 2, fence 2, report 1"
+"""Broker 1 has an old record only in memory, and will be elected when broker 2 is back."""
 
 
 def assert_no_finding(result: search.Result) -> None:
@@ -40,6 +48,10 @@ def test_no_short_history_breaks_the_promise(start: str) -> None:
         (DEFAULTS, "commit, wait, move 2 3 4, catch-up 4, new-disk 4, move 4"),
         (DEFAULTS, "commit, stop 2, flush 1, power 3, empty 1, serve 1, serve 3"),
         (DEFAULTS, "commit, wait, blackout, new-disk 2, move 2, start 2, move 2 3 4"),
+        (DEFAULTS, f"{PREPARED['after an unclean election']}, commit, fence 1, serve 2, power 3"),
+        (DEFAULTS, f"{CATCHING_UP}, kill 1, serve 2, blackout, fence 2"),
+        (DEFAULTS, f"{CATCHING_UP}, kill 1, serve 2, fence 1, blackout, fence 2"),
+        (DEFAULTS, "stop 1, commit, wait, stop 3, serve 1, fetch 1, die 2, kill 1, elect, power 1"),
         (
             DEFAULTS._replace(replicas=(ONE,)),
             "stop 1, blackout, move 2 3 4, elect, serve 2, cancel",
@@ -110,6 +122,18 @@ TWO_LEADERS_DIE = (
             id="a broker that was down",
         ),
         pytest.param(
+            DEFAULTS,
+            "commit, stop 2, stop 3, kill 1, serve 2, blackout, fence 2, serve 1, commit",
+            "commit, stop 2, stop 3, serve 2, kill 1, blackout, fence 2, serve 1",
+            id="a broker that was down when the leader was killed",
+        ),
+        pytest.param(
+            DEFAULTS,
+            f"{CATCHING_UP}, kill 1, serve 2, stop 2, power 1, serve 1, commit",
+            f"{CATCHING_UP}, serve 2, stop 2, kill 1, power 1, serve 1, commit",
+            id="a recovered leader that is still flushing",
+        ),
+        pytest.param(
             DURABLE,
             f"{TWO_LEADERS_DIE}, serve 2, blackout",
             f"{TWO_LEADERS_DIE}, blackout, serve 2",
@@ -123,6 +147,68 @@ def test_each_exception_of_the_promise_is_needed(
     """These are the histories of docs/explanation/guarantees.md."""
     assert loses_records(settings, exception)
     assert not loses_records(settings, without_it)
+
+
+def test_lost_records_that_come_back_displace_those_that_were_committed_since() -> None:
+    """Broker 1's record of epoch 0 is committed in the place of broker 3's, until that is back."""
+    history = "append, die 1, commit, stop 3, serve 1, power 2, serve 2, report 1, catch-up 2"
+    world, _ = histories.prepare(DEFAULTS, histories.parse(history))
+    assert [debt.record for debt in world.ledger.debts if debt.flushed_by] == [(0, 0)]
+    histories.settle(world)
+    assert records_of(world.disks[world.partition.leader].log) == ((0, 1),)
+
+
+def _take_snapshot(world: World, node: NodeId) -> None:
+    """A broker that starts from it finds what a power failure leaves."""
+    disk = world.disks[node]
+    world.backups = {node: replace(disk, flushed=disk.end_offset, has_old_boot_id=True)}
+
+
+UNSEARCHED: dict[str, Callable[[World, NodeId], object]] = {
+    "snapshot": _take_snapshot,
+    "restore": World.restore,
+    "unregister": lambda world, node: world._decide(brokers.unregister, node),
+}
+"""Events that the search leaves out, or has only where they are no exception."""
+
+BACKED_UP = "stop 1, back-up 1, serve 1, catch-up 1, stop 3, commit, wait, stop 2, stop 1"
+"""Broker 1 was the last leader, and its backup lacks a record that broker 2 has."""
+SNAPSHOT = "stop 2, stop 3, snapshot 1, serve 2, catch-up 2, commit, wait, stop 2"
+
+
+@pytest.mark.parametrize(
+    ("replicas", "history", "leader"),
+    [
+        pytest.param(3, f"{SNAPSHOT}, restore 1", 1, id="a snapshot of a running broker"),
+        pytest.param(3, f"{SNAPSHOT}, stop 1, serve 1, restore 1", NO_NODE, id="started since"),
+        pytest.param(3, f"{BACKED_UP}, unregister 1, restore 1", 1, id="an unregistered broker"),
+        pytest.param(3, f"{BACKED_UP}, restore 1", NO_NODE, id="a registered broker"),
+        pytest.param(1, "commit, wait, new-disk 1", 1, id="the only replica, on a new disk"),
+        pytest.param(
+            1,
+            "stop 1, back-up 1, serve 1, commit, wait, restore 1",
+            1,
+            id="the only replica, on an older disk",
+        ),
+    ],
+)
+def test_a_disk_that_lacks_records_leads_only_by_an_exception(
+    replicas: int, history: str, leader: NodeId
+) -> None:
+    """These are the histories of docs/explanation/guarantees.md. Broker 1 comes back first."""
+    world = World(DEFAULTS._replace(replicas=DEFAULTS.replicas[:replicas]))
+    committed = set()
+    for event in histories.parse(history):
+        if event.name in UNSEARCHED:
+            UNSEARCHED[event.name](world, *event.nodes)
+        else:
+            assert histories.is_possible(world, event), event
+            histories.apply(world, event)
+        committed |= {debt.record for debt in world.ledger.debts}
+    world.ledger = Ledger()  # The predicates do not have these exceptions.
+    world.serve(ONE)
+    assert committed - set(records_of(world.disks[ONE].log))
+    assert world.partition.leader == leader
 
 
 def test_among_diverged_logs_a_persons_election_keeps_the_committed_records() -> None:

@@ -38,6 +38,8 @@ KNOWN_S = 0.5
 """After this time, all other brokers have written to their disks that a broker is active."""
 SAVE_S = 0.5
 """Within this time, a follower in the ISR saves its leader's log start offset."""
+FLUSH_S = 0.1
+"""Within this time, a leader that was elected from outside the ISR has flushed its log."""
 REPORT_S = 1.0
 """Within this time, active brokers report where their logs end, and the controllers act on that."""
 
@@ -102,6 +104,10 @@ class Account:
     serving: frozenset[NodeId] = frozenset()
     """The brokers that served at a power failure since a leader was last seen. A second power
     failure during the recovery excuses nothing that the first one did not."""
+    is_flushing: bool = False
+    """A leader was elected from outside the ISR, and none has led for FLUSH_S since."""
+    leads_since_s: float = 0.0
+    """When the leader of `leader_epoch` was first seen or chosen."""
     led_at_s: float = 0.0
     """When its last leader was removed."""
     may_be_deleted_before: Offset = LOG_START
@@ -124,6 +130,8 @@ class Ledgers:
         """When each broker was last seen to be down or fenced."""
         self._unheard_at_s = dict.fromkeys(BROKERS, 0.0)
         """The same, or without an active controller."""
+        self._served_at_s = dict.fromkeys(BROKERS, 0.0)
+        """When each broker was last seen to run, and not to be fenced."""
         check_leases = world.controllers.on_written
 
         def on_written() -> None:
@@ -177,7 +185,9 @@ class Ledgers:
         """Note what has been committed and flushed, and check the leaders."""
         now_s = self.world.loop.time()
         for broker in self.world.brokers.values():
-            if not self._is_serving(broker):
+            if self._is_serving(broker):
+                self._served_at_s[broker.id] = now_s
+            else:
                 self._inactive_at_s[broker.id] = now_s
             if not (self._is_serving(broker) and self.world.reaches_active(broker)):
                 self._unheard_at_s[broker.id] = now_s
@@ -211,6 +221,10 @@ class Ledgers:
         old = {record for record, at_s in since_s.items() if now_s - at_s >= account.old_s}
         account.ledger = ledger.on_aged(old)
         account.committed_at_s = since_s
+        if leader.leader_epoch != account.leader_epoch:
+            account.leads_since_s = now_s
+        if leader.leader_epoch == account.row.leader_epoch:
+            account.is_flushing &= now_s - account.leads_since_s < FLUSH_S
         account.leader_epoch = leader.leader_epoch
         account.serving = frozenset()
 
@@ -272,6 +286,8 @@ class Ledgers:
         account.row = row
         if before.leader != NO_NODE:
             account.led_at_s = self.world.loop.time()
+        if row.leader not in (NO_NODE, *before.isr, *before.elr) and before.leader == NO_NODE:
+            account.is_flushing = True
         removed = set(before.replicas) - set(row.replicas)
         ledger = account.ledger
         for node_id in row.isr:
@@ -290,12 +306,21 @@ class Ledgers:
     def before_power_failure(self) -> None:
         """One or more machines are about to lose power, at the same moment."""
         self.look()
-        since_s = self.world.loop.time() - KNOWN_S
-        serving = {node_id for node_id in BROKERS if self._inactive_at_s[node_id] < since_s}
         for place, account in self:
-            account.serving |= serving
-            contradicted = self._contradicted(place, account)
-            account.ledger = account.ledger.on_power_failure(account.serving, contradicted)
+            self._excuse(place, account)
+
+    def _excuse(self, place: Place, account: Account) -> None:
+        """See `Ledger.on_power_failure`."""
+        complete = (self._served_at_s[node_id] for node_id in (*account.row.isr, *account.row.elr))
+        since_s = max(complete, default=self.world.loop.time()) - KNOWN_S
+        account.serving |= {
+            node_id for node_id in BROKERS if self._inactive_at_s[node_id] < since_s
+        }
+        account.ledger = account.ledger.on_power_failure(
+            account.serving,
+            self._contradicted(place, account),
+            backlog=set(_owed(account.ledger)) if account.is_flushing else (),
+        )
 
     def _contradicted(self, place: Place, account: Account) -> list[Record]:
         """See `Ledger.on_power_failure`."""
@@ -354,6 +379,7 @@ class Ledgers:
         account.superseding.update(record for record in _owed(account.ledger) if record not in kept)
         account.ledger = account.ledger.on_chosen_by_person(chosen, kept)
         account.leader_epoch = account.row.leader_epoch
+        account.leads_since_s = self.world.loop.time()
         if is_stuck:
             logs = {node_id: self._log(place, node_id) for node_id in sorted(serving)}
             start = max(log.start_offset for log in logs.values())

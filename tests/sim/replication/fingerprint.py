@@ -5,14 +5,13 @@ ranks, and of a broker epoch it only matters whether it is the present one. Ever
 """
 
 from collections.abc import Hashable, Mapping
-from typing import cast
 
 from broker.replica.leader import LeaderState
 from controller.plan.losses import LostReplica, ReportedEnd
-from klamm.common.ids import NO_EPOCH, Epoch, NodeId
+from klamm.common.ids import NO_EPOCH, NodeId
 from klamm.common.metadata.records import LogEnd
 from tests.sim.replication.broker import Disk, Process
-from tests.sim.replication.world import BROKERS, World
+from tests.sim.replication.world import BROKERS, World, records_of
 
 
 def fingerprint(world: World) -> int:
@@ -30,14 +29,17 @@ class _Describer:
             **{epoch: rank for rank, epoch in enumerate(sorted(self._leader_epochs()))},
         }
 
+    def _disks(self) -> tuple[Disk, ...]:
+        return (*self._world.disks.values(), *self._world.backups.values())
+
     def _leader_epochs(self) -> set[int]:
         world = self._world
         partition = world.partition
         epochs = {NO_EPOCH, partition.leader_epoch, partition.unclean_epoch}
         epochs.add(partition.recovery_epoch)
         epochs.update(end.last_epoch for end in partition.recovery.ends)
-        epochs.update(cast("tuple[int, Epoch]", debt.record)[1] for debt in world.ledger.debts)
-        for disk in (*world.disks.values(), *world.backups.values()):
+        epochs.update(debt.record[1] for debt in world.ledger.debts)
+        for disk in self._disks():
             epochs.update(disk.log or ())
         for process in world.running.values():
             for report in process.reports:
@@ -52,16 +54,19 @@ class _Describer:
         rank = self._rank
         partition = world.partition
         recovery = partition.recovery
-        debts = (
-            (offset, rank[epoch], *debt[1:])
-            for debt in world.ledger.debts
-            for offset, epoch in [cast("tuple[int, Epoch]", debt.record)]
+        debts = ((debt.record[0], rank[debt.record[1]], *debt[1:]) for debt in world.ledger.debts)
+        # A lost record matters only as long as a disk has it.
+        lost = (
+            (offset, rank[epoch])
+            for offset, epoch in world.ledger.lost
+            if any((offset, epoch) in records_of(disk.log) for disk in self._disks())
         )
         return (
             world.settings,
             world.has_replaced_disk,
             world.ledger.replaced,
             tuple(debts),
+            frozenset(lost),
             (partition.replicas, partition.adding, partition.removing, partition.leader),
             (frozenset(partition.isr), frozenset(partition.elr), frozenset(partition.lost)),
             (rank[partition.leader_epoch], rank[partition.unclean_epoch]),
