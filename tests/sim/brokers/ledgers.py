@@ -235,11 +235,11 @@ class Ledgers:
         start = leader.log_start_offset
         assert start <= account.may_be_deleted_before, f"nobody has deleted the records to {start}"
         # By their epochs, since the offsets are used again if the deleted records were lost.
-        first = records_of(leader.log.epochs, start, Offset(start + 1))
+        served = set(records_of(leader.log.epochs, start, leader.log.end_offset))
         for deletion in list(account.deletions):
-            if first and first[0] in deletion.records:
+            if back := served.intersection(deletion.records):
                 account.deletions.remove(deletion)
-                promise.check_deletion(node_id, deletion.saved_by, first[0])
+                promise.check_deletion(node_id, deletion.saved_by, min(back))
             for follower_id, follower in self._in_sync(place, account).items():
                 if now_s - deletion.in_sync_at_s.setdefault(follower, now_s) >= SAVE_S:
                     deletion.saved_by.add(follower_id)
@@ -297,7 +297,7 @@ class Ledgers:
                 ledger = ledger.on_flushed(node_id, handed_over)
             if node_id not in (*before.isr, row.leader) and self.replica(place, node_id):
                 ledger = ledger.on_caught_up(node_id)
-        account.ledger = ledger.on_replicas_dropped(removed)
+        account.ledger = ledger.on_replicas_dropped(removed) if removed else ledger
         for deletion in account.deletions:
             deletion.saved_by -= removed
 
@@ -344,6 +344,10 @@ class Ledgers:
                 account.has_new_disk = True
                 for deletion in account.deletions:
                     deletion.saved_by.discard(node_id)
+                others = {*account.row.isr, *account.row.elr} - {node_id}
+                if any(self.world.brokers[other].has_lost for other in others):
+                    # Until now, this disk made up for a power failure that nobody has reported yet.
+                    self._excuse(place, account)
 
     # What people do.
 
