@@ -159,17 +159,19 @@ def _longest(partition: PartitionImage, intact: dict[NodeId, Length]) -> Length:
     A later epoch does not prove that a log has all committed records, because a leader commits
     records of earlier epochs without writing one of its own (figure 8 of the Raft paper). So a
     broker that was down at the power failure does not win by its epoch, unless all awaited logs are
-    empty, or are known to lack committed records; or unless its own last record is committed, and
-    no unclean election has given that up.
+    empty; or unless its own last record, or one beyond the awaited log, is committed, and no
+    unclean election has given that up. That the awaited logs lack records does not show who has
+    them.
     """
     recovery = partition.recovery
     last_epoch, offset = max(intact[replica] for replica in recovery.awaited)
-    if offset == LOG_START or any(offset < end.high_watermark for end in recovery.ends):
+    if offset == LOG_START:
         return max(intact.values())
     committed = {
         end.replica
         for end in recovery.ends
-        if end.offset <= end.high_watermark and end.last_epoch >= partition.unclean_epoch
+        if end.high_watermark >= min(end.offset, offset + 1)
+        and end.last_epoch >= partition.unclean_epoch
     }
     return max(
         length

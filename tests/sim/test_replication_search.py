@@ -52,6 +52,11 @@ def test_no_short_history_breaks_the_promise(start: str) -> None:
         (DEFAULTS, f"{CATCHING_UP}, kill 1, serve 2, blackout, fence 2"),
         (DEFAULTS, f"{CATCHING_UP}, kill 1, serve 2, fence 1, blackout, fence 2"),
         (DEFAULTS, "stop 1, commit, wait, stop 3, serve 1, fetch 1, die 2, kill 1, elect, power 1"),
+        (DEFAULTS, f"{PREPARED['diverged']}, elect, append, checkpoint 1, power 1"),
+        (
+            DEFAULTS._replace(min_insync=2),
+            f"{PREPARED['diverged']}, wait, commit, checkpoint 1, blackout",
+        ),
         (
             DEFAULTS._replace(replicas=(ONE,)),
             "stop 1, blackout, move 2 3 4, elect, serve 2, cancel",
