@@ -24,7 +24,7 @@ with whatever it has, by case 4, and that counts as unclean (`Changes.accept_los
 
 The leader epoch is raised when the leader changes or a replica is removed, but not when the ISR
 shrinks (as in Kafka since metadata.version 3.6-IV0). It is also raised when a replica has lost
-records, so that the leader forgets what that one has acknowledged.
+records or its log has failed, so that the leader forgets what that one has acknowledged.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -102,6 +102,8 @@ class Update(NamedTuple):
     """A new assignment of replicas; None: unchanged."""
     recovery: UncleanRecovery | None = None
     """What is known of the logs now; None: unchanged."""
+    raises_epoch: bool = False
+    """Whether the leader has to forget what its followers have acknowledged, as after `lost`."""
 
 
 class _Election(NamedTuple):
@@ -128,7 +130,9 @@ def _common_change(
     enough, and has a leader. That is nearly all of a failover. None in any other case."""
     isr = update.isr
     is_special = partition.elr or partition.lost or partition.moves or update.lost
-    if is_special or update.assignment or isr == partition.isr or len(isr) < rules.min_insync:
+    if is_special or update.assignment or update.raises_epoch:
+        return None
+    if isr == partition.isr or len(isr) < rules.min_insync:
         return None
     if partition.leader in isr and may_lead(partition.leader):
         return PartitionChange(partition.partition, isr)
@@ -144,7 +148,8 @@ def _any_change(
     updated = _update_replicas(partition, update)
     after, election = _elect(updated, may_lead, rules, brokers)
     removed = excluding(partition.replicas, after.replicas)
-    keeps_epoch = not removed and not (update.lost and after.leader != NO_NODE)
+    forgets_followers = (update.lost or update.raises_epoch) and after.leader != NO_NODE
+    keeps_epoch = not removed and not forgets_followers
     keeps_a_leader = NO_NODE not in (partition.leader, after.leader)
     change = PartitionChange(
         partition=partition.partition,

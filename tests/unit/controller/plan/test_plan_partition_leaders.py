@@ -176,6 +176,30 @@ class TestLosses:
         assert change.lost == ()
 
 
+class TestFailedLogs:
+    """A running broker reports that its log has failed, so that it has perhaps lost records."""
+
+    @pytest.mark.parametrize("in_sync", [(1, 2, 3), (1, 2)], ids=["in sync", "about to join"])
+    def test_the_leader_forgets_what_the_follower_has_acknowledged(
+        self, in_sync: tuple[int, ...]
+    ) -> None:
+        view = orders((1, 2, 3), in_sync)
+        after = reported(view, 3, perhaps=True)
+        assert state(after) == (1, (1, 2), ())
+        assert partition(after).leader_epoch == partition(view).leader_epoch + 1
+        assert partition(after).lost == ()
+
+    def test_the_report_of_a_starting_broker_disturbs_no_leader(self) -> None:
+        view = fenced(orders(), 3)
+        assert partition(reported(view, 3, perhaps=True)) == partition(view)
+
+    def test_the_last_complete_replica_leads_again_after_a_restart(self) -> None:
+        view = orders()
+        for broker in (3, 2, 1):
+            view = reported(view, broker, perhaps=True)
+        assert state(back(fenced(view, 1), 1)) == (1, (1,), ())
+
+
 def nobody_complete(**config: str) -> View:
     """Replicas 1 and 2 have lost all records, and 3 lacks those since it was fenced. None leads."""
     return reported(reported(fenced(orders(**config), 3, 2, 1), 1), 2)
