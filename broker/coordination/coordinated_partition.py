@@ -20,6 +20,7 @@ from typing import Generic, TypeVar
 
 from broker import records_thread
 from broker.coordination.record_writer import RecordWriter
+from broker.replica.cold_reads import Lane
 from broker.replica.partition import Partition
 from broker.replica.purgatory import Purgatory
 from klamm.common.clock import Clock
@@ -167,8 +168,10 @@ class CoordinatedPartition(ABC, Generic[Change]):
         self.begin_replay()
         while at < end:
             try:
-                data = self.partition.read_verified(at, LOAD_BYTES, end)
+                data = await self.partition.read_verified(at, LOAD_BYTES, end, Lane.WRITES)
             except ApiError:
+                if not self.leads:
+                    raise
                 after = self.partition.skip_damage(at)
                 if after <= at:
                     raise  # This batch is whole. The next attempt begins after a pause.

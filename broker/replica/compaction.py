@@ -240,7 +240,7 @@ class Compaction:
             if _is_obsolete(partition, truncations):
                 return
             progress.on_read(latest.end)
-            await _run_at_half_speed(latest.take, _next(partition, latest, dirty.end))
+            await _run_at_half_speed(latest.take, await _next(partition, latest, dirty.end))
         table = partition.producers.table
         cleaner = Cleaner(
             latest,
@@ -301,13 +301,17 @@ def _is_obsolete(partition: Partition, truncations: int) -> bool:
     return not partition.usable or partition.log.truncations != truncations
 
 
-def _next(partition: Partition, latest: LatestOffsets, end: Offset) -> bytes:
+async def _next(partition: Partition, latest: LatestOffsets, end: Offset) -> bytes:
     """The next batches before `end`; nothing, if a damaged one was skipped."""
     try:
-        return partition.log.read_verified(latest.end, CHUNK_BYTES, end)
+        return await _read_chunk(partition, latest.end, end)
     except CorruptLogError:
         latest.end = partition.skip_damage(latest.end)
         return b""
+
+
+async def _read_chunk(partition: Partition, start: Offset, end: Offset) -> bytes:
+    return await partition.read_old(partial(partition.log.read_verified, start, CHUNK_BYTES, end))
 
 
 async def _run_at_half_speed(
@@ -349,7 +353,7 @@ async def _rewrite(
                     return 0
                 progress.on_read(at)
                 try:
-                    data = log.read_verified(at, CHUNK_BYTES, segment.end_offset)
+                    data = await _read_chunk(partition, at, segment.end_offset)
                 except CorruptLogError:
                     after = partition.skip_damage(at)
                     if after > at:

@@ -19,6 +19,8 @@ class ReadableBytes:
         """For followers: all records."""
         self.committed = 0
         """For consumers: only records below the high watermark."""
+        self.loaded = 0
+        """For all readers: grows whenever data has been loaded from the disk for one of them."""
         self._uncommitted: deque[tuple[Offset, int]] = deque()
         """For each batch above the high watermark: its end offset, and `appended` after it."""
 
@@ -33,6 +35,9 @@ class ReadableBytes:
     def on_released(self) -> None:
         """A quota no longer holds records back from a follower."""
         self.appended += CHANGE_BYTES
+
+    def on_loaded(self) -> None:
+        self.loaded += CHANGE_BYTES
 
     def on_changed(self) -> None:
         """Something else has changed, of which all readers have to know, such as the leader."""

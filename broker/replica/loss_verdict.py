@@ -56,6 +56,9 @@ its directory. Marks are files that recovery leaves in the directory (`disk/mark
         has neither led nor fetched from a leader
     18  none of these                                                    COMPLETE
 
+A broker whose whole disk has failed judges all its logs as PERHAPS_LOST_BY_POWER_FAILURE, and
+reports them all: it exits, and what was not flushed is gone when the disk is mounted again.
+
 `report_for` says whether a verdict is reported:
 
     rows                 reported if                      why
@@ -64,7 +67,9 @@ its directory. Marks are files that recovery leaves in the directory (`disk/mark
     4-8                  it is in the ISR, or eligible;   as above;
                          or there is no leader;           an unclean election prefers other logs;
                          or its topic id cannot be read   its directory is replaced only after that
-    13                   it leads                         another replica has to take over
+    13                   it leads; or another replica     another replica has to take over;
+                         does, and it is in the ISR,      writes must not wait for it
+                         eligible, or may be about to be
     16                   another replica leads; or it     otherwise it may be the last copy, and a
                          leads, and another could lead    report could take the partition offline
 
@@ -138,6 +143,8 @@ class Evidence(NamedTuple):
     # After the check.
     has_failed: bool = False
     """A disk error has taken the partition offline."""
+    has_disk_failed: bool = False
+    """The broker's whole disk has failed, or has become read-only."""
     has_missed_purge: bool = False
     """The log may have records that the leader knew to be deleted or aborted (decision 58)."""
     has_damaged_batch: bool = False
@@ -166,7 +173,10 @@ class Standing(NamedTuple):
     """This replica is in the ISR, or is eligible."""
     is_another_complete: bool
     active_before: tuple[NodeId, ...] = ()
-    """At a check: the replicas whose brokers may have been active when the last process ended."""
+    """The replicas whose brokers may have been active when the last process ended, or when the
+    disk failed."""
+    may_join: bool = False
+    """The log has failed in the present leader epoch, whose leader may count on its last fetch."""
 
     @classmethod
     def of(cls, partition: PartitionImage, me: NodeId) -> Self:
@@ -183,6 +193,8 @@ class Report(NamedTuple):
 
 def judge(evidence: Evidence) -> LossVerdict:
     """The verdict on a replica, by rows 1 to 18 of the table above."""
+    if evidence.has_disk_failed:
+        return LossVerdict.PERHAPS_LOST_BY_POWER_FAILURE
     if evidence.is_checked:
         return _judge_after_check(evidence)
     verdict = _judge_at_check(evidence)
@@ -239,8 +251,12 @@ def report_for(evidence: Evidence, standing: Standing) -> Report | None:
 def _is_due(verdict: LossVerdict, evidence: Evidence, standing: Standing) -> bool:
     if verdict is LossVerdict.COMPLETE:
         return False
+    if evidence.has_disk_failed:
+        return True  # Its metadata may be too old to show that it is in the ISR.
     if verdict is LossVerdict.UNUSABLE:
-        return standing.leader is Leader.THIS
+        # Without a leader, it may be the last complete replica, and nothing waits for it.
+        is_awaited = standing.is_complete or standing.may_join
+        return standing.leader is Leader.THIS or (standing.leader is Leader.ANOTHER and is_awaited)
     if verdict in CERTAIN and not evidence.is_checked:
         is_unidentified = evidence.state is State.UNIDENTIFIED
         return standing.is_complete or standing.leader is Leader.NONE or is_unidentified
@@ -256,6 +272,12 @@ def is_end_needed(partition: PartitionImage, *, is_active: bool, has_lost_power:
     start of a cluster it does not, because the reports would only delay the start. So it has to ask
     again when it becomes active."""
     return is_active or has_lost_power or not (partition.isr or partition.elr)
+
+
+def is_end_withheld(evidence: Evidence, *, is_awaited: bool) -> bool:
+    """Whether a replica that an unclean recovery awaits leaves its end unreported until its broker
+    restarts. A log that has failed may be intact then, and a damaged end is never forgotten."""
+    return is_awaited and evidence.has_failed and not evidence.has_damaged_batch
 
 
 def is_end_damaged(evidence: Evidence) -> bool:

@@ -183,15 +183,7 @@ class Retention:
         """
         self.is_confirming = False
         if "delete" in config.cleanup_policy:
-            retention_ms = config.retention_ms if by_time else -1
-            start = expired_before(
-                self._confirmed_summaries(now_ms, retention_ms),
-                size_bytes=self._log.size_bytes,
-                high_watermark=high_watermark,
-                now_ms=now_ms,
-                retention_ms=retention_ms,
-                retention_bytes=config.retention_bytes,
-            )
+            start = self.expired_before(config, high_watermark, now_ms, by_time=by_time)
             self.raise_to(start if start is not None else self.start)
         with upkeep.changing_log():
             if self.start == self._log.end_offset > self._log.log_start_offset:
@@ -202,6 +194,22 @@ class Retention:
             expired = self._log.detach_before(self.start)
         self._is_removing |= bool(expired)
         return expired
+
+    def expired_before(
+        self, config: TopicConfig, high_watermark: Offset, now_ms: int, *, by_time: bool
+    ) -> Offset | None:
+        """The offset below which `expire` would delete segments now, if any. Raises as `expire`."""
+        if "delete" not in config.cleanup_policy:
+            return None
+        retention_ms = config.retention_ms if by_time else -1
+        return expired_before(
+            self._confirmed_summaries(now_ms, retention_ms),
+            size_bytes=self._log.size_bytes,
+            high_watermark=high_watermark,
+            now_ms=now_ms,
+            retention_ms=retention_ms,
+            retention_bytes=config.retention_bytes,
+        )
 
     def _confirmed_summaries(self, now_ms: int, retention_ms: int) -> Iterator[SegmentSummary]:
         """Those of all segments, the oldest first. One that seems to have expired counts as new

@@ -9,6 +9,7 @@ Source: Kafka's ShareGroupDLQStateManager.
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 
 from broker import records_thread
 from broker.peers import Peers
@@ -193,7 +194,7 @@ class DeadLetters:
         if start > last:
             return {}
         try:
-            data = partition.log.read(start, READ_BYTES)  # The log belongs to the event loop.
+            data = await partition.read_old(partial(partition.log.read, start, READ_BYTES))
             return await records_thread.run(_records_between, data, first, last)
         except (ApiError, OSError, CorruptBatchError, StorageError) as error:
             _log.warning(

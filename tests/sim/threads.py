@@ -69,9 +69,12 @@ class _Work(greenlet):
 
     def may_pause(self) -> None:
         if self._pauses and self._loop.rng.random() < PAUSES:
-            self._pause_s = self._draw_pause_s()
-            assert self.parent is not None, "somebody has resumed it"
-            self.parent.switch()
+            self.pause(self._draw_pause_s())
+
+    def pause(self, duration_s: float) -> None:
+        self._pause_s = duration_s
+        assert self.parent is not None, "somebody has resumed it"
+        self.parent.switch()
 
     def resume(self) -> None:
         """Run until the next pause, or the end.
@@ -130,6 +133,17 @@ def may_pause() -> None:
     work = getcurrent()
     if isinstance(work, _Work):
         work.may_pause()
+
+
+def pause(duration_s: float) -> None:
+    """Let the work that calls this, in a thread, wait for a while."""
+    work = getcurrent()
+    assert isinstance(work, _Work), "the event loop must not wait"
+    work.pause(duration_s)
+
+
+def is_on_event_loop() -> bool:
+    return not isinstance(getcurrent(), _Work)
 
 
 class Threads:

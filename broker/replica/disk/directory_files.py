@@ -102,3 +102,6 @@ class DirectoryFiles:
 
     def room(self, directory: Path) -> tuple[int, int]:
         return self._files.room(directory)
+
+    def probe(self, directory: Path) -> None:
+        self._call(self._files.probe, directory)

@@ -217,7 +217,10 @@ class LocalPartitions:
         reporters = ((end.replica, end.broker_epoch) for end in image.recovery.ends)
         if (me, broker_epoch) in reporters or directory.state in COMING:
             return
-        is_damaged = loss_verdict.is_end_damaged(self._evidence(name))
+        evidence = self._evidence(name)
+        if loss_verdict.is_end_withheld(evidence, is_awaited=me in image.recovery.awaited):
+            return
+        is_damaged = loss_verdict.is_end_damaged(evidence)
         end = LogEnd(me, broker_epoch, NO_EPOCH, LOG_START, LOG_START, is_damaged)
         if directory.topic_id == topic_id:
             end = end._replace(last_epoch=directory.last_epoch, offset=directory.end_offset)

@@ -30,6 +30,7 @@
     checkpoint     small files that are replaced atomically; checksummed_text: their checksums
     lost_sectors   distinguishes sectors that a power failure left unwritten from other damage
     files          the interface to the file system, which the simulator replaces
+    page_cache     reads that refuse to wait for the disk
     ranges         a set of byte ranges of a file
 
 A log belongs to one thread; only `flush` and `checkpoint` may be called in another one. After a

@@ -30,7 +30,7 @@ from klamm.common.log.checkpoint import (
     read_whole,
     write_atomically,
 )
-from klamm.common.log.files import Files
+from klamm.common.log.files import Files, read_last_byte
 from klamm.common.log.record_batch import BatchHeader
 
 LEADER_EPOCH_CHECKPOINT = "leader-epoch-checkpoint"
@@ -131,6 +131,10 @@ class EpochCheckpoint:
                 if header.base_offset < self.recovery_point:
                     self.sync()
                 self._last = start
+
+    def rehearse_append(self) -> None:
+        """Read what the kernel needs in order to append a line."""
+        read_last_byte(self._files, self._path)
 
     def note_log_start(self, offset: Offset) -> None:
         """Write where the log begins, unless the file has it."""

@@ -7,18 +7,21 @@ not synced. After a power failure, these changes are certain to be on the disk:
     create, rename, remove      once `Files.sync_directory` has returned for the directory
 
 All methods may raise OSError. A failed `append` may have written a part of the data. A failed
-`sync` must not be repeated, since the kernel may have dropped the unwritten pages.
+`sync` must not be repeated, since the kernel may have dropped the unwritten pages. Within
+`page_cache.cached_only`, `read_at` and `slice` may also raise NotCachedError.
 """
 
 import errno
 import os
+import tempfile
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Protocol
 
+from klamm.common.log import page_cache
 from klamm.common.log.disk_errors import NO_SPACE
 
 Buffer = bytes | bytearray | memoryview
@@ -142,6 +145,18 @@ class Files(Protocol):
     def room(self, directory: Path) -> tuple[int, int]:
         """Free bytes and total bytes of the file system."""
         ...
+
+    def probe(self, directory: Path) -> None:
+        """Create a file in `directory` and write to it, without leaving a trace."""
+        ...
+
+
+def read_last_byte(files: Files, path: Path) -> None:
+    """Read the end of a file, if it exists. The kernel needs the last page in order to extend it,
+    so this tells whether an append would wait for the disk; see `page_cache`."""
+    if (file := files.open_existing(path)) is not None:
+        with closing(file):
+            file.read_at(max(0, file.size - 1), 1)
 
 
 class Descriptor:
@@ -269,6 +284,20 @@ class SystemFile:
         return -1 if self._descriptor is None else self._descriptor.number
 
     @property
+    def _open_descriptor(self) -> Descriptor:
+        """The descriptor, for a caller that may outlive `close`.
+
+        Raises:
+            OSError: The file was closed, or cannot be opened.
+        """
+        if self._path is not None:
+            self._open_once()
+        descriptor = self._descriptor
+        if descriptor is None:
+            raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+        return descriptor
+
+    @property
     def size(self) -> int:
         return self._size
 
@@ -284,7 +313,7 @@ class SystemFile:
             rest = rest[written:]
 
     def read_at(self, position: int, size: int) -> bytes:
-        data = os.pread(self._fd, size, position)
+        data = page_cache.read(self._open_descriptor, position, size)
         if len(data) == size or not data or position + len(data) >= self._size:
             return data
         return data + self.read_at(position + len(data), size - len(data))
@@ -292,9 +321,9 @@ class SystemFile:
     def slice(
         self, position: int, size: int, on_unreadable: Callable[[], None] = _ignore
     ) -> FileSlice:
-        assert self._fd >= 0, "the file is open"
-        assert self._descriptor is not None
-        return FileSlice(self._descriptor, position, size, on_unreadable)
+        descriptor = self._open_descriptor
+        page_cache.check(descriptor, position, size)
+        return FileSlice(descriptor, position, size, on_unreadable)
 
     def overwrite(self, position: int, data: Buffer) -> None:
         rest = memoryview(data)
@@ -381,3 +410,7 @@ class SystemFiles:
     def room(self, directory: Path) -> tuple[int, int]:
         found = os.statvfs(directory)
         return found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
+
+    def probe(self, directory: Path) -> None:
+        with tempfile.TemporaryFile(buffering=0, prefix=".probe-", dir=directory) as file:
+            file.write(b"\0")

@@ -266,6 +266,21 @@ class Log:
         self.epochs = self.epochs.extend(headers)
         return self.end_offset
 
+    def may_read_to_append(self, epoch: Epoch) -> bool:
+        """Whether `append` may have to read something first, for batches of this leader epoch."""
+        return not self._segments.active.was_just_written or epoch != self.epochs.last_epoch
+
+    def rehearse_append(self) -> None:
+        """Read all that `append` reads first, and change nothing; see `page_cache`.
+
+        Raises:
+            OSError, StorageError: As `append` would.
+        """
+        self._check()
+        self._segments.active.rehearse_append()
+        if self._checkpoint is not None:
+            self._checkpoint.rehearse_append()
+
     def append_lost(self, batch: Buffer) -> None:
         """As `append`, for a batch that no replica has; see `damaged_batch.lost_batch`."""
         self.append(batch)

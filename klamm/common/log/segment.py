@@ -25,7 +25,7 @@ from klamm.common.errors import CorruptLogError
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.damaged_batch import is_placeholder
 from klamm.common.log.disk_errors import Operation, classify, lacks_room
-from klamm.common.log.files import Buffer, File, Files, FileSlice
+from klamm.common.log.files import Buffer, File, Files, FileSlice, read_last_byte
 from klamm.common.log.index import (
     NO_TIMESTAMP,
     POSITION_MAX,
@@ -38,6 +38,7 @@ from klamm.common.log.index import (
 )
 from klamm.common.log.log_config import SEGMENT_MS_MAX, LogConfig
 from klamm.common.log.open_segments import OpenSegments
+from klamm.common.log.page_cache import NotCachedError, waiting_for_disk
 from klamm.common.log.ranges import Ranges
 from klamm.common.log.record_batch import (
     HEADER_BYTES,
@@ -218,6 +219,20 @@ class Segment:
         for header in headers:
             self.note_batch(header, position)
             position += header.size_bytes
+
+    @property
+    def was_just_written(self) -> bool:
+        """Whether this process has appended since the last sync, so that the next append has
+        nothing to read."""
+        return self.end_unsynced and self._indexes is not None
+
+    def rehearse_append(self) -> None:
+        """Read what the next append reads first: the ends of the indexes, the first timestamp, and
+        the last page, which the kernel needs in order to extend it."""
+        if self.size_bytes:
+            self._youngest_entry()
+            _ = self.first_timestamp_ms
+            self.read_some(self.size_bytes - 1, 1)
 
     def overwrite(self, position: int, header: bytes) -> None:
         """Give the batch at `position` another header. Durable after the next `sync`."""
@@ -510,6 +525,12 @@ class Segment:
             self.rebuild_indexes()
             self._save_indexes()
 
+    def rehearse_write_indexes(self) -> None:
+        """Read what `write_indexes` reads first, and the last pages of the files."""
+        self._youngest_entry()
+        read_last_byte(self._files, self.time_index_path)
+        read_last_byte(self._files, self.index_path)
+
     def _save_indexes(self) -> None:
         youngest = self._youngest_entry()
         self._time_index.add(youngest)
@@ -631,8 +652,9 @@ class Segment:
         position = 0
         try:
             self.begin_indexes()
-            for position, header in self.walk(0, REBUILD_WALK_BYTES):
-                self.note_batch(header, position)
+            with waiting_for_disk():
+                for position, header in self.walk(0, REBUILD_WALK_BYTES):
+                    self.note_batch(header, position)
         except BaseException:
             self._indexes = None
             self._confirmed_to = self.base_offset
@@ -784,7 +806,7 @@ class Segment:
                 self._youngest = youngest
         except CorruptIndexError:
             self.rebuild_indexes()
-        except OSError:
+        except (OSError, NotCachedError):
             self._indexes = None  # Otherwise the segment would seem to have no timestamps.
             raise
         assert self._indexes is not None

@@ -48,3 +48,14 @@ def test_moves_are_measured_on_limited_links() -> None:
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert "missing" not in done.stdout
+
+
+@pytest.mark.skipif(
+    not os.access("/sys/fs/cgroup/blkio", os.W_OK),
+    reason="only root can limit a disk, with cgroup v1",
+)
+def test_replays_are_measured_on_a_slow_disk() -> None:
+    command = [sys.executable, "-m", "benchmarks.replays", "--only=klamm", "--mb=20"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert "missing" not in done.stdout

@@ -13,6 +13,7 @@ copies         a scenario: applications that consume, transform and produce in t
 groups         a scenario: consumer groups of both protocols
 shares         a scenario: a share group
 outages        scenarios: lost and faltering machines, false alarms, cuts that last, and leases
+sick_disks     a scenario: disks that are slow, hang or fail, while writes have to go on
 power_failures a scenario: machines lose power with records that are not flushed
 aftermaths     power failures and old disks during and after moves, catch-ups, stops and deletions
 ledgers        holds the brokers of these two to what replication promises

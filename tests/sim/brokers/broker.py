@@ -20,6 +20,7 @@ from broker.control.directory_guard import DirectoryGuard
 from broker.control.session import NOT_REGISTERED, Registration, SessionTimes
 from broker.groups.coordinator import GroupCoordinator
 from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
+from broker.replica.disk_watch import DiskWatch
 from broker.replica.fetch_sessions import FetchSessions
 from broker.replica.isr import IsrAnswer, IsrChange
 from broker.replica.manager import ReplicaManager
@@ -110,6 +111,7 @@ def new_disk(rng: Random, owner: NodeId, directory_id: UUID | None = None) -> Si
     files = SimFiles(rng)
     files.scatters = rng.random() < 0.5
     files.forgets_moves = True
+    files.is_on_event_loop = threads.is_on_event_loop
     files.make_directory(DATA)
     identify(files, DATA, CLUSTER_ID, owner, directory_id or UUID(int=owner))
     return files
@@ -332,6 +334,12 @@ class SimBroker:
         client.loses_responses = self.obstacle is Obstacle.NO_RESPONSE
         guard = DirectoryGuard(client, DataDirectory(DATA, -1, self.meta, self.files), replicas)
         session = self.session = self._new_session(config, client, guard, replicas)
+        watch = DiskWatch(
+            self.files,
+            DATA,
+            abandon=replicas.abandon,
+            are_reports_received=lambda: self.are_all_received,
+        )
         return [
             replicas.run(),
             groups.run(),
@@ -340,6 +348,7 @@ class SimBroker:
             self._report_losses(replicas),
             session.run(),
             guard.run(lambda: session.connected),
+            *([watch.run()] if world.watches_disks else []),
         ]
 
     def _new_session(
@@ -380,6 +389,7 @@ class SimBroker:
             register=guard.register,
             on_registered=on_registered,
             on_lease=on_lease,
+            wants_fence=replicas.is_disk_hanging,
         )
 
     def lease_clock(self) -> Clock:
@@ -411,11 +421,11 @@ class SimBroker:
     async def wait_for(self, offset: Offset, timeout_ms: int) -> None:
         raise AssertionError("no client asks for changes")
 
-    async def serve(self, frame: bytes, reply: Reply) -> None:
+    async def serve(self, frame: bytes, reply: Reply, client: Client) -> None:
         dispatcher = self._dispatcher
         assert dispatcher is not None, "who is not there is not asked"
         try:
-            answered = dispatcher.dispatch(bytearray(frame), Client("client", 0, "PLAINTEXT", {}))
+            answered = dispatcher.dispatch(bytearray(frame), client)
             if not isinstance(answered, list):
                 if answered.awaited is not None:
                     try:

@@ -20,6 +20,7 @@ from klamm.common.log import checkpoint
 from klamm.common.log.record_batch import iter_batches
 from klamm.common.log.records import CorruptBatchError
 from klamm.common.metadata.image import MetadataImage
+from tests.sim import threads
 from tests.sim.brokers.broker import DATA, SimBroker
 from tests.sim.brokers.copies import Copies
 from tests.sim.brokers.groups import GroupScenario
@@ -693,6 +694,41 @@ class Heirs(ApplicationFaults):
         for index in range(PARTITIONS):
             self._kill(index)
             self._copies.begin(index)
+
+
+class ColdCaches(Faults):
+    """Beside the faults of another profile, pages leave the page caches all the time, and loading
+    them takes so long that logs are truncated, compacted or deleted meanwhile."""
+
+    LOADS_S = 0.001, 0.001, 0.01, 0.05, 0.5
+
+    def __init__(self, scenario: Scenario) -> None:
+        super().__init__(scenario)
+        self._evicting = self.world.loop.create_task(self.world.watched(self._evict()))
+
+    async def _evict(self) -> None:
+        rng = self.world.rng
+        while True:
+            await asyncio.sleep(rng.uniform(0, 0.3))
+            files = self.world.brokers[self._victim()].files
+            files.before_load = lambda _: threads.pause(rng.choice(self.LOADS_S))
+            files.evict()
+
+    def heal(self) -> None:
+        self._evicting.cancel()
+        super().heal()
+
+
+class ColdRecords(ColdCaches, RecordFaults):
+    """For producers and consumers."""
+
+
+class ColdApplications(ColdCaches, ApplicationFaults):
+    """For transactions, whose coordinators have to load their partitions."""
+
+
+class ColdGroups(ColdCaches, GroupFaults):
+    """For members of groups."""
 
 
 class Movers(ApplicationFaults):

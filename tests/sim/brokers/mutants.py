@@ -30,6 +30,7 @@ from tests.sim.brokers import (
     power_mutants,
     replication_mutants,
     share_mutants,
+    sick_disk_mutants,
     storage_mutants,
     throttle_mutants,
 )
@@ -257,6 +258,7 @@ MUTANTS = (
     ),
     *share_mutants.MUTANTS,
     *failover_mutants.MUTANTS,
+    *sick_disk_mutants.MUTANTS,
     *mismatch_mutants.MUTANTS,
     *throttle_mutants.MUTANTS,
     *power_mutants.MUTANTS,

@@ -5,11 +5,12 @@ import asyncio
 import contextvars
 import random
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import blake2b
 from math import ceil, inf
 from typing import Any, Protocol
 
+from broker.listener.dispatch import Client
 from klamm.common.ids import NodeId
 from klamm.common.protocol import codec, header
 from klamm.common.protocol.api import ApiKey
@@ -52,7 +53,7 @@ class Server(Protocol):
         """Name of the running process; None if there is none."""
         ...
 
-    def serve(self, frame: bytes, reply: Reply) -> Awaitable[None]: ...
+    def serve(self, frame: bytes, reply: Reply, client: Client) -> Awaitable[None]: ...
 
 
 @dataclass(slots=True)
@@ -66,6 +67,8 @@ class Connection:
     arrives_s: float = 0.0
     """When the latest request arrives."""
     is_broken: bool = False
+    client: Client = field(default_factory=lambda: Client("client", 0, "PLAINTEXT", {}))
+    """What the broker knows of this connection, such as the appends that wait."""
 
     def reaches(self, incarnation: str | None) -> bool:
         """Whether a request that arrives now gets to this process."""
@@ -178,7 +181,9 @@ class Network:
             if not connection.reaches(server.incarnation) or server.incarnation is None:
                 reply(None)
             else:
-                self.loop.spawn(server.incarnation, _served(server, frame, reply))
+                self.loop.spawn(
+                    server.incarnation, _served(server, frame, reply, connection.client)
+                )
 
         was_broken = connection.is_broken
         self._send_on(sender, connection, deliver)
@@ -197,8 +202,8 @@ class Network:
         return codec.decode_response(key, version, body_)
 
 
-async def _served(server: Server, frame: bytes, reply: Reply) -> None:
-    await server.serve(frame, reply)
+async def _served(server: Server, frame: bytes, reply: Reply, client: Client) -> None:
+    await server.serve(frame, reply, client)
 
 
 class Link:

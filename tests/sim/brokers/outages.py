@@ -131,6 +131,19 @@ class Outages(Scenario):
         assert topic is not None
         return [(row.leader, row.isr) for row in topic.partitions]
 
+    async def _stored(self, index: int) -> set[bytes]:
+        """The values in a partition, once what has been acknowledged is committed."""
+        stored = set[bytes]()
+        position = 0
+        end = -1
+        await asyncio.sleep(0.5)
+        reader = Client(self.world)
+        while position != end:
+            end = position
+            found, position = await reader.read(TOPIC, index, end, wait_ms=0)
+            stored.update(record.value for record in found)
+        return stored
+
     def _nodes(self) -> list[SimBroker | SimController]:
         return [*self.world.brokers.values(), *self.world.quorum.all]
 
@@ -421,13 +434,5 @@ class Leases(Outages):
     async def _check_at_end(self) -> None:
         for writer in self.writers:
             acked = list(writer.acked)
-            stored = set[bytes]()
-            position = 0
-            end = -1
-            await asyncio.sleep(0.5)
-            reader = Client(self.world)
-            while position != end:
-                end = position
-                found, position = await reader.read(TOPIC, writer.index, end, wait_ms=0)
-                stored.update(record.value for record in found)
+            stored = await self._stored(writer.index)
             assert stored >= set(acked), f"lost: {sorted(set(acked) - stored)}"

@@ -27,6 +27,7 @@ from tests.sim.brokers import (
     recreations,
     restores,
     shares,
+    sick_disks,
     throttles,
 )
 from tests.sim.brokers.world import BrokersWorld, FaultProfile, Scenario
@@ -75,6 +76,10 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "falters": (outages.Falters, FaultProfile),
     "throttles": (throttles.ThrottledMoves, FaultProfile),
     "leases": (outages.Leases, FaultProfile),
+    "sick disks": (sick_disks.SickDisks, FaultProfile),
+    "cold records": (records.Records, fault_profiles.ColdRecords),
+    "cold copies": (copies.Copies, fault_profiles.ColdApplications),
+    "cold shares": (shares.Shares, fault_profiles.ColdGroups),
 }
 """For each profile, the scenario and the faults."""
 

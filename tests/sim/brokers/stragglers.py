@@ -19,6 +19,7 @@ import struct
 import sys
 from typing import Literal, NamedTuple, get_args
 
+from broker.listener.dispatch import Client
 from klamm.common.errors import KlammError
 from klamm.common.protocol.api import ApiKey
 from tests.sim.brokers.broker import SimBroker
@@ -103,15 +104,15 @@ class _Gate:
     def incarnation(self) -> str | None:
         return self._broker.incarnation
 
-    async def serve(self, frame: bytes, reply: Reply) -> None:
+    async def serve(self, frame: bytes, reply: Reply, client: Client) -> None:
         leg = self._run.held_leg(frame)
         if leg == "request":
             await self._run.wait_until_due()
         if leg != "response":
-            await self._broker.serve(frame, reply)
+            await self._broker.serve(frame, reply, client)
             return
         responses: list[bytes | None] = []
-        await self._broker.serve(frame, responses.append)
+        await self._broker.serve(frame, responses.append, client)
         await self._run.wait_until_due()
         for response in responses:
             reply(response)

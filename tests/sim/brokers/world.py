@@ -67,6 +67,9 @@ class BrokersWorld:
         """The paused processes whose event loops are only blocked. For membership only."""
         self.firewall = ""
         """What happens to connections from controllers to Kafka ports: "drops" or "rejects"."""
+        self.settings = dict(SETTINGS)
+        self.watches_disks = False
+        """Whether brokers probe their disks, which only a scenario with failed disks needs."""
         self.before_exit: Callable[[SimBroker], None] = lambda _: None
         """Called when a broker's process ends, but its machine goes on."""
         self._not_begun: dict[Coroutine[Any, Any, None], None] = {}
@@ -86,7 +89,7 @@ class BrokersWorld:
         self._errors.append(error)
 
     def config(self, node_id: NodeId) -> BrokerConfig:
-        return BrokerConfig.for_tests(node_id=str(node_id), **SETTINGS)
+        return BrokerConfig.for_tests(node_id=str(node_id), **self.settings)
 
     def connects(self, one: SimBroker | SimController, other: SimBroker | SimController) -> bool:
         """Whether both nodes respond to pings from each other."""

@@ -94,10 +94,10 @@ async def test_a_load_whose_read_does_not_advance_begins_again_after_a_pause(
     read_verified = partition.read_verified
     events: list[str] = []
 
-    def fail_once(*arguments: Any) -> bytes:
+    async def fail_once(*arguments: Any) -> bytes:
         events.append("read")
         if len(events) > 1:
-            return read_verified(*arguments)
+            return await read_verified(*arguments)
         asyncio.get_running_loop().call_soon(events.append, "other work")
         if isinstance(outcome, ApiError):
             raise outcome

@@ -293,7 +293,7 @@ class TestDamage:
             self.read(other, 1)
         assert raised.value.code is ErrorCode.CORRUPT_MESSAGE
         assert self.read(other, 1, by=ME) == self.read(again, 1, by=TWO)
-        assert follower.verify_from(Offset(1), 1) == 2
+        assert await follower.verify_from(Offset(1), 1) == 2
         assert other.losses.reported == []
 
     async def test_damage_is_not_reported_while_there_is_no_leader(
@@ -305,7 +305,7 @@ class TestDamage:
         again.publish(partition_image(isr=(ME,), leader=NO_NODE, leader_epoch=1))
         held = again.partition()
         again.losses.reported.clear()
-        held.verify_from(held.verify_from(Offset(0), 1), 1)
+        await held.verify_from(await held.verify_from(Offset(0), 1), 1)
         held.on_time_passed(again.clock.monotonic_ms())
         assert held.log.damaged_from == 0
         assert again.losses.reported == []
@@ -318,7 +318,7 @@ class TestDamage:
         held = again.partition()
         at = Offset(0)
         while at < held.log.end_offset:
-            at = held.verify_from(at, 1)
+            at = await held.verify_from(at, 1)
         assert again.losses.reported == [(0, None, False)]
 
 
@@ -340,7 +340,20 @@ async def test_a_leader_whose_disk_has_failed_asks_for_another_one(replicas: Rep
     held = replicas.partition()
     replicas.losses.reported.clear()  # A new replica has nothing.
     held.on_flush_failed(StorageError("gone"))
+    assert replicas.losses.reported == [(0, None, True)]
+    replicas.publish(partition_image(isr=(TWO,), leader=TWO, leader_epoch=2))
     held.on_time_passed(0)
+    assert replicas.losses.reported == [(0, None, True)]
+
+
+@pytest.mark.parametrize("isr", [(ME, TWO), (TWO,)], ids=["in sync", "about to join"])
+async def test_a_follower_whose_log_has_failed_reports_that_until_the_next_epoch(
+    replicas: Replicas, isr: tuple[NodeId, ...]
+) -> None:
+    replicas.publish(partition_image(isr=isr, leader=TWO))
+    held = replicas.partition()
+    replicas.losses.reported.clear()  # A new replica has nothing.
+    held.on_flush_failed(StorageError("gone"))
     assert replicas.losses.reported == [(0, None, True)]
     replicas.publish(partition_image(isr=(TWO,), leader=TWO, leader_epoch=2))
     held.on_time_passed(0)

@@ -83,6 +83,7 @@ STANDINGS = {
     "alone": IN_SYNC._replace(leader=Leader.THIS, is_another_complete=False),
     "follows": IN_SYNC,
     "behind": IN_SYNC._replace(is_complete=False),
+    "joining": IN_SYNC._replace(is_complete=False, may_join=True),
     "eligible": IN_SYNC._replace(leader=Leader.NONE),
     "leaderless": IN_SYNC._replace(leader=Leader.NONE, is_complete=False),
 }
@@ -91,8 +92,8 @@ REPORTED = {
     **dict.fromkeys((1, 12, 17, 18), frozenset[str]()),
     **dict.fromkeys((2, 3, 9, 10, 11, 14, 15), IF_COMPLETE),
     **dict.fromkeys((4, 5, 6, 7, 8), IF_COMPLETE | {"leaderless"}),
-    13: {"leads", "alone"},
-    16: {"leads", "follows", "behind"},
+    13: {"leads", "alone", "follows", "joining"},
+    16: {"leads", "follows", "behind", "joining"},
 }
 """For each row, the standings in which it is reported."""
 
@@ -137,6 +138,13 @@ def test_a_power_failure_is_reported_with_the_brokers_that_were_active(
     after_failure = evidence._replace(has_lost_power=True, may_lack_writes=True)
     report = report_for(after_failure, IN_SYNC._replace(active_before=active))
     assert report == Report(perhaps, active)
+
+
+@pytest.mark.parametrize("name", STANDINGS)
+def test_a_failed_disk_is_always_reported_like_a_power_failure(name: str) -> None:
+    active = (NodeId(1), NodeId(3))
+    standing = STANDINGS[name]._replace(active_before=active)
+    assert report_for(IN_USE._replace(has_disk_failed=True), standing) == Report(True, active)
 
 
 @pytest.mark.parametrize(("number", "evidence", "verdict"), ROWS[-8:])

@@ -23,6 +23,7 @@ from klamm.common.ids import Epoch, Offset, TopicPartition
 from klamm.common.log.checkpoint import CLEAN_SHUTDOWN, write_offsets
 from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.common.log.record_batch import assign_offsets
+from klamm.common.log.timestamp_lookup import youngest_batch
 from klamm.common.turns import Turns
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
@@ -232,14 +233,15 @@ async def test_files_that_cannot_be_opened_yet_do_not_take_a_partition_offline(
         for use in (
             lambda: append(again, b"3"),
             lambda: held.read(FetchRow(fetch_offset=Offset(0), max_bytes=1), True),
-            held.youngest_batch,
         ):
             with pytest.raises(ApiError, match="too many open files"):
                 use()
+        with pytest.raises(ApiError, match="too many open files"):
+            await held.look_up(youngest_batch)
         held.expire()
     assert held.offline is None
     append(again, b"3")
-    assert held.verify_from(Offset(0), 1_000) == 3
+    assert await held.verify_from(Offset(0), 1_000) == 3
 
 
 def test_new_partitions_are_synced_by_the_next_attempt(replicas: Replicas, files: SimFiles) -> None:

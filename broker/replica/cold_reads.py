@@ -1,0 +1,166 @@
+"""Loads data that is not in the page cache in threads, so that the event loop never waits for it.
+
+    a read misses the cache ──▶ wait for a thread ──▶ rehearse the read ──▶ done: the reader checks
+                                                        │ misses    ▲       everything again, and
+                                                        └─▶ load ───┘       reads as usual
+
+A *rehearsal* is the same read with its result thrown away (`klamm/common/log/page_cache.py`). It
+finds one missing range after another: those of the indexes, of headers, and of the records. It runs
+on the event loop, so it always sees the log as it is now.
+
+Reads that writes wait for have threads of their own, so they never queue behind replays. A blocked
+event loop used to get a broker with a hanging disk fenced; now `is_hanging` does. See
+docs/decisions/067-old-data-is-loaded-in-threads.md.
+"""
+
+import asyncio
+from collections.abc import Callable, Hashable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from enum import Enum
+from functools import partial
+
+from klamm.common import node
+from klamm.common.clock import Clock
+from klamm.common.errors import ApiError, StorageError
+from klamm.common.log.page_cache import NotCachedError, cached_only
+from klamm.common.log.records import CorruptBatchError
+from klamm.common.telemetry.logs import logger
+
+_log = logger(__name__)
+
+THREADS = 4
+"""Loads that run at a time in each lane."""
+
+MISSES_MAX = 200
+"""Loads for one read, after which the event loop waits for the disk after all. A lookup by time in
+a segment of a gigabyte needs some forty."""
+
+BACKGROUND_MAX = 10_000
+"""Reads that `begin` queues. Further readers are told to try again after AGAIN_S."""
+AGAIN_S = 0.1
+
+HANG_MS = 9_000
+"""A disk hangs if loads are under way, and none has got a piece for this long. That is the default
+of `broker.session.timeout.ms`, after which a broker with a blocked event loop is fenced."""
+
+Rehearsal = Callable[[], object]
+
+
+class Lane(Enum):
+    """Which threads load the data."""
+
+    WRITES = "cold-writes"
+    """Writes wait for the read: that of an append, an in-sync follower, or a coordinator."""
+    REPLAYS = "cold-replays"
+    """Consumers, followers that are catching up, and background work."""
+
+
+_POOLS = {lane: ThreadPoolExecutor(THREADS, thread_name_prefix=lane.value) for lane in Lane}
+
+
+def miss_of(rehearse: Rehearsal) -> NotCachedError | None:
+    """What a read lacks now; None if it would not wait for the disk. That includes a read that
+    fails: the real one meets the same error, and handles it."""
+    try:
+        with suppress(OSError, StorageError, ApiError, CorruptBatchError), cached_only():
+            rehearse()
+    except NotCachedError as miss:
+        return miss.with_traceback(None)
+    return None
+
+
+class ColdReads:
+    """The loads of one broker. Belongs to the event loop."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._free_threads = {lane: asyncio.Semaphore(THREADS) for lane in Lane}
+        self._background: dict[Hashable, asyncio.Task[bool]] = {}
+        self._running = 0
+        self._progress_ms = 0
+        """When a load last got a piece, or began while none was running."""
+        self._was_hanging = False
+
+    def is_hanging(self) -> bool:
+        """Whether the disk hangs; see HANG_MS. Each change is logged."""
+        silent_ms = self._clock.monotonic_ms() - self._progress_ms
+        is_hanging = self._running > 0 and silent_ms >= HANG_MS
+        if is_hanging and not self._was_hanging:
+            _log.error("the disk hangs: asking to be fenced until it responds", for_ms=silent_ms)
+        elif self._was_hanging and not is_hanging:
+            _log.info("the disk responds again")
+        self._was_hanging = is_hanging
+        return is_hanging
+
+    async def load(self, rehearse: Rehearsal, lane: Lane) -> bool:
+        """Load all that a read needs. It has no deadline, since a disk cannot be interrupted: the
+        caller may cancel it.
+
+        Returns:
+            Whether the read will not wait for the disk now. If the disk has returned an error, or
+            after MISSES_MAX loads, the caller has to read anyway.
+        """
+        free_threads = self._free_threads[lane]
+        for _ in range(MISSES_MAX):
+            # First the thread: a miss holds a file descriptor, and thousands may be waiting.
+            await free_threads.acquire()
+            loading = None
+            try:
+                miss = miss_of(rehearse)
+                if miss is None:
+                    return True
+                loading = self._start(miss.load, lane)
+            finally:
+                if loading is None:
+                    free_threads.release()
+            if not await asyncio.shield(loading):
+                return False
+        return False
+
+    def _start(self, load: Iterator[None], lane: Lane) -> "asyncio.Future[bool]":
+        """Run a load in the thread that the caller has acquired, and release the thread then."""
+
+        def run() -> bool:
+            try:
+                for _ in load:
+                    self._progress_ms = self._clock.monotonic_ms()
+            except OSError:
+                return False
+            return True
+
+        def on_done(_: object) -> None:
+            self._running -= 1
+            self._free_threads[lane].release()
+
+        loading = asyncio.get_running_loop().run_in_executor(_POOLS[lane], run)
+        if not self._running:
+            self._progress_ms = self._clock.monotonic_ms()
+        self._running += 1
+        loading.add_done_callback(on_done)
+        return loading
+
+    def begin(
+        self, key: Hashable, rehearse: Rehearsal, lane: Lane, on_ended: Callable[[bool], None]
+    ) -> None:
+        """`load` in the background, unless that is under way for this key. `on_ended` gets its
+        result."""
+        if (key, lane) in self._background:
+            return
+        if lane is Lane.REPLAYS and len(self._background) >= BACKGROUND_MAX:
+            asyncio.get_running_loop().call_later(AGAIN_S, on_ended, True)
+            return
+        task = self._background[key, lane] = asyncio.create_task(self.load(rehearse, lane))
+        task.add_done_callback(partial(self._on_ended, (key, lane), on_ended))
+
+    def _on_ended(
+        self, key: Hashable, on_ended: Callable[[bool], None], task: "asyncio.Task[bool]"
+    ) -> None:
+        del self._background[key]
+        if not task.cancelled():
+            # After a bug in the rehearsal, the real read meets it, and reports it.
+            on_ended(task.exception() is None and task.result())
+
+    async def close(self) -> None:
+        """Cancel the loads in the background."""
+        await node.end(list(self._background.values()))

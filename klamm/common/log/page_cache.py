@@ -1,0 +1,129 @@
+"""Reads that refuse to wait for the disk.
+
+    with cached_only():                     the data is in the page cache ──▶ as usual
+        log.read(…)  ──▶ File.read_at ──┤
+                                            it is not ──▶ NotCachedError, whose `load` gets it there
+
+So an event loop can try any read of a log, load what is missing in a thread, and try again. Only
+`load` runs in that thread, and it uses nothing but a file descriptor. A read that is interrupted
+leaves the log as it was.
+
+Linux tells what is cached through RWF_NOWAIT, on ext4, XFS and Btrfs; see preadv2(2). Where the
+system or the file system does not, reads wait for the disk as if they were outside the block.
+"""
+
+import errno
+import os
+import threading
+from collections.abc import Iterator
+from functools import partial
+from typing import Protocol
+
+PIECE_BYTES = 256 * 1024
+"""Bytes that one step of a load reads."""
+
+SAMPLE_BYTES = 128 * 1024
+"""`check` tests one byte in this many. The kernel reads and evicts files in runs of pages."""
+
+_NOWAIT: int | None = getattr(os, "RWF_NOWAIT", None)
+_UNSUPPORTED = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL})
+
+
+class NotCachedError(Exception):
+    """A read within `cached_only` needs data that is not in the page cache."""
+
+    def __init__(self, load: Iterator[None]) -> None:
+        self.load = load
+        """Each step reads a piece of that data from the disk, and may raise OSError. The steps
+        belong in a thread, and are harmless whatever has happened to the file meanwhile."""
+
+
+class _Mode(threading.local):
+    is_cached_only = False
+
+
+_mode = _Mode()
+
+
+class _Block:
+    """Sets the mode of this thread for a block, which must not await anything."""
+
+    __slots__ = ("_before", "_is_cached_only")
+
+    def __init__(self, is_cached_only: bool) -> None:
+        self._is_cached_only = is_cached_only
+
+    def __enter__(self) -> None:
+        self._before = _mode.is_cached_only
+        _mode.is_cached_only = self._is_cached_only
+
+    def __exit__(self, *_: object) -> None:
+        _mode.is_cached_only = self._before
+
+
+cached_only = partial(_Block, is_cached_only=True)
+"""A block in which reads of files raise NotCachedError instead of waiting for the disk."""
+
+waiting_for_disk = partial(_Block, is_cached_only=False)
+"""Suspends `cached_only`, for work that is too long to be repeated after each miss."""
+
+
+def is_cached_only() -> bool:
+    return _mode.is_cached_only
+
+
+class OpenFile(Protocol):
+    """A file descriptor that stays open as long as this object exists."""
+
+    @property
+    def number(self) -> int: ...
+
+
+def read(file: OpenFile, position: int, size: int) -> bytes:
+    """As `os.pread`: the result may be shorter than `size`, also before the end of the file.
+
+    Raises:
+        NotCachedError: Within `cached_only`, the first of these bytes is not cached.
+        OSError: The file cannot be read.
+    """
+    if _mode.is_cached_only and (data := _read_cached(file, position, size)):
+        return data
+    return os.pread(file.number, size, position)
+
+
+def check(file: OpenFile, position: int, size: int) -> None:
+    """Within `cached_only`, check that a range is cached, without copying it. Raises as `read`."""
+    if not _mode.is_cached_only or not size:
+        return
+    end = position + size
+    for sample in (*range(position, end, SAMPLE_BYTES), end - 1):
+        start = max(position, sample - SAMPLE_BYTES)
+        try:
+            if not _read_cached(file, sample, 1):
+                return
+        except NotCachedError:
+            raise NotCachedError(_load(file, start, end)) from None
+
+
+def _read_cached(file: OpenFile, position: int, size: int) -> bytes:
+    """The cached bytes from `position` on. Empty at the end of the file, and if the system cannot
+    tell; Linux 5.9 and 5.10 also return nothing in place of EAGAIN."""
+    if _NOWAIT is None:
+        return b""
+    buffer = bytearray(size)
+    try:
+        count = os.preadv(file.number, [buffer], position, _NOWAIT)
+    except BlockingIOError:
+        raise NotCachedError(_load(file, position, position + size)) from None
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            raise
+        return b""
+    del buffer[count:]
+    return bytes(buffer)
+
+
+def _load(file: OpenFile, start: int, end: int) -> Iterator[None]:
+    for position in range(start, end, PIECE_BYTES):
+        os.pread(file.number, min(PIECE_BYTES, end - position), position)
+        yield

@@ -1,0 +1,108 @@
+"""Planted bugs in how brokers bear slow, hanging and failed disks. Klamm has had most of them."""
+
+from collections.abc import Callable
+from typing import Any
+
+from broker.replica import loss_verdict
+from broker.replica.cold_reads import ColdReads, Lane
+from broker.replica.context import ReplicaContext
+from broker.replica.disk_watch import DiskWatch
+from broker.replica.loss_verdict import Evidence, Leader, LossVerdict, Standing
+from broker.replica.partition import Partition
+from controller.plan import partition_leaders
+from klamm.common.log import page_cache
+from tests.sim.planting import Mutant, Patch
+
+SICK = "sick disks"
+
+_load = ColdReads.load
+_is_due = loss_verdict._is_due
+_change_to = partition_leaders.change_to
+_report_loss = ReplicaContext.report_loss
+
+
+def _patch(owner: object, name: str, value: object) -> Callable[[], list[Patch]]:
+    return lambda: [(owner, name, value)]
+
+
+async def _in_one_lane(self: ColdReads, rehearse: Any, _lane: Lane) -> bool:
+    return await _load(self, rehearse, Lane.REPLAYS)
+
+
+async def _no_error(self: DiskWatch) -> None:
+    return None
+
+
+def _only_of_leaders(verdict: LossVerdict, evidence: Evidence, standing: Standing) -> bool:
+    if verdict is LossVerdict.UNUSABLE and standing.leader is not Leader.THIS:
+        return False
+    return _is_due(verdict, evidence, standing)
+
+
+def _in_the_same_epoch(partition: Any, update: partition_leaders.Update, *more: Any) -> Any:
+    return _change_to(partition, update._replace(raises_epoch=False), *more)
+
+
+def _not_of_disks(
+    self: ReplicaContext, name: Any, topic_id: Any, evidence: Evidence, standing: Standing
+) -> None:
+    if not evidence.has_disk_failed:
+        _report_loss(self, name, topic_id, evidence, standing)
+
+
+MUTANTS = (
+    Mutant(
+        "old records are read on the event loop",
+        "no read notices that its data is not in the page cache",
+        _patch(page_cache, "is_cached_only", lambda: False),
+        SICK,
+    ),
+    Mutant(
+        "writes queue behind replays",
+        "appends and in-sync followers share the threads of consumers",
+        _patch(ColdReads, "load", _in_one_lane),
+        SICK,
+    ),
+    Mutant(
+        "loaded records wake nobody",
+        "a follower whose records had to be loaded is not told that they are there",
+        _patch(Partition, "_on_loaded", lambda self, is_cached: None),
+        "cold records",
+    ),
+    Mutant(
+        "a hanging disk goes unnoticed",
+        "a broker whose reads never end keeps its partitions",
+        _patch(ColdReads, "is_hanging", lambda self: False),
+        SICK,
+    ),
+    Mutant(
+        "a busy disk counts as hanging",
+        "a broker is fenced whenever loads are under way, although they make progress",
+        _patch(ColdReads, "is_hanging", lambda self: self._running > 0),
+        SICK,
+    ),
+    Mutant(
+        "a failed follower stays in the ISR",
+        "only a leader reports that its log has failed",
+        _patch(loss_verdict, "_is_due", _only_of_leaders),
+        SICK,
+    ),
+    Mutant(
+        "a failed follower rejoins",
+        "the leader keeps its epoch, and counts on the last fetch of a failed follower",
+        _patch(partition_leaders, "change_to", _in_the_same_epoch),
+        SICK,
+    ),
+    Mutant(
+        "a broker outlives its disk",
+        "a broker whose whole disk has failed keeps running",
+        _patch(DiskWatch, "_probe", _no_error),
+        SICK,
+    ),
+    Mutant(
+        "a disk is trusted after it has failed",
+        "a broker exits without reporting that its logs may lose their ends",
+        _patch(ReplicaContext, "report_loss", _not_of_disks),
+        SICK,
+    ),
+)
