@@ -54,6 +54,15 @@ class Disk:
 
     def cut_power(self) -> None:
         """Lose what is not on the disk, and mount it again. No process may use it."""
+        self.fail()
+        self.mount_again()
+
+    def mount_again(self) -> None:
+        self.unmount()
+        self.mount()
+
+    def fail(self) -> None:
+        """Let all further operations fail with EIO, and write nothing more to the disk."""
         root = os.open(self.path, os.O_RDONLY)
         try:
             backing_file = _in_sysfs(os.fstat(root).st_dev) / "loop" / "backing_file"
@@ -63,8 +72,6 @@ class Disk:
             fcntl.ioctl(root, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
         finally:
             os.close(root)
-        self.unmount()
-        self.mount()
 
 
 @contextmanager
