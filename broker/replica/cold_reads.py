@@ -102,24 +102,27 @@ class ColdReads:
             after MISSES_MAX loads, the caller has to read anyway.
         """
         free_threads = self._free_threads[lane]
-        for _ in range(MISSES_MAX):
-            # First the thread: a miss holds a file descriptor, and thousands may be waiting.
-            await free_threads.acquire()
-            loading = None
-            try:
+        # First the thread: a miss holds a file descriptor, and thousands may be waiting. The read
+        # keeps the thread, or it would queue behind all of them again after each of its misses.
+        await free_threads.acquire()
+        loading = None
+        try:
+            for _ in range(MISSES_MAX):
                 miss = miss_of(rehearse)
                 if miss is None:
                     return True
                 loading = self._start(miss.load, lane)
-            finally:
-                if loading is None:
-                    free_threads.release()
-            if not await asyncio.shield(loading):
-                return False
-        return False
+                if not await asyncio.shield(loading):
+                    return False
+            return False
+        finally:
+            if loading is None or loading.done():
+                free_threads.release()
+            else:
+                loading.add_done_callback(lambda _: free_threads.release())
 
     def _start(self, load: Iterator[None], lane: Lane) -> "asyncio.Future[bool]":
-        """Run a load in the thread that the caller has acquired, and release the thread then."""
+        """Run a load in the thread that the caller has acquired."""
 
         def run() -> bool:
             try:
@@ -131,7 +134,6 @@ class ColdReads:
 
         def on_done(_: object) -> None:
             self._running -= 1
-            self._free_threads[lane].release()
 
         loading = asyncio.get_running_loop().run_in_executor(_POOLS[lane], run)
         if not self._running:

@@ -1,0 +1,57 @@
+"""The order and the limits of loads. tests/unit/broker/api/test_old_data.py has the requests."""
+
+import asyncio
+import threading
+from collections.abc import Iterator
+
+from broker.replica.cold_reads import THREADS, ColdReads, Lane, Rehearsal
+from klamm.common.log.page_cache import NotCachedError
+from tests.deadline import DEADLINE_S, wait_until
+from tests.unit.broker.api.worlds import FakeClock
+
+
+def missing(times: int, rehearsed: list[int], number: int = 0) -> Rehearsal:
+    """A read that misses the cache so many times. Each rehearsal adds `number` to `rehearsed`."""
+
+    def rehearse() -> None:
+        rehearsed.append(number)
+        if rehearsed.count(number) <= times:
+            raise NotCachedError(iter([None]))
+
+    return rehearse
+
+
+async def test_a_read_keeps_its_thread_until_it_has_all_that_it_needs() -> None:
+    """Otherwise none of a thousand reads would end before each had had nearly all its loads."""
+    loads = ColdReads(FakeClock())
+    rehearsed: list[int] = []
+    reads = [missing(3, rehearsed, number) for number in range(3 * THREADS)]
+    assert all(await asyncio.gather(*(loads.load(read, Lane.REPLAYS) for read in reads)))
+    before_next = rehearsed[: rehearsed.index(THREADS)]
+    assert max(map(before_next.count, range(THREADS))) == 4
+
+
+async def test_a_cancelled_read_frees_its_thread_when_the_disk_has_responded() -> None:
+    loads = ColdReads(FakeClock())
+    is_working = threading.Event()
+    began: list[None] = []
+
+    def load() -> Iterator[None]:
+        began.append(None)
+        is_working.wait(DEADLINE_S)
+        yield
+
+    def rehearse() -> None:
+        raise NotCachedError(load())
+
+    cancelled = [asyncio.create_task(loads.load(rehearse, Lane.REPLAYS)) for _ in range(THREADS)]
+    await wait_until(lambda: len(began) == THREADS)
+    for task in cancelled:
+        task.cancel()
+    rehearsed: list[int] = []
+    later = asyncio.create_task(loads.load(missing(1, rehearsed), Lane.REPLAYS))
+    await asyncio.wait(cancelled)
+    was_rehearsed = bool(rehearsed)
+    is_working.set()
+    assert not was_rehearsed
+    assert await asyncio.wait_for(later, DEADLINE_S)
