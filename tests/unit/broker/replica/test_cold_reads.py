@@ -4,6 +4,9 @@ import asyncio
 import threading
 from collections.abc import Iterator
 
+import pytest
+
+from broker.replica import cold_reads
 from broker.replica.cold_reads import THREADS, ColdReads, Lane, Rehearsal
 from klamm.common.log.page_cache import NotCachedError
 from tests.deadline import DEADLINE_S, wait_until
@@ -55,3 +58,19 @@ async def test_a_cancelled_read_frees_its_thread_when_the_disk_has_responded() -
     is_working.set()
     assert not was_rehearsed
     assert await asyncio.wait_for(later, DEADLINE_S)
+
+
+async def test_a_reader_that_is_turned_away_repeatedly_is_woken_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A fetch that is woken asks again for all its partitions, so the wake-ups would multiply."""
+    monkeypatch.setattr(cold_reads, "BACKGROUND_MAX", 0)
+    loads = ColdReads(FakeClock())
+    for _ in range(2):
+        woken: list[bool] = []
+        last: list[bool] = []
+        for key in range(5):
+            loads.begin(key, missing(1, []), Lane.REPLAYS, woken.append)
+        loads.begin("last", missing(1, []), Lane.REPLAYS, last.append)
+        await wait_until(last.__len__)
+        assert woken == [True]
