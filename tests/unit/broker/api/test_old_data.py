@@ -177,6 +177,21 @@ async def test_requests_notice_that_their_topic_was_deleted_during_a_load(
     assert row(await producing).error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
+async def test_no_request_waits_for_a_hanging_disk_once_another_broker_leads(
+    replicas: Replicas, disk: Disk
+) -> None:
+    disk.is_working.clear()
+    looking = asyncio.ensure_future(look_up(replicas, FIRST_MS))
+    producing = asyncio.ensure_future(send(replicas, request(batch(b"1"))))
+    await is_loading(replicas)
+    replicas.publish(partition_image(leader=TWO, leader_epoch=2, replicas=(ME, TWO), isr=(TWO,)))
+    late = asyncio.ensure_future(send(replicas, request(batch(b"2"))))
+    assert row(await producing).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert row(await late).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert (await looking).topics[0].partitions[0].error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert replicas.manager.is_disk_hanging()
+
+
 async def test_an_error_in_a_load_takes_the_partition_offline(
     replicas: Replicas, disk: Disk
 ) -> None:
