@@ -40,12 +40,13 @@ class DiskWatch:
         files: Files,
         directory: Path,
         *,
-        abandon: Callable[[], None],
+        abandon: Callable[[], bool],
         are_reports_received: Callable[[], bool],
     ) -> None:
         """
         Args:
-            abandon: Stops all replicas, and begins to report them; see `ReplicaManager.abandon`.
+            abandon: Stops all replicas, and returns whether it has begun to report them; see
+                `ReplicaManager.abandon`.
             are_reports_received: Returns whether the controllers have received all reports.
         """
         self._files = files
@@ -65,13 +66,13 @@ class DiskWatch:
             error = await self._probe() and await self._probe()
             if error is not None:
                 break
-        self._abandon()
+        is_reporting = self._abandon()
         with suppress(TimeoutError):
             async with asyncio.timeout(REPORT_S):
                 while not self._are_reports_received():  # noqa: ASYNC110 - once, for a second
                     await asyncio.sleep(REPORT_CHECK_S)
         advice = "Repair or replace the disk, and start the broker again."
-        if not self._are_reports_received():
+        if not (is_reporting and self._are_reports_received()):
             advice = (
                 "The controllers could not be told that its logs may have lost records. Repair or "
                 "replace the disk, and reboot the machine before you start the broker again."
