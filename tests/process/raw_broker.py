@@ -1,6 +1,7 @@
 """A connection to a broker on which a test can send any bytes, also invalid ones."""
 
 import socket
+import ssl
 import struct
 from types import TracebackType
 from typing import Any, Self
@@ -24,9 +25,11 @@ CLIENT = "raw"
 class RawBroker:
     """A socket that sends and receives Kafka's frames. It waits at most `PROCESSES_S` seconds."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, tls: ssl.SSLContext | None = None) -> None:
         host, _, port = address.rpartition(":")
         self._socket = socket.create_connection((host, int(port)), PROCESSES_S)
+        if tls is not None:
+            self._socket = tls.wrap_socket(self._socket, server_hostname=host)
 
     def __enter__(self) -> Self:
         return self

@@ -121,7 +121,7 @@ def test_a_stopping_broker_tells_connected_clients_that_it_no_longer_leads(
     async def has_moved() -> bool:
         return "leadership moved" in log.read_text()[begin:]
 
-    with RawBroker(cluster.address(name)) as client, ThreadPoolExecutor() as threads:
+    with RawBroker(cluster.address(name), cluster.tls) as client, ThreadPoolExecutor() as threads:
         client.produce("told", batch_of(b"before"))
         stopped = threads.submit(cluster.stop, name)
         cluster.wait_for(has_moved, "the controlled shutdown", PROCESSES_S)
@@ -139,7 +139,7 @@ def test_a_stopping_broker_does_not_wait_without_clients_or_without_other_broker
         own.fresh_topic("followed", 3)  # So brokers are connected to each other.
         own.wait_in_sync()
         own.stop("broker-3")
-        with RawBroker(own.address("broker-1")) as client:
+        with RawBroker(own.address("broker-1"), own.tls) as client:
             client.produce("followed", batch_of(b"record"))
             own.do(own.cluster.stop())
         for name in own.brokers:

@@ -271,8 +271,7 @@ def test_an_operator_elects_a_leader_if_no_replica_has_all_records(cluster: Runn
     assert status == 0
     unclean = ("--election-type", "unclean", "--topic", "decided", "--partition", "0")
     assert f"kafka-leader-election --bootstrap-server … {' '.join(unclean)}" in told
-    where = ("--bootstrap-server", cluster.bootstrap_servers)
-    said = kafka_command("kafka-leader-election", *where, *unclean)
+    said = kafka_command("kafka-leader-election", *cluster.command_options(), *unclean)
     assert partition(cluster, "decided").leader_id in others, said
     shown = cluster.metrics(cluster.active_controller())
     assert "kafka_controller_controllerstats_uncleanleaderelections_total 1.0" in shown

@@ -115,7 +115,7 @@ def fill(cluster: Running, topic: str) -> None:
 
 def throttles(cluster: Running, topic: str) -> set[str]:
     """The configs of replication quotas that are set on the topic, and on any broker."""
-    describe = ("kafka-configs", "--bootstrap-server", cluster.address("broker-1"), "--describe")
+    describe = ("kafka-configs", *cluster.command_options("broker-1"), "--describe")
     said = kafka_command(*describe, "--topic", topic)
     said += kafka_command(*describe, "--entity-type", "brokers")
     return {line.split()[0] for line in said.splitlines() if ".throttled." in line}
@@ -177,7 +177,7 @@ def test_kafkas_command_throttles_a_move_until_it_is_verified(
     fill(cluster, "verified")
     plan = {"version": 1, "partitions": [{"topic": "verified", "partition": 0, "replicas": [4]}]}
     (tmp_path / "plan").write_text(json.dumps(plan))
-    command = ("kafka-reassign-partitions", "--bootstrap-server", cluster.address("broker-1"))
+    command = ("kafka-reassign-partitions", *cluster.command_options("broker-1"))
     line = (*command, "--reassignment-json-file", str(tmp_path / "plan"))
     kafka_command(*line, "--execute", "--throttle", "1")
     cluster.until(lambda: throttled_bytes(cluster, 4, "follower"), "a batch", PROCESSES_S)
@@ -204,7 +204,7 @@ def test_a_bad_rate_or_list_is_refused_by_name(
     cluster: Running, entity: str, key: str, value: str
 ) -> None:
     cluster.fresh_topic("refused", 1)
-    command = ("kafka-configs", "--bootstrap-server", cluster.address("broker-1"), "--alter")
+    command = ("kafka-configs", *cluster.command_options("broker-1"), "--alter")
     status, said, told = run_kafka_command(*command, entity, "--add-config", f"{key}={value}")
     assert status == 1
     assert key in said + told
