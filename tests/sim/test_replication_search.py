@@ -58,6 +58,10 @@ def test_no_short_history_breaks_the_promise(start: str) -> None:
             f"{PREPARED['diverged']}, wait, commit, checkpoint 1, blackout",
         ),
         (
+            DEFAULTS._replace(min_insync=2),
+            f"{PREPARED['after an unclean election']}, stop 1, start 2, commit, blackout",
+        ),
+        (
             DEFAULTS._replace(replicas=(ONE,)),
             "stop 1, blackout, move 2 3 4, elect, serve 2, cancel",
         ),

@@ -137,7 +137,7 @@ class CheckpointFiles:
         """Make sure that no later start takes a truncation to `limit` for a loss of records.
 
         Before this process begins its first checkpoint, the file stays as it is: it may show losses
-        that the controllers do not know of yet. The broker is not unfenced until then.
+        that the controllers do not know of yet. The broker fetches nothing until then.
 
         Raises:
             OSError.

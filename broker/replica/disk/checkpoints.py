@@ -85,6 +85,9 @@ class Checkpoints:
         self._registered = asyncio.Event()
         self.losses_reported = asyncio.Event()
         """Set when the controllers know of all losses that were found after the registration."""
+        self.has_begun = asyncio.Event()
+        """Set after this process's first attempt to write the high watermarks. From then on, a
+        truncation lowers the saved one."""
         self._writing = asyncio.Lock()
         self._asked = self._done = 0
         """The number of calls of `save`, and the number of those calls that are done."""
@@ -277,3 +280,4 @@ class Checkpoints:
             else:
                 self._files.end(begun)
                 self._failures.succeeded("offsets")
+            self.has_begun.set()

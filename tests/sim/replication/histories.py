@@ -101,7 +101,9 @@ def _die(world: World, node: NodeId) -> None:
 
 def _follows(world: World, node: NodeId) -> bool:
     process = world.running.get(node)
-    return world.leader is not None and process is not None and process.following is not None
+    if world.leader is None or process is None:
+        return False
+    return process.following is not None and process.are_losses_reported
 
 
 def _leads(world: World) -> bool:

@@ -303,6 +303,22 @@ class TestReplication:
             saved = one.manager._log_directory.checkpoint_files.read_high_watermarks()
             assert saved == {one.partition().name: Saved(Offset(0))}
 
+    async def test_a_broker_fetches_nothing_before_it_may_replace_its_saved_high_watermarks(
+        self, tmp_path: Path
+    ) -> None:
+        """After a truncation and a crash, it would take uncommitted records for committed."""
+        async with two_brokers(tmp_path) as (one, two):
+            lead((one, two), ME, 1)
+            two.losses.are_all_received = False
+            append(one, b"a")
+            await wait_until(lambda: one.times_ready > 0)
+            for _ in range(50):
+                await asyncio.sleep(0)
+            assert two.partition().log.end_offset == 0
+            two.losses.are_all_received = True
+            await two.manager.checkpoints.save(two.manager)
+            await wait_until(lambda: two.partition().log.end_offset == 1)
+
     async def test_the_isr_shrinks_and_expands(self, tmp_path: Path) -> None:
         async with two_brokers(tmp_path) as both:
             one, two = both
