@@ -109,8 +109,9 @@ class Ledger(NamedTuple):
                 replicas have been killed, only those that were so already then. The exception "a
                 broker that was down": a young record is not owed if only others had flushed it.
             contradicted: The exception "a deposed leader that has just returned": the committed
-                records that follow a place where the log of a broker that is not fenced has an
-                uncommitted record with a later leader epoch.
+                records that follow a place where another log has an uncommitted record with a
+                later leader epoch, if its broker is not fenced, or was not when a complete replica
+                failed.
             backlog: The exception "a recovered leader that is still flushing": the records that a
                 leader from outside the ISR has had no time to flush yet. They count as young.
         """

@@ -148,6 +148,12 @@ TWO_LEADERS_DIE = (
             f"{TWO_LEADERS_DIE}, blackout, serve 2",
             id="a deposed leader that has just returned",
         ),
+        pytest.param(
+            DURABLE,
+            f"{TWO_LEADERS_DIE}, serve 2, kill 3, fence 2, blackout",
+            f"{TWO_LEADERS_DIE}, serve 2, fence 2, kill 3, blackout",
+            id="a deposed leader that had just returned when a follower was killed",
+        ),
     ],
 )
 def test_each_exception_of_the_promise_is_needed(
