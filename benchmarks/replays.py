@@ -75,6 +75,8 @@ COPY = Case.named("A copy")
 @contextmanager
 def slow_reads(disk: Disk, pid: int) -> Iterator[None]:
     """Drop the large topic from the page cache, and limit what a process reads from the disk."""
+    if sys.platform != "linux":
+        sys.exit("This benchmark needs the cgroups of Linux.")
     disk.write_back_all()
     for path in disk.path.glob("nodes/*/data/old-*/*"):
         with path.open("rb") as file:

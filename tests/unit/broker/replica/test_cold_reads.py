@@ -9,8 +9,8 @@ import pytest
 from broker.replica import cold_reads
 from broker.replica.cold_reads import THREADS, ColdReads, Lane, Rehearsal
 from klamm.common.log.page_cache import NotCachedError
+from tests.clock import FakeClock
 from tests.deadline import DEADLINE_S, wait_until
-from tests.unit.broker.api.worlds import FakeClock
 
 
 def missing(times: int, rehearsed: list[int], number: int = 0) -> Rehearsal:

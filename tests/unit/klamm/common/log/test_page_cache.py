@@ -1,6 +1,7 @@
 """Reads that refuse to wait for the disk, with the kernel's real page cache."""
 
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -10,14 +11,15 @@ import pytest
 from klamm.common.log.files import SystemFile
 from klamm.common.log.page_cache import NotCachedError, cached_only, waiting_for_disk
 
+if sys.platform != "linux":
+    pytest.skip("only Linux tells what is cached", allow_module_level=True)
+
 DATA = bytes(range(256)) * 16_384
 
 
 @pytest.fixture
 def evicted(tmp_path: Path) -> Iterator[SystemFile]:
     """A file that is not in the page cache."""
-    if not hasattr(os, "RWF_NOWAIT"):
-        pytest.skip("only Linux tells what is cached")
     with closing(SystemFile(tmp_path / "file")) as file:
         file.append(DATA)
         file.sync()
