@@ -298,8 +298,8 @@ def test_a_start_that_is_interrupted_can_be_repeated(
 ) -> None:
     exchange = Link.exchange
 
-    def interrupted_once_it_is_open(link: Link, *arguments: Any) -> Any:
-        result = exchange(link, *arguments)
+    def interrupted_once_it_is_open(link: Link, *arguments: Any, **options: Any) -> Any:
+        result = exchange(link, *arguments, **options)
         if (tmp_path / "cluster.json").exists():
             monkeypatch.undo()
             raise KeyboardInterrupt

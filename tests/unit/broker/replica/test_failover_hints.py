@@ -17,9 +17,11 @@ class BreakingLink:
     """A connection that breaks when the test says so."""
 
     def __init__(self) -> None:
+        self.is_used = asyncio.Event()
         self.breaks = asyncio.Event()
 
     async def fetch(self, request: FetchRequest, timeout_ms: int) -> FetchResponse:
+        self.is_used.set()
         await self.breaks.wait()
         raise ConnectionResetError("the leader's connection is gone")
 
@@ -46,8 +48,7 @@ async def following_two(tmp_path: Path) -> tuple[Replicas, BreakingLink, asyncio
     replicas.manager._fetchers._connect = connect
     running = asyncio.create_task(replicas.manager.run())
     replicas.publish(partition_image(leader=TWO, replicas=(ME, TWO)))
-    for _ in range(20):
-        await asyncio.sleep(0)
+    await wait_until(link.is_used.is_set)
     return replicas, link, running
 
 

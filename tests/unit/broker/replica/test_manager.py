@@ -227,6 +227,7 @@ class TestReplication:
     ) -> None:
         async with two_brokers(tmp_path) as (one, two):
             two.publish(partition_image(leader=ME, replicas=(ME, TWO)))
+            await wait_until(lambda: two.times_ready > 0)
             for _ in range(50):
                 await asyncio.sleep(0)
             one.publish(partition_image(leader=ME, replicas=(ME, TWO)))
