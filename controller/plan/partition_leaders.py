@@ -179,6 +179,10 @@ def _update_replicas(partition: PartitionImage, update: Update) -> PartitionImag
     removed = excluding(partition.replicas, after.replicas)
     complete = dict.fromkeys((*partition.elr, *partition.isr))
     lost = dict.fromkeys((*partition.lost, *update.lost))
+    last = partition.last_known_leader
+    if last in after.replicas and last not in partition.replicas:
+        # A move has removed the last leader, which deletes its log. Another one adds it again.
+        lost[last] = None
     recovery = partition.recovery if update.recovery is None else update.recovery
     return after._replace(
         isr=isr,

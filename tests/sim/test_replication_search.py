@@ -65,6 +65,10 @@ def test_no_short_history_breaks_the_promise(start: str) -> None:
             DEFAULTS._replace(replicas=(ONE,)),
             "stop 1, blackout, move 2 3 4, elect, serve 2, cancel",
         ),
+        (
+            Settings((ONE,), 1, flushes_each_batch=True),
+            "move 2 3 4, die 3, fence 4, commit, fence 1, new-disk 2, serve 2, cancel, move 2 3 4",
+        ),
     ],
 )
 def test_histories_that_a_deeper_search_has_found(settings: Settings, history: str) -> None:
