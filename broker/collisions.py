@@ -20,7 +20,7 @@ def salt_uuids() -> None:
     """Give all UUIDs of this process hashes that clients cannot know. Call it at the start.
 
     The class itself is changed, because ids from requests and from the metadata are keys of the
-    same tables, in nearly all handlers."""
+    same tables, in nearly all handlers. See docs/decisions/069-brokers-salt-uuid-hashes.md."""
     UUID.__hash__ = _salted_hash  # type: ignore[method-assign, assignment]
 
 
