@@ -186,7 +186,8 @@ class ClassicGroup(Group[Member]):
             version: The request's version.
 
         Raises:
-            ApiError: It may not.
+            ApiError: The consumer may not join: the group is full, the protocols do not match, or
+                the member id is unknown or fenced.
         """
         member_id = request.member_id
         instance_id = request.group_instance_id

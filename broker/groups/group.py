@@ -175,7 +175,7 @@ class Group(ABC, Generic[Member]):
             is_old: The request's version is for members of the classic protocol only.
 
         Raises:
-            ApiError: It may not.
+            ApiError: The client may not commit offsets for this group.
         """
         if epoch < 0 and not self.members:
             return
@@ -193,7 +193,7 @@ class Group(ABC, Generic[Member]):
         """Check whether a member may fetch offsets.
 
         Raises:
-            ApiError: It may not.
+            ApiError: The member is unknown, or its epoch is stale.
         """
 
     def member(self, member_id: str, instance_id: str | None) -> Member:

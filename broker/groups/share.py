@@ -77,7 +77,7 @@ class ShareGroup(Group[ShareMemberValue]):
         self._sessions: dict[str, int] = {}
         """When members are removed if they send no heartbeat."""
         self._topics: TopicsImage | None = None
-        """With which `topics_hash` was compared last."""
+        """The image of the topics against which `topics_hash` was last checked."""
 
     # What is stored.
 
@@ -226,8 +226,9 @@ class ShareGroup(Group[ShareMemberValue]):
     # Deliveries.
 
     def read_deliveries(self, partition: Partition, leader_epoch: int) -> Decision[DeliveriesValue]:
-        """A leader of the partition begins to serve the group, or does not know whether its last
-        write was carried out. Begins a new state epoch, so that no earlier write can be.
+        """Return the stored deliveries to the partition's leader, which begins to serve the group,
+        or does not know whether its last write was applied. This begins a new state epoch, so that
+        earlier writes that are still under way are refused.
 
         Raises:
             ApiError: UNKNOWN_TOPIC_OR_PARTITION, FENCED_LEADER_EPOCH.

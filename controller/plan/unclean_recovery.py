@@ -158,10 +158,14 @@ def _longest(partition: PartitionImage, intact: dict[NodeId, Length]) -> Length:
 
     A later epoch does not prove that a log has all committed records, because a leader commits
     records of earlier epochs without writing one of its own (figure 8 of the Raft paper). So a
-    broker that was down at the power failure does not win by its epoch, unless all awaited logs are
-    empty; or unless its own last record, or one beyond the awaited log, is committed, and no
-    unclean election has given that up. That the awaited logs lack records does not show who has
-    them.
+    replica whose broker was down at the power failure wins by its later epoch in only two cases:
+
+    - All awaited logs are empty.
+    - The replica's last record, or a record beyond the longest awaited log, is committed, and no
+      unclean election has given up that record.
+
+    It is not enough that the awaited logs lack committed records, since this replica may lack them,
+    too.
     """
     recovery = partition.recovery
     last_epoch, offset = max(intact[replica] for replica in recovery.awaited)

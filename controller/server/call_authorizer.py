@@ -213,8 +213,9 @@ class CallAuthorizer:
             tokens: Verifies bearer tokens; None: only certificates are used.
             authorizer: Checks ACLs; None: everything is allowed.
             image: Returns the latest metadata image.
-            cluster_id: This controller's.
-            startup: Stands in for `authorizer` until its ACLs are loaded; None: they are.
+            cluster_id: The id of the cluster that this controller belongs to.
+            startup: Stands in for `authorizer` until the ACLs are loaded; None if they are
+                already loaded.
             voters: Is told who fetches as a controller.
         """
         self._startup = startup

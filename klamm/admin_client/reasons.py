@@ -39,7 +39,7 @@ SENTENCES = {
     "AlterPartitionReassignments": Reason("{who} reassigned partitions of {names}"),
     "AlterUserScramCredentials": Reason("{who} altered the password of {names}"),
     "Bootstrap": Reason("the cluster was created"),
-    "ContinueFailover": Reason("a large failover continued", DIES),
+    "ContinueFailover": Reason("a broker's state had changed", DIES),
     "ControlledShutdown": Reason("{who} was asked to shut down", STOPS),
     "CreatePartitions": Reason("{who} added partitions to {names}"),
     "CreateTopics": Reason("{who} created {names}"),

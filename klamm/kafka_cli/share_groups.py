@@ -199,11 +199,10 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
             await _print_offsets(client, group.name, is_verbose=options.verbose)
 
 
-def _has_members(group: "Group") -> bool:
-    """Tell if there are none."""
+def _note_if_empty(group: "Group") -> None:
+    """Print Kafka's notice if the group has no members."""
     if not group.members:
         command.say(f"\nShare group '{group.name}' has no active members.")
-    return bool(group.members)
 
 
 async def _print_offsets(client: "KafkaClient", name: str, *, is_verbose: bool) -> None:
@@ -223,7 +222,7 @@ async def _print_offsets(client: "KafkaClient", name: str, *, is_verbose: bool) 
 
 
 def _print_state(group: "Group", *, is_verbose: bool) -> None:
-    _has_members(group)
+    _note_if_empty(group)
     broker_id, host, port = group.coordinator
     epochs = [group.epoch, group.target_epoch] if is_verbose else []
     titles = ["GROUP-EPOCH", "ASSIGNMENT-EPOCH"] if is_verbose else []
@@ -234,7 +233,8 @@ def _print_state(group: "Group", *, is_verbose: bool) -> None:
 def _print_members(group: "Group", *, is_verbose: bool) -> None:
     from klamm.admin_client.kafka_client import by_topic
 
-    if not _has_members(group):
+    _note_if_empty(group)
+    if not group.members:
         return
     rows = []
     for member in sorted(group.members, key=lambda member: member.id):

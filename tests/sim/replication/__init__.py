@@ -4,5 +4,5 @@
        └─────▶ fingerprint (which states are equal)      └─────▶ the real controller.plan
 
 The decisions are the real ones: `controller.plan`, `leader`, `follower` and `loss_verdict`. Disks,
-logs and the delivery of messages are modelled. docs/explanation/testing.md says what is left out.
+logs and the delivery of messages are modelled. docs/development/testing.md says what is left out.
 """
