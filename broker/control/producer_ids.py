@@ -2,6 +2,9 @@
 
 current block  [1000 … 1999]   next id = 1901, PREFETCH left
 next block     [4000 … 4999]   requested before the current one is used up, so that nobody waits
+
+Unlike Kafka's, a broker requests its first block as soon as it is registered, so that idempotent
+producers can begin while the quorum has no majority.
 """
 
 import asyncio
@@ -9,12 +12,18 @@ from typing import Protocol
 
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.ids import NodeId, Offset
+from klamm.common.telemetry import logs
 from klamm.v1 import controller_pb2 as pb
+
+_log = logs.logger(__name__)
 
 PREFETCH_LEFT = 100
 """The next block is requested when the current one has this many ids left."""
 
 ALLOCATE_TIMEOUT_MS = 10_000
+
+RETRY_S = 0.5
+"""The pause after a failed request for a block."""
 
 
 class Allocator(Protocol):
@@ -44,6 +53,12 @@ class ProducerIds:
         self._block = range(0)
         self._ahead = range(0)
         self._fetch: asyncio.Task[None] | None = None
+        self._failures = logs.RepeatedFailures(_log, "failed to allocate producer ids, retrying")
+
+    def prefetch(self) -> None:
+        """Request a block in the background, if few ids are left. The broker must be registered."""
+        if len(self._block) <= PREFETCH_LEFT and not self._ahead:
+            self._begin_fetch()
 
     async def next_id(self, timeout_ms: int) -> int:
         """Returns an unused producer id.
@@ -58,8 +73,7 @@ class ProducerIds:
             self._ahead = range(0)
         producer_id = self._block[0]
         self._block = self._block[1:]
-        if len(self._block) <= PREFETCH_LEFT and not self._ahead:
-            self._begin_fetch()
+        self.prefetch()
         return producer_id
 
     async def close(self) -> None:
@@ -73,26 +87,26 @@ class ProducerIds:
             async with asyncio.timeout(timeout_ms / 1_000):
                 while not self._block and not self._ahead:
                     await asyncio.shield(self._begin_fetch())
-        except (TimeoutError, KlammError) as error:
-            raise UnreachableError(
-                f"failed to allocate producer ids within {timeout_ms} ms: {error}"
-            ) from error
+        except TimeoutError:
+            why = f"failed to allocate producer ids within {timeout_ms} ms"
+            raise UnreachableError(why) from None
 
     def _begin_fetch(self) -> asyncio.Task[None]:
         if self._fetch is None or self._fetch.done():
             self._fetch = asyncio.create_task(self._fetch_block(), name="producer ids")
-            self._fetch.add_done_callback(_retrieve_exception)
         return self._fetch
 
     async def _fetch_block(self) -> None:
-        request = pb.AllocateProducerIdsRequest(
-            broker_id=self._broker_id, broker_epoch=self._epoch_source.broker_epoch
-        )
-        answer = await self._controllers.allocate_producer_ids(request, ALLOCATE_TIMEOUT_MS)
-        self._ahead = range(answer.first_producer_id, answer.first_producer_id + answer.count)
-
-
-def _retrieve_exception(fetch: asyncio.Task[None]) -> None:
-    """Mark the exception as retrieved: the next caller that needs a block tries again."""
-    if not fetch.cancelled():
-        fetch.exception()
+        """Request a block until one is allocated. A block whose response is lost stays unused."""
+        while not self._ahead:
+            request = pb.AllocateProducerIdsRequest(
+                broker_id=self._broker_id, broker_epoch=self._epoch_source.broker_epoch
+            )
+            try:
+                block = await self._controllers.allocate_producer_ids(request, ALLOCATE_TIMEOUT_MS)
+            except KlammError as error:
+                self._failures.failed("allocate", reason=str(error))
+                await asyncio.sleep(RETRY_S)
+            else:
+                self._failures.succeeded("allocate")
+                self._ahead = range(block.first_producer_id, block.first_producer_id + block.count)

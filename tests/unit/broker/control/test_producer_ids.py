@@ -8,9 +8,14 @@ from broker.control.producer_ids import PREFETCH_LEFT, ProducerIds
 from klamm.common.errors import UnreachableError
 from klamm.common.ids import NodeId, Offset
 from klamm.v1 import controller_pb2 as pb
-from tests.deadline import DEADLINE_MS
+from tests.deadline import DEADLINE_MS, wait_until
 
 BLOCK = 1_000
+
+
+@pytest.fixture(autouse=True)
+def quick_retries(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("broker.control.producer_ids.RETRY_S", 0.001)
 
 
 class BrokerEpochSource:
@@ -71,8 +76,8 @@ async def test_ids_are_available_without_controllers_until_the_block_ends() -> N
     allocator.fail = True
     for _ in range(BLOCK - 1):
         await ids.next_id(DEADLINE_MS)
-    with pytest.raises(UnreachableError, match="nobody leads"):
-        await ids.next_id(DEADLINE_MS)
+    with pytest.raises(UnreachableError, match="failed to allocate"):
+        await ids.next_id(20)
     allocator.fail = False
     await ids.next_id(DEADLINE_MS)
     await ids.close()
@@ -84,4 +89,23 @@ async def test_waiting_for_an_id_times_out() -> None:
     ids = ProducerIds(allocator, NodeId(3), BrokerEpochSource())
     with pytest.raises(UnreachableError, match="within 20 ms"):
         await ids.next_id(20)
+    await ids.close()
+
+
+async def test_the_first_block_is_requested_until_it_arrives(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    allocator = Allocator()
+    allocator.fail = True
+    ids = ProducerIds(allocator, NodeId(3), BrokerEpochSource())
+    ids.prefetch()
+    await wait_until(lambda: allocator.asked >= 3)
+    assert caplog.text.count("failed to allocate producer ids") == 1
+
+    allocator.fail = False
+    failed = allocator.asked
+    await wait_until(lambda: allocator.asked > failed)
+    allocator.fail = True
+    ids.prefetch()  # As after another registration.
+    assert await ids.next_id(0) == (failed + 1) * 10 * BLOCK
     await ids.close()
