@@ -1,6 +1,7 @@
 """The `klamm` command.
 
-    app ── cluster    up, down, kill, stop, pause, resume, start, status
+    app ── cluster    up, down, status
+        ├─ nodes      kill, stop, pause, resume, start, restart, cut, logs
         ├─ quorum     describe, transfer, add, …   ╮
         ├─ brokers    list                         │
         ├─ topics     create, list, describe, …    ├─▶ connection (options) ─▶ target ─▶ gRPC

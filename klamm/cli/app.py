@@ -20,6 +20,7 @@ UNREACHABLE = 3
 INTERRUPTED = 130
 
 _CLUSTER = "klamm.cli.cluster"
+_NODES = "klamm.cli.nodes"
 _RECORDS = "klamm.cli.records"
 _HISTORY = "klamm.cli.history"
 
@@ -38,11 +39,14 @@ SECTIONS = {
         ),
     },
     "Local nodes": {
-        "kill": (_CLUSTER, "Kill a node (SIGKILL)."),
-        "stop": (_CLUSTER, "Shut down a node gracefully (SIGTERM)."),
-        "pause": (_CLUSTER, "Pause a node's process (SIGSTOP)."),
-        "resume": (_CLUSTER, "Resume a paused node (SIGCONT)."),
-        "start": (_CLUSTER, "Start a node that is down."),
+        "kill": (_NODES, "Kill a node (SIGKILL)."),
+        "stop": (_NODES, "Shut down a node gracefully (SIGTERM)."),
+        "pause": (_NODES, "Pause a node's process (SIGSTOP)."),
+        "resume": (_NODES, "Resume a paused node (SIGCONT)."),
+        "start": (_NODES, "Start a node that is down."),
+        "restart": (_NODES, "Shut down a node gracefully, and start it again."),
+        "cut": (_NODES, "Cut nodes off from the network, or heal it."),
+        "logs": (_NODES, "Print a node's log."),
     },
     "Topics and records": {
         "topics": ("klamm.cli.topics", "Create, list, describe and delete topics."),

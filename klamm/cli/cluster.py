@@ -1,6 +1,5 @@
-"""`klamm up`, `down`, `status`, and commands for single nodes of a local cluster."""
+"""`klamm up`, `klamm down` and `klamm status`."""
 
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -12,37 +11,12 @@ from klamm.cli import output, target
 from klamm.cli.brokers import broker_json
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import DirOption, Output, OutputOption, key_values
-from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.errors import UnreachableError
 from klamm.local_cluster.processes import cluster_file, state
 from klamm.local_cluster.processes.layout import BROKERS_MAX, CONTROLLERS_MAX
 
 if TYPE_CHECKING:
     from klamm.local_cluster.lifecycle import ServeHttp
-
-NODE_COMMANDS = {
-    "kill": "Kill a node (SIGKILL).",
-    "stop": "Shut down a node gracefully (SIGTERM). A broker hands over its partitions first.",
-    "pause": "Pause a node's process (SIGSTOP). Its connections stay open.",
-    "resume": "Resume a paused node (SIGCONT).",
-    "start": "Start a node that is down, and wait until it is ready.",
-}
-
-
-def _node_names(context: typer.Context, incomplete: str) -> list[str]:
-    """For the shell's completion. Returns nothing if there is no cluster."""
-    given = context.params.get("directory")  # With old versions of typer, this is still a str.
-    try:
-        where = target.find_to_change(given and Path(given))
-        names = [node.name for node in cluster_file.read(where).nodes]
-    except (KlammError, typer.BadParameter):
-        return []
-    return [name for name in names if name.startswith(incomplete)]
-
-
-NodeArgument = Annotated[
-    str,
-    typer.Argument(metavar="NODE", help="controller-1, broker-2, …", autocompletion=_node_names),
-]
 
 ControllersOption = Annotated[
     int | None,
@@ -118,9 +92,6 @@ def add_to(app: typer.Typer) -> None:
     app.command("up")(up)
     app.command("down")(down)
     app.command("status")(status)
-    for name, sentence in NODE_COMMANDS.items():
-        example = f"\b\nklamm {name} broker-1\nklamm {name} controller-2 --dir DIR"
-        app.command(name, help=f"{sentence}\n\n{example}")(_node_command(name))
 
 
 def up(
@@ -202,23 +173,6 @@ def down(directory: DirOption = None) -> None:
         typer.echo(f"The cluster in {where} is down.")
     else:
         typer.echo(f"No cluster was running in {where}.")
-
-
-def _node_command(command: str) -> Callable[[str, Path | None], None]:
-    def run(node: NodeArgument, directory: DirOption = None) -> None:
-        from klamm.local_cluster import lifecycle
-
-        where = target.find_to_change(directory)
-        row = cluster_file.read(where).node(node)
-        already = (row.pid is not None) == (command == "start")
-        lifecycle.change_node(where, command, row.name, partial(typer.echo, err=True))
-        if already:
-            typer.echo(f"{row.name} is already {'running' if command == 'start' else 'down'}")
-            return
-        done = {"kill": "killed", "stop": "stopped", "pause": "paused", "resume": "resumed"}
-        typer.echo(f"{row.name} {done.get(command, 'started')}")
-
-    return run
 
 
 @pass_connection

@@ -72,12 +72,21 @@ def _routes(directory: "Path | None") -> "APIRouter":
     """Routes for the nodes of a local cluster, which another process runs."""
     from fastapi import APIRouter
 
-    from klamm.http.cluster_api import node_routes
+    from klamm.http.cluster_api import cut_routes, node_routes
     from klamm.local_cluster import lifecycle
 
+    routes = APIRouter()
     if directory is None:
-        return APIRouter()
-    return node_routes(
+        return routes
+    for_nodes = node_routes(
         lambda: {node.name: node.state for node in cluster_file.read(directory).nodes},
         lambda node, action: asyncio.to_thread(lifecycle.change_node, directory, action, node),
     )
+    for_cuts = cut_routes(
+        lambda: lifecycle.current_cuts(directory),
+        lambda side, others: asyncio.to_thread(lifecycle.disconnect, directory, side, others),
+        lambda cut_id: asyncio.to_thread(lifecycle.reconnect, directory, cut_id),
+    )
+    routes.include_router(for_nodes)
+    routes.include_router(for_cuts)
+    return routes

@@ -21,9 +21,10 @@ from klamm.common.errors import CommandError, KlammError
 from klamm.common.faults.fault import Fault, check_known
 from klamm.http.consumer_api import consumer_routes
 from klamm.http.paths import GroupId
-from klamm.local_cluster import faults, groups, nodes, status
-from klamm.local_cluster.faults import ActiveFault, Reconnect
+from klamm.local_cluster import cuts, faults, groups, nodes, status
+from klamm.local_cluster.faults import ActiveFault
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
+from klamm.local_cluster.processes import network
 from klamm.local_cluster.reset import reset
 from klamm.local_cluster.timeline import timeline
 
@@ -94,6 +95,8 @@ class Cut(Model):
     node: str
     others: list[str] = []
     """Names of other nodes, or "clients". An empty list means all nodes and clients."""
+    along_with: list[str] = []
+    """Names of further nodes on the side of `node`. These nodes still reach each other."""
 
 
 class CutState(Cut):
@@ -239,7 +242,6 @@ class Numbered(Generic[Item]):
 def cluster_routes(harness: Harness) -> APIRouter:
     """All routes for a cluster."""
     injected = Numbered[ActiveFault]("fault")
-    cuts = Numbered[tuple[Cut, Reconnect]]("cut")
 
     async def act(node: str, action: Action) -> None:
         await harness.call(nodes.ACTIONS[action](harness, node))
@@ -248,10 +250,14 @@ def cluster_routes(harness: Harness) -> APIRouter:
     for part in (
         node_routes(lambda: harness.nodes, act),
         _fault_routes(harness, injected),
-        _cut_routes(harness, cuts),
+        cut_routes(
+            lambda: harness.local.network.cuts,
+            lambda side, others: harness.call(cuts.disconnect(harness, side, others)),
+            lambda cut_id: harness.call(cuts.reconnect_by_id(harness, cut_id)),
+        ),
         consumer_routes(harness),
         _state_routes(harness),
-        _test_routes(harness, injected, cuts),
+        _test_routes(harness, injected),
     ):
         routes.include_router(part)
     return routes
@@ -306,28 +312,45 @@ def _fault_routes(harness: Harness, injected: Numbered[ActiveFault]) -> APIRoute
     return routes
 
 
-def _cut_routes(harness: Harness, cuts: Numbered[tuple[Cut, Reconnect]]) -> APIRouter:
+def cut_routes(
+    current: Callable[[], list[network.Cut]],
+    disconnect: Callable[[list[str], list[str]], Awaitable[network.Cut]],
+    reconnect: Callable[[int], Awaitable[None]],
+) -> APIRouter:
+    """Routes for network partitions.
+
+    Args:
+        current: Returns the current cuts. It is called in a thread.
+        disconnect: Cuts one side off from the other.
+        reconnect: Ends the cut with an id.
+    """
     routes = APIRouter(prefix="/api/cuts", tags=["faults"])
 
     @routes.post("", status_code=201)
     async def create_cut(cut: Cut) -> CutState:
-        """Simulate a network partition between a node and others, until it is deleted."""
-        reconnect = await harness.call(faults.disconnect(harness, cut.node, *cut.others))
-        number, _ = cuts.add((cut, reconnect))
-        return CutState(id=number, **cut.model_dump())
+        """Simulate a network partition between some nodes and others, until it is deleted."""
+        return _cut_state(await disconnect([cut.node, *cut.along_with], cut.others))
 
     @routes.get("")
     def list_cuts() -> list[CutState]:
-        """List the simulated network partitions."""
-        return [CutState(id=number, **cut.model_dump()) for number, (cut, _) in cuts.all()]
+        """List the simulated network partitions, including those of `klamm cut`."""
+        return [_cut_state(cut) for cut in current()]
 
     @routes.delete("/{id}", status_code=204)
     async def end_cut(id_: Id) -> None:
         """End a simulated network partition."""
-        _, reconnect = cuts.remove(id_)
-        await harness.call(reconnect())
+        ids = [cut.id for cut in await asyncio.to_thread(current)]
+        if id_ not in ids:
+            there_are = ", ".join(map(str, ids)) or "none"
+            raise HTTPException(404, f"unknown cut {id_}; choose from {there_are}")
+        await reconnect(id_)
 
     return routes
+
+
+def _cut_state(cut: network.Cut) -> CutState:
+    node, *along_with = cut.side
+    return CutState(id=cut.id, node=node, others=list(cut.others), along_with=along_with)
 
 
 def _state_routes(harness: Harness) -> APIRouter:
@@ -378,9 +401,7 @@ def _state_routes(harness: Harness) -> APIRouter:
     return routes
 
 
-def _test_routes(
-    harness: Harness, injected: Numbered[ActiveFault], cuts: Numbered[tuple[Cut, Reconnect]]
-) -> APIRouter:
+def _test_routes(harness: Harness, injected: Numbered[ActiveFault]) -> APIRouter:
     routes = APIRouter(prefix="/api", tags=["cluster"])
 
     @routes.post("/wait", status_code=204)
@@ -421,9 +442,6 @@ def _test_routes(
         """End all faults, and start all nodes. Delete all topics, groups, users, ACLs, quotas and
         changed configs, whoever created them."""
         injected.clear()
-        for _, (_, reconnect) in cuts.all():
-            await harness.call(reconnect())
-        cuts.clear()
         await harness.call(reset(harness))
 
     return routes

@@ -11,6 +11,7 @@ written for users: they become docs/reference/testing.md.
     harness      the state that operations share, and how another event loop runs one
     nodes        kill, stop, start, pause and resume nodes
     faults       faults of requests and of the network; advancing time
+    cuts         network partitions
     applications run the code under test as a process
     topics       create and delete topics
     records      read the records of a topic

@@ -4,20 +4,15 @@
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import timedelta
-from typing import Any
 
 from klamm.common.faults.added_time import ADDED_MS_MAX
 from klamm.common.faults.fault import RESPONSE_LATE, Fault, check_known
-from klamm.local_cluster import nodes, status
+from klamm.local_cluster import cuts, nodes, status
 from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes.fault_service import InjectedFault
-from klamm.local_cluster.processes.network import CLIENTS
-
-Reconnect = Callable[[], Coroutine[Any, Any, None]]
-"""An operation that ends one network partition."""
 
 
 class ActiveFault:
@@ -154,31 +149,11 @@ async def cut(harness: Harness, node: str, *others: str) -> AsyncIterator[None]:
     Raises:
         ValueError: A controller is cut off from "clients", or a node from itself.
     """
-    reconnect = await disconnect(harness, node, *others)
+    partition = await cuts.disconnect(harness, [node], others)
     try:
         yield
     finally:
-        await reconnect()
-
-
-async def disconnect(harness: Harness, node: str, *others: str) -> Reconnect:
-    """Begin a network partition, with the arguments and errors of `cut`."""
-    whom = ", ".join(others) or "all"
-    network = harness.local.network
-    if not others:
-        others = tuple(name for name in harness.nodes if name != node)
-        others += (CLIENTS,) if node in harness.brokers else ()
-    for name in (node, *others):
-        if name != CLIENTS:
-            harness.local.node(name)  # Raises CommandError if there is no such node.
-    await network.cut(node, others, harness.controllers)
-    harness.note(f"{node} cut off from {whom}")
-
-    async def reconnect() -> None:
-        await network.join(node, others, harness.controllers)
-        harness.note(f"{node} reconnected to {whom}")
-
-    return reconnect
+        await cuts.reconnect(harness, partition)
 
 
 async def heal(harness: Harness) -> None:
@@ -188,7 +163,9 @@ async def heal(harness: Harness) -> None:
     Raises:
         StartError: A node does not start.
     """
-    await harness.local.network.join_all()
+    for partition in harness.local.network.cuts:
+        await cuts.reconnect(harness, partition)
+    harness.local.network.reset_ids()
     await harness.local.faults.clear()
     cures = {"paused": nodes.resume, "down": nodes.start_node}
     # All at once, because a node is only ready when a majority of the controllers runs.

@@ -21,6 +21,7 @@ from klamm.local_cluster.processes.cluster import START_TIMEOUT_S, LocalCluster,
 from klamm.local_cluster.processes.cluster_file import RunningNode
 from klamm.local_cluster.processes.fork_server import fork_server
 from klamm.local_cluster.processes.layout import NodeKind
+from klamm.local_cluster.processes.network import CLIENTS, Cut
 from klamm.local_cluster.processes.node_process import STOP_TIMEOUT_S, NodeProcess, Say
 from klamm.local_cluster.supervisor import (
     SUPERVISOR_FILE,
@@ -196,6 +197,36 @@ def change_node(directory: Path, command: str, node: str, say: Say = lambda _: N
             raise
         assert row.pid is not None
         os.kill(row.pid, _SIGNALS[command])
+
+
+def disconnect(directory: Path, side: Sequence[str], others: Sequence[str]) -> Cut:
+    """Begin a network partition, with the arguments of `cuts.disconnect`.
+
+    Raises:
+        CommandError: A node does not exist, or the cluster is not running or cannot be cut.
+    """
+    cluster = cluster_file.read(directory)
+    side = [cluster.node(name).name for name in side]
+    others = [name if name == CLIENTS else cluster.node(name).name for name in others]
+    return Cut(**send_command(directory, "cut", side=side, others=others))
+
+
+def current_cuts(directory: Path) -> list[Cut]:
+    """The network partitions of a cluster, oldest first.
+
+    Raises:
+        CommandError: The cluster is not running.
+    """
+    return [Cut(**cut) for cut in send_command(directory, "cuts")]
+
+
+def reconnect(directory: Path, cut_id: int) -> None:
+    """End a network partition.
+
+    Raises:
+        CommandError: The cluster is not running, or has no such network partition.
+    """
+    send_command(directory, "reconnect", cut_id=cut_id)
 
 
 def is_supervised(directory: Path) -> bool:

@@ -6,6 +6,7 @@
     {"command": "kill", "node": "broker-1"}  ▶  {"ok": true}  or  {"ok": false, "error": "…"}
 
 With `"waits": true` in the request, lines such as {"waits_for": "…"} may come before the response.
+The commands for network partitions have other arguments than `node`, and return a `result`.
 
 The socket needs no authentication: whoever can write to the directory can also kill the nodes.
 """
@@ -17,11 +18,13 @@ import os
 import signal
 import socket
 from collections.abc import Awaitable, Callable
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from klamm.common.errors import CommandError, KlammError
-from klamm.local_cluster import log_rotation, nodes
+from klamm.local_cluster import cuts, log_rotation, nodes
 from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes.cluster import LocalCluster, OnReady
 from klamm.local_cluster.processes.cluster_file import replace_file
@@ -139,14 +142,17 @@ class Supervisor:
 
         try:
             request = json.loads(line)
-            await self._carry_out(str(request["command"]), str(request.get("node", "")), say)
+            result = await self._carry_out(request, say)
         except (KlammError, TimeoutError) as error:
             return {"ok": False, "error": str(error) or "the command timed out"}
         except (ValueError, KeyError, TypeError):
             return {"ok": False, "error": "not a valid request from the klamm command"}
-        return {"ok": True}
+        return {"ok": True} if result is None else {"ok": True, "result": result}
 
-    async def _carry_out(self, command: str, node: str, say: Say) -> None:
+    async def _carry_out(self, request: dict[str, Any], say: Say) -> object:
+        """Execute a command, and return its result; None if it has none."""
+        command = str(request["command"])
+        node = str(request.get("node", ""))
         match command:
             case "start":
                 await nodes.start_and_report(self.harness, node, say)
@@ -158,12 +164,23 @@ class Supervisor:
             case "remove":
                 await self.cluster.remove_controller(node)
                 self.harness.note(f"{node} removed")
+            case "cut":
+                try:
+                    cut = await cuts.disconnect(self.harness, request["side"], request["others"])
+                except ValueError as error:
+                    raise CommandError(f"{error}.") from error
+                return asdict(cut)
+            case "cuts":
+                return [asdict(cut) for cut in self.cluster.network.cuts]
+            case "reconnect":
+                await cuts.reconnect_by_id(self.harness, request["cut_id"])
             case "look":
                 pass
             case "down":
                 self.stop()
             case _:
                 raise CommandError(f"Unknown command {command!r}.")
+        return None
 
 
 def _write(writer: asyncio.StreamWriter, answer: dict[str, object]) -> None:
@@ -177,9 +194,11 @@ def _id_of_new_controller(name: str) -> int:
     return CONTROLLER_IDS_ABOVE + int(number)
 
 
-def send_command(directory: Path, command: str, node: str = "", say: Say = lambda _: None) -> None:
+def send_command(
+    directory: Path, command: str, node: str = "", say: Say = lambda _: None, **arguments: object
+) -> Any:
     """Send a command to the supervisor of the cluster in `directory`, and wait until it was
-    executed.
+    executed. Returns the command's result, if it has one.
 
     `say` gets a line when the command has to wait for something.
 
@@ -192,7 +211,7 @@ def send_command(directory: Path, command: str, node: str = "", say: Say = lambd
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
             connection.settimeout(REQUEST_TIMEOUT_S)
             connection.connect(supervisor["socket"])
-            request = {"command": command, "node": node, "waits": True}
+            request = {"command": command, "node": node, "waits": True, **arguments}
             connection.sendall(json.dumps(request).encode() + b"\n")
             answers = connection.makefile("rb")
             while "ok" not in (answer := json.loads(answers.readline())):
@@ -203,6 +222,7 @@ def send_command(directory: Path, command: str, node: str = "", say: Say = lambd
         ) from error
     if not answer["ok"]:
         raise CommandError(str(answer["error"]))
+    return answer.get("result")
 
 
 class NoSupervisorError(CommandError):

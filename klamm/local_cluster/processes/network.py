@@ -4,7 +4,11 @@ Messages to and from controllers pass through a relay. Brokers themselves do not
 brokers and clients from which they are cut off. What was sent arrives after the partition.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import count, product
+from typing import NamedTuple
 
 from klamm.common.errors import CommandError
 from klamm.local_cluster.processes.fault_service import FaultService
@@ -12,6 +16,39 @@ from klamm.local_cluster.processes.relay import Relay
 
 CLIENTS = "clients"
 """Stands for all clients of a broker, but not for other nodes."""
+
+CUTS_MAX = 100
+"""The most network partitions that a cluster can have at a time."""
+
+CANNOT_BE_CUT = (
+    "This cluster has no simulated network. To get one, stop the cluster, and start it with "
+    "`klamm up --http`."
+)
+
+Pair = tuple[str, str]
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Cut:
+    """A network partition. Ids are used again, so cuts are compared by identity."""
+
+    id: int
+    side: Sequence[str]
+    """The names of the nodes that are cut off."""
+    others: Sequence[str]
+    """The names of the nodes on the other side, or CLIENTS; empty for all nodes and clients."""
+
+    def __str__(self) -> str:
+        return f"{', '.join(self.side)} cut off from {', '.join(self.others) or 'all'}"
+
+
+class _Links(NamedTuple):
+    """The links that a cut interrupts."""
+
+    by_relay: set[Pair]
+    """Pairs of nodes of which at least one is a controller."""
+    at_brokers: set[Pair]
+    """Pairs of a broker and a caller to whom it does not respond."""
 
 
 class Network:
@@ -21,10 +58,19 @@ class Network:
     def __init__(self, faults: FaultService) -> None:
         self._faults = faults
         self._relay: Relay | None = None
-        self._by_relay: list[tuple[str, str]] = []
-        """Pairs of a node and a controller that are cut off, as often as they were cut."""
-        self._at_brokers: list[tuple[str, str]] = []
-        """Pairs of a broker and a caller to whom it does not respond, likewise."""
+        self._cuts: dict[Cut, _Links] = {}
+        self._ids = count(1)
+        self._changing = asyncio.Lock()
+        """Keeps the relay and the brokers from getting two changes in different orders."""
+
+    @property
+    def cuts(self) -> list[Cut]:
+        """The current network partitions, oldest first."""
+        return list(self._cuts)
+
+    def is_cut(self, node: str, controller: str) -> bool:
+        """Whether the link between a node and a controller is interrupted."""
+        return not self._interrupted().by_relay.isdisjoint({(node, controller), (controller, node)})
 
     async def start(self) -> None:
         """Start the relay. Call it before any node starts."""
@@ -43,62 +89,79 @@ class Network:
         """The environment variables with which a node connects to controllers."""
         return {} if self._relay is None else self._relay.environment(node)
 
-    async def cut(self, node: str, others: Collection[str], controllers: Collection[str]) -> None:
-        """Cut a node off from others.
+    async def cut(
+        self,
+        side: Sequence[str],
+        others: Sequence[str],
+        controllers: Collection[str],
+        brokers: Collection[str],
+    ) -> Cut:
+        """Cut nodes off from others.
 
         Args:
-            node: The name of a node.
-            others: Names of nodes, or CLIENTS.
+            side: See `Cut`.
+            others: See `Cut`.
             controllers: The names of all controllers.
+            brokers: The names of all brokers.
 
         Raises:
-            CommandError: The cluster was started without this possibility.
+            CommandError: The cluster was started without this possibility, or has too many cuts.
             ValueError: Controllers have no clients, and no node is cut off from itself.
         """
         if self._relay is None:
-            raise CommandError("This cluster has no simulated network: use `klamm up --http`.")
-        if node in controllers and CLIENTS in others:
-            raise ValueError(f"{node} has no clients; only brokers do")
-        if node in others:
-            raise ValueError(f"{node} cannot be cut off from itself")
-        by_relay, at_brokers = _ways(node, others, controllers)
-        self._at_brokers += at_brokers
-        for broker, caller in at_brokers:
-            await self._faults.cut(broker, caller)
-        if by_relay:
-            self._by_relay += by_relay
-            await self._relay.cut(self._by_relay)
+            raise CommandError(CANNOT_BE_CUT)
+        if CLIENTS in others and all(node in controllers for node in side):
+            raise ValueError(f"{side[0]} has no clients; only brokers do")
+        for node in side:
+            if node in others:
+                raise ValueError(f"{node} cannot be cut off from itself")
+        everybody_else = [name for name in (*controllers, *brokers, CLIENTS) if name not in side]
+        links = _links(side, others or everybody_else, controllers)
+        async with self._changing:
+            if len(self._cuts) >= CUTS_MAX:
+                raise CommandError(f"A cluster can have at most {CUTS_MAX} cuts. Heal some first.")
+            cut = Cut(next(self._ids), tuple(side), tuple(others))
+            self._cuts[cut] = links
+            for broker, caller in sorted(links.at_brokers):
+                await self._faults.cut(broker, caller)
+            if links.by_relay:
+                await self._relay.cut(sorted(self._interrupted().by_relay))
+        return cut
 
-    async def join(self, node: str, others: Collection[str], controllers: Collection[str]) -> None:
-        """End a `cut`, unless `join_all` has done so. What was cut twice stays cut off."""
-        by_relay, at_brokers = _ways(node, others, controllers)
-        _remove(self._by_relay, by_relay)
-        _remove(self._at_brokers, at_brokers)
-        for broker, caller in set(at_brokers) - set(self._at_brokers):
-            await self._faults.join(broker, caller)
-        if by_relay and self._relay is not None:
-            await self._relay.cut(self._by_relay)
+    async def join(self, cut: Cut) -> bool:
+        """End a cut. Links that another cut interrupts stay so. Returns False if the cut had ended
+        already."""
+        async with self._changing:
+            if (links := self._cuts.pop(cut, None)) is None:
+                return False
+            remaining = self._interrupted()
+            for broker, caller in sorted(links.at_brokers - remaining.at_brokers):
+                await self._faults.join(broker, caller)
+            if links.by_relay and self._relay is not None:
+                await self._relay.cut(sorted(remaining.by_relay))
+        return True
 
-    async def join_all(self) -> None:
-        """End all cuts through the relay. `FaultService.clear` ends the others."""
-        self._at_brokers.clear()
-        if self._by_relay and self._relay is not None:
-            self._by_relay.clear()
-            await self._relay.cut(())
+    def reset_ids(self) -> None:
+        """Number the next cuts from 1 again, if there are no cuts now."""
+        if not self._cuts:
+            self._ids = count(1)
+
+    def _interrupted(self) -> _Links:
+        return _Links(
+            {pair for links in self._cuts.values() for pair in links.by_relay},
+            {pair for links in self._cuts.values() for pair in links.at_brokers},
+        )
 
 
-def _remove(pairs: list[tuple[str, str]], gone: Iterable[tuple[str, str]]) -> None:
-    for pair in gone:
-        if pair in pairs:
-            pairs.remove(pair)
-
-
-def _ways(
-    node: str, others: Collection[str], controllers: Collection[str]
-) -> tuple[list[tuple[str, str]], list[tuple[str, str]]]:
-    """Returns the pairs that the relay cuts off, and pairs of a broker and a caller to whom it does
-    not respond."""
-    by_relay = [(node, other) for other in others if node in controllers or other in controllers]
-    at_brokers = [(node, other) for other in others if (node, other) not in by_relay]
-    at_brokers += [(other, node) for _, other in at_brokers if other != CLIENTS]
-    return by_relay, at_brokers
+def _links(side: Sequence[str], others: Sequence[str], controllers: Collection[str]) -> _Links:
+    """The links between two sides."""
+    links = _Links(set(), set())
+    for node, other in product(side, others):
+        if other == CLIENTS:
+            if node not in controllers:
+                links.at_brokers.add((node, CLIENTS))
+        elif node in controllers or other in controllers:
+            links.by_relay.add((node, other))
+        else:
+            links.at_brokers.update({(node, other), (other, node)})
+    return links

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 import time
@@ -14,9 +15,10 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
 from tests.process.commands import klamm
+from tests.process.running import ask_page, free_address
 
 pytestmark = pytest.mark.process
 
@@ -259,3 +261,56 @@ def test_the_tour_succeeds(tmp_path: Path) -> None:
 
 def without_numbers(text: str) -> str:
     return re.sub(r"\d+(,\d{3})*", "N", text)
+
+
+def test_a_node_is_restarted_and_its_log_shows_that(terminal: Terminal) -> None:
+    starts = terminal.type("logs", "broker-3").stdout.count("Kafka Server started")
+    assert terminal.type("restart", "broker-3").stdout == "broker-3 restarted\n"
+    assert terminal.type("logs", "broker-3").stdout.count("Kafka Server started") == starts + 1
+    assert len(terminal.type("logs", "controller-101", "--tail", "2").stdout.splitlines()) == 2
+
+
+def test_a_followed_log_goes_on_after_its_rotation(terminal: Terminal, tmp_path: Path) -> None:
+    shutil.copy(terminal.directory / "cluster.json", tmp_path)
+    log = tmp_path / "logs" / "broker-1.log"
+    log.parent.mkdir()
+    log.write_text("a line before the rotation\n")
+    command = [sys.executable, "-m", "klamm.cli", "logs", "broker-1", "-f", "--dir", str(tmp_path)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as following:
+        try:
+            assert following.stdout is not None
+            assert following.stdout.readline() == "a line before the rotation\n"
+            log.write_text("after it\n")
+            assert following.stdout.readline() == "after it\n"
+        finally:
+            following.kill()
+
+
+def test_a_cluster_that_cannot_be_cut_says_how_to_start_one(terminal: Terminal) -> None:
+    assert "`klamm up --http`" in terminal.type("cut", "broker-1", status=1).stderr
+
+
+def test_two_sides_are_separated_and_healed(tmp_path: Path) -> None:
+    terminal = Terminal(tmp_path / "dir")
+    address = free_address()
+    terminal.type("up", "--detach", "--base-port", "0", "--http-listen", address)
+    try:
+
+        def fenced() -> list[int]:
+            brokers = terminal.json("brokers", "list", "--timeout", "60")
+            return [broker["id"] for broker in brokers if broker["state"] == "fenced"]
+
+        leader_id = terminal.json("status")["leader_id"]
+        side = [CONTROLLERS[leader_id], "broker-1"]
+        assert terminal.json("cut", *side) == [{"id": 1, "side": side, "others": []}]
+        until(lambda: fenced() == [1], "the other side to fence broker 1")
+        assert terminal.json("status")["leader_id"] != leader_id
+        listed = json.loads(ask_page(f"http://{address}/api/cuts")[1])
+        assert listed == [{"id": 1, "node": side[0], "along_with": side[1:], "others": []}]
+
+        mistake = terminal.type("cut", "broker-2", "--from", "broker-3,broker-2", status=1)
+        assert "broker-2 cannot be cut off from itself" in mistake.stderr
+        assert terminal.json("cut", "--heal") == []
+        until(lambda: not fenced(), "broker 1 to return")
+    finally:
+        terminal.type("down")

@@ -1,0 +1,187 @@
+"""Commands for the nodes of a local cluster: `klamm kill`, `start`, `cut`, `logs` and others."""
+
+import os
+import sys
+import time
+from collections import deque
+from collections.abc import Callable
+from dataclasses import asdict
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from klamm.cli import output, target
+from klamm.cli.options import DirOption, Output, OutputOption
+from klamm.common.errors import KlammError, UnreachableError
+from klamm.local_cluster.processes import cluster_file
+
+FOLLOW_POLL_S = 0.1
+"""How often `klamm logs --follow` looks for new lines."""
+
+NODE_COMMANDS = {
+    "kill": "Kill a node (SIGKILL).",
+    "stop": "Shut down a node gracefully (SIGTERM). A broker hands over its partitions first.",
+    "pause": "Pause a node's process (SIGSTOP). Its connections stay open.",
+    "resume": "Resume a paused node (SIGCONT).",
+    "start": "Start a node that is down, and wait until it is ready.",
+}
+
+
+def _node_names(context: typer.Context, incomplete: str) -> list[str]:
+    """For the shell's completion. Returns nothing if there is no cluster."""
+    given = context.params.get("directory")  # With old versions of typer, this is still a str.
+    try:
+        where = target.find_to_change(given and Path(given))
+        names = [node.name for node in cluster_file.read(where).nodes]
+    except (KlammError, typer.BadParameter):
+        return []
+    return [name for name in names if name.startswith(incomplete)]
+
+
+NodeArgument = Annotated[
+    str,
+    typer.Argument(metavar="NODE", help="controller-1, broker-2, …", autocompletion=_node_names),
+]
+
+
+def add_to(app: typer.Typer) -> None:
+    """Add the commands to the top level."""
+    for name, sentence in NODE_COMMANDS.items():
+        example = f"\b\nklamm {name} broker-1\nklamm {name} controller-2 --dir DIR"
+        app.command(name, help=f"{sentence}\n\n{example}")(_node_command(name))
+    app.command("restart")(restart)
+    app.command("cut")(cut)
+    app.command("logs")(logs)
+
+
+def _node_command(command: str) -> Callable[[str, Path | None], None]:
+    def run(node: NodeArgument, directory: DirOption = None) -> None:
+        from klamm.local_cluster import lifecycle
+
+        where = target.find_to_change(directory)
+        row = cluster_file.read(where).node(node)
+        already = (row.pid is not None) == (command == "start")
+        lifecycle.change_node(where, command, row.name, partial(typer.echo, err=True))
+        if already:
+            typer.echo(f"{row.name} is already {'running' if command == 'start' else 'down'}")
+            return
+        done = {"kill": "killed", "stop": "stopped", "pause": "paused", "resume": "resumed"}
+        typer.echo(f"{row.name} {done.get(command, 'started')}")
+
+    return run
+
+
+def restart(node: NodeArgument, directory: DirOption = None) -> None:
+    """Shut down a node gracefully, start it again, and wait until it is ready.
+
+    \b
+    klamm restart broker-1
+    klamm restart controller-2 --dir DIR
+    """
+    from klamm.local_cluster import lifecycle
+    from klamm.local_cluster.supervisor import send_command
+
+    where = target.find_to_change(directory)
+    name = cluster_file.read(where).node(node).name
+    # Unlike `change_node`, this stops nothing if no supervisor could start the node again.
+    send_command(where, "stop", name)
+    lifecycle.change_node(where, "start", name, output.note)
+    typer.echo(f"{name} restarted")
+
+
+def cut(
+    side: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[NODE]...",
+            help="The nodes to cut off. They still reach each other.",
+            autocompletion=_node_names,
+        ),
+    ] = None,
+    others: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--from",
+            metavar="NODE,…",
+            help="The other side: nodes, or `clients`. [default: all other nodes and all clients]",
+        ),
+    ] = None,
+    heal: Annotated[bool, typer.Option("--heal", help="End all cuts.")] = False,
+    directory: DirOption = None,
+    format_: OutputOption = Output.TABLE,
+) -> None:
+    """Cut nodes off from the network, or heal it. Then list the current cuts.
+
+    Messages between the two sides are held back until the network is healed. Commands and other
+    gRPC clients still reach every controller. The cluster must be started with `klamm up --http`.
+
+    \b
+    klamm cut controller-1
+    klamm cut controller-1 broker-1
+    klamm cut broker-1 --from broker-2,broker-3
+    klamm cut
+    klamm cut --heal
+    """
+    from klamm.local_cluster import lifecycle
+
+    if heal and (side or others):
+        raise typer.BadParameter("--heal ends all cuts, so it takes neither NODE nor --from")
+    if others and not side:
+        raise typer.BadParameter("--from requires at least one NODE")
+    try:
+        where = target.find_to_change(directory)
+    except UnreachableError:
+        raise UnreachableError(
+            "No local cluster was found. Start one that can be cut with `klamm up --http`. To cut "
+            "off a container, use `docker network disconnect`."
+        ) from None
+    if side:
+        lifecycle.disconnect(where, _split(side), _split(others or []))
+    if heal:
+        for partition in lifecycle.current_cuts(where):
+            lifecycle.reconnect(where, partition.id)
+    cuts = lifecycle.current_cuts(where)
+    if format_ is Output.JSON:
+        output.write_json([asdict(partition) for partition in cuts])
+    else:
+        typer.echo("\n".join(map(str, cuts)) or "No node is cut off.")
+
+
+def _split(lists: list[str]) -> list[str]:
+    """The names in lists that are separated by commas."""
+    return [name.strip() for names in lists for name in names.split(",")]
+
+
+def logs(
+    node: NodeArgument,
+    tail: Annotated[
+        int | None,
+        typer.Option(
+            "--tail", "-n", min=0, max=10**9, help="Print only this many lines from the end."
+        ),
+    ] = None,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Keep printing new lines until Ctrl-C.")
+    ] = False,
+    directory: DirOption = None,
+) -> None:
+    """Print a node's log, even if the node is down.
+
+    \b
+    klamm logs broker-1
+    klamm logs controller-2 --tail 20 --follow
+    """
+    where = target.find_directory(directory)
+    name = cluster_file.read(where).node(node).name
+    out = sys.stdout.buffer
+    with (where / "logs" / f"{name}.log").open("rb") as log:
+        out.writelines(log if tail is None else deque(log, maxlen=tail))
+        out.flush()
+        while follow:
+            time.sleep(FOLLOW_POLL_S)  # Files have no portable notification of changes.
+            if os.fstat(log.fileno()).st_size < log.tell():  # The log has been rotated.
+                log.seek(0)
+            out.writelines(log)
+            out.flush()
