@@ -8,11 +8,12 @@ import socket
 import ssl
 import time
 from collections.abc import Sequence
+from contextlib import closing
 
 from klamm.admin_client.kafka_client import DESCRIBE_QUORUM, KafkaClient, check
 from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.common.errors import CommandError, ErrorCode, UnreachableError
+from klamm.common.errors import CommandError, ErrorCode, KlammError, UnreachableError
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.describe_quorum import (
@@ -25,6 +26,9 @@ LISTEN_S = 1.0
 
 TIMEOUT_S = 1.0
 """The timeout of one attempt."""
+
+QUORUM_TIMEOUT_S = 7.0
+"""Longer than a broker waits for an election before it responds to DescribeQuorum."""
 
 _REQUEST_TIMEOUT_MS = round(TIMEOUT_S * 1_000) + 1_000
 """Longer, so that TIMEOUT_S applies."""
@@ -77,6 +81,22 @@ def controllers_of(
             "in containers, set --controller HOST:PORT,… with their published ports."
         )
     return addresses
+
+
+async def check_quorum(security: LinkSecurity, bootstrap_servers: str) -> None:
+    """Check that a broker finds an active controller. Ignores all other errors: the user may lack
+    the right to describe the quorum.
+
+    Raises:
+        UnreachableError: It finds none. The message is the broker's.
+    """
+    with closing(KafkaClient(bootstrap_servers, QUORUM_TIMEOUT_S, security)) as client:
+        try:
+            response = await client.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)
+        except KlammError:
+            return
+    if response.error_code == ErrorCode.REQUEST_TIMED_OUT and response.error_message:
+        raise UnreachableError(response.error_message)
 
 
 async def check_listening(addresses: Sequence[str]) -> None:

@@ -19,6 +19,7 @@ from klamm.cli.options import (
     DirOption,
     TimeoutOption,
 )
+from klamm.cli.target import WithoutMajority
 from klamm.common.config.security import LinkSecurity
 
 if TYPE_CHECKING:
@@ -46,6 +47,13 @@ class Connection:
     def network(self) -> Network:
         return network_of(self.context)
 
+    @property
+    def without_majority(self) -> WithoutMajority:
+        """A command waits for a majority only if the user has chosen its timeout."""
+        source = self.context.get_parameter_source("timeout_s")
+        is_default = source is None or source.name == "DEFAULT"
+        return WithoutMajority.FAIL if is_default else WithoutMajority.WAIT
+
     @cached_property
     def target(self) -> target.Target:
         """The cluster's addresses. Raises the errors of `target.find`."""
@@ -58,6 +66,7 @@ class Connection:
         question: Callable[[Controllers], Awaitable[Answer]],
         *,
         at_most_s: float | None = None,
+        needs_majority: bool = True,
     ) -> Answer:
         """Send requests to the controllers, as `target.ask` does."""
         return target.ask(
@@ -66,7 +75,12 @@ class Connection:
             question,
             self.timeout_s,
             at_most_s=at_most_s,
+            without_majority=self.without_majority if needs_majority else WithoutMajority.GO_ON,
         )
+
+    def check_majority(self) -> None:
+        """Call this before a `request` that changes metadata; see `target.check_majority`."""
+        target.check_majority(self.network, self.target, self.without_majority)
 
     def request(self, work: "Callable[[KafkaClient], Awaitable[Answer]]") -> Answer:
         """Send requests of Kafka's protocol. Raises the errors of `kafka` and `KafkaClient.run`."""

@@ -10,7 +10,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from klamm.cli.network import Network
-from klamm.common.errors import CommandError, KlammError, UnreachableError
+from klamm.common.errors import (
+    NO_MAJORITY,
+    CommandError,
+    KlammError,
+    NoMajorityError,
+    UnreachableError,
+)
 from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
@@ -18,6 +24,9 @@ if TYPE_CHECKING:
 
 RESPONSE_TIMEOUT_S = 1.0
 """How long to wait for each controller."""
+
+ELECTION_S = 2.0
+"""How long `check_majority` waits for a leader before it asks why there is none."""
 
 
 async def explain(
@@ -62,10 +71,65 @@ def _no_leader(
     responding = sorted({answer.header.responder_id for answer in answers} & voters)
     answered = f"{_listed(responding, directory)} responded"
     advice = _quorum_advice(directory, has_begun=latest.quorum.leader_epoch > 0)
-    return UnreachableError(
-        f"The quorum has no leader: of its {len(voters)} voters, {answered}, but "
+    is_majority = 2 * len(responding) > len(voters)
+    # Outside a local cluster, the user may not have named all controllers.
+    if latest.no_leader_reason and (is_majority or directory is None):
+        return UnreachableError(_sentence(latest.no_leader_reason, directory))
+    if is_majority:
+        return UnreachableError(f"The quorum has no leader, although {answered}. {advice}")
+    return NoMajorityError(
+        f"The quorum has no majority: of its {len(voters)} voters, {answered}, but "
         f"{len(voters) // 2 + 1} are needed. {advice}"
     )
+
+
+def _sentence(reason: str, directory: Path | None) -> str:
+    """A controller's reason for knowing no leader, for a user. If too many controllers of a local
+    cluster cannot be reached, their names and the commands that help replace its advice."""
+    if directory is not None and reason.startswith(NO_MAJORITY):
+        return f"The quorum has no majority. {_quorum_advice(directory)}"
+    return f"{reason[0].upper()}{reason[1:]}."
+
+
+async def check_majority(
+    network: Network, addresses: Sequence[str], directory: Path | None
+) -> None:
+    """Fail within seconds if the majority is known to be missing. Controllers that are only slow,
+    or are holding an election, pass.
+
+    Raises:
+        NoMajorityError: All controllers that respond say so, or too many local ones are paused.
+    """
+    if network.why_no_leader is None:
+        return
+    reason = await network.why_no_leader(addresses, ELECTION_S)
+    if reason is None:
+        return
+    controllers = () if directory is None else _controllers(directory)
+    running = sum(controller.state == "running" for controller in controllers)
+    if controllers and 2 * running <= len(controllers):
+        reason = NO_MAJORITY
+    if reason.startswith(NO_MAJORITY):
+        raise NoMajorityError(_sentence(reason, directory))
+
+
+def check_brokers_not_down(directory: Path) -> None:
+    """Fail at once if all brokers of a local cluster are down.
+
+    Raises:
+        UnreachableError: They are, and nobody has started one by hand.
+    """
+    brokers = cluster_file.read(directory).brokers
+    if not brokers or any(broker.pid is not None for broker in brokers):
+        return
+    from klamm.admin_client.reachable import connection_error
+
+    if not all(connection_error(broker.address) for broker in brokers):
+        return
+    if all(node.pid is None for node in _nodes(directory)):
+        raise UnreachableError(_advice(directory))
+    start = f"`klamm start {brokers[0].name} --dir {directory}`"
+    raise UnreachableError(f"All brokers are down. Start them: {start}.")
 
 
 async def check_not_down(network: Network, addresses: Sequence[str], directory: Path) -> None:
@@ -122,6 +186,8 @@ def _advice(directory: Path | None) -> str:
         )
     if all(node.pid is None for node in _nodes(directory)):
         return f"The cluster in {directory} is down. Start it with `klamm up --dir {directory}`."
+    if all(controller.state != "running" for controller in _controllers(directory)):
+        return _sentence(NO_MAJORITY, directory)
     return _quorum_advice(directory)
 
 
@@ -131,11 +197,29 @@ def _quorum_advice(directory: Path | None, *, has_begun: bool = True) -> str:
         lost = "A new cluster needs all of its controllers, and their host names must resolve."
     if directory is None:
         return f"Restart the other controllers. {lost}"
-    down = [controller.name for controller in _controllers(directory) if controller.pid is None]
+    controllers = _controllers(directory)
+    down = [controller.name for controller in controllers if controller.state == "down"]
+    paused = [controller.name for controller in controllers if controller.state == "paused"]
+    advice = []
+    if cuts := _cuts(directory):
+        heal = f"`klamm cut --heal --dir {directory}`"
+        advice.append(f"The network is cut: {'; '.join(cuts)}. Heal it: {heal}.")
+    if paused:
+        resume = f"`klamm resume {paused[0]} --dir {directory}`"
+        advice.append(f"Paused: {', '.join(paused)}. Resume them: {resume}.")
     if down:
         start = f"`klamm start {down[0]} --dir {directory}`"
-        return f"Down: {', '.join(down)}. Start them: {start}. {lost}"
-    return f"The logs may show why: {directory / 'logs'}. {lost}"
+        advice.append(f"Down: {', '.join(down)}. Start them: {start}. {lost}")
+    return " ".join(advice) or f"The logs may show why: {directory / 'logs'}. {lost}"
+
+
+def _cuts(directory: Path) -> list[str]:
+    from klamm.local_cluster import lifecycle
+
+    try:
+        return [str(cut) for cut in lifecycle.current_cuts(directory)]
+    except CommandError:
+        return []
 
 
 def _controllers(directory: Path) -> Sequence[cluster_file.RunningNode]:

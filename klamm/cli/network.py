@@ -12,9 +12,11 @@ from typing import TYPE_CHECKING
 import typer
 
 from klamm.admin_client.controllers import Controllers
+from klamm.common.errors import UnreachableError
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
     from klamm.common.config.security import LinkSecurity
+    from klamm.common.controller_client.client import ControllerClient
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +32,11 @@ class Network:
     """Raises UnreachableError if these are addresses of brokers."""
     check_access: "Callable[[Sequence[str]], Awaitable[None]] | None" = None
     """Raises CommandError or UnreachableError if brokers refuse the security settings."""
+    check_quorum: "Callable[[str], Awaitable[None]] | None" = None
+    """Raises UnreachableError if these bootstrap servers find no active controller."""
+    why_no_leader: "Callable[[Sequence[str], float], Awaitable[str | None]] | None" = None
+    """Waits for a leader of these controllers, for a time in seconds. Returns None if there is one;
+    else the controllers' reason, which is empty if they give none."""
     secured: "Callable[[LinkSecurity], Network] | None" = None
     """Creates the same interface with other security settings; None in tests, where they have no
     effect."""
@@ -55,15 +62,28 @@ def _real(security: "LinkSecurity") -> Network:
         check_listening=_check_listening,
         check_controllers=_check_controllers if security.tls is None else None,
         check_access=partial(_check_access, security),
+        check_quorum=partial(_check_quorum, security),
+        why_no_leader=partial(_why_no_leader, security),
         secured=_real,
     )
 
 
-def _connect(security: "LinkSecurity", addresses: Sequence[str]) -> Controllers:
+def _connect(security: "LinkSecurity", addresses: Sequence[str]) -> "ControllerClient":
     from klamm.common.controller_client.client import ControllerClient
     from klamm.common.rpc.transport import Transport
 
     return ControllerClient(addresses, transport=Transport(security.tls))
+
+
+async def _why_no_leader(
+    security: "LinkSecurity", addresses: Sequence[str], wait_s: float
+) -> str | None:
+    async with _connect(security, addresses) as client:
+        try:
+            await client.controllers.find(round(wait_s * 1_000))
+        except UnreachableError:
+            return await client.controllers.ask_why_no_leader()
+    return None
 
 
 async def _check_listening(addresses: Sequence[str]) -> None:
@@ -82,6 +102,12 @@ async def _check_access(security: "LinkSecurity", addresses: Sequence[str]) -> N
     from klamm.admin_client.reachable import check_access
 
     await check_access(security, addresses)
+
+
+async def _check_quorum(security: "LinkSecurity", bootstrap_servers: str) -> None:
+    from klamm.admin_client.reachable import check_quorum
+
+    await check_quorum(security, bootstrap_servers)
 
 
 def _find_controllers(

@@ -142,6 +142,7 @@ def reassign(
             "required; --cancel, --list and --throttle off cannot be combined with others"
         )
     asked = [_named(name) for name in names or []]
+    connection.check_majority()
     rows, brokers = connection.request(_describe)
     rows = _selected(rows, asked)
     if throttle == OFF:

@@ -13,6 +13,8 @@ import os
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
+from enum import Enum, auto
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -32,6 +34,17 @@ NODE_ID = re.compile(r"[0-9]{1,10}")
 
 FOREVER_S = 10.0**6
 """The timeout of commands that run until Ctrl-C."""
+
+
+class WithoutMajority(Enum):
+    """What a command does if the quorum has no majority."""
+
+    FAIL = auto()
+    """It says so within seconds."""
+    WAIT = auto()
+    """It waits until its timeout, unless too many controllers of a local cluster are down."""
+    GO_ON = auto()
+    """It needs no majority."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -174,6 +187,7 @@ def ask(
     timeout_s: float,
     *,
     at_most_s: float | None = None,
+    without_majority: WithoutMajority = WithoutMajority.WAIT,
 ) -> Answer:
     """Send requests to the cluster's controllers.
 
@@ -183,6 +197,7 @@ def ask(
         question: Sends the requests with a client of the controllers, and returns the result.
         timeout_s: The timeout of a single request.
         at_most_s: The timeout for everything; by default `timeout_s`.
+        without_majority: What to do if the quorum has no majority.
 
     Raises:
         UnreachableError: No controller responds in time.
@@ -193,7 +208,7 @@ def ask(
     )
 
     async def conversation() -> Answer:
-        await _check(network, target, addresses)
+        await _check_controllers(network, target, addresses, without_majority)
         controllers = network.connect(addresses)
         try:
             async with asyncio.timeout(
@@ -211,36 +226,61 @@ def ask(
     return asyncio.run(conversation())
 
 
-async def _check(network: Network, target: Target, controllers: Sequence[str]) -> None:
-    """Fail early instead of after a timeout. Without controllers, the brokers are checked."""
-    servers = [] if controllers else target.bootstrap_servers.split(",")
+def check_majority(network: Network, target: Target, without_majority: WithoutMajority) -> None:
+    """Check the quorum before a change is sent through a broker. After it is sent, the command
+    would have to wait for its timeout, and could not tell whether the change was made.
+
+    Raises:
+        UnreachableError: The quorum has no majority.
+    """
+    network = network.to(target.security)
+    if target.controllers:
+        asyncio.run(_check_controllers(network, target, target.controllers, without_majority))
+    elif without_majority is WithoutMajority.FAIL and network.check_quorum is not None:
+        asyncio.run(network.check_quorum(target.bootstrap_servers))
+
+
+async def _check_controllers(
+    network: Network, target: Target, addresses: Sequence[str], without_majority: WithoutMajority
+) -> None:
+    """Fail early instead of after a timeout."""
+    if target.directory is None:
+        if network.check_listening is not None:
+            await network.check_listening(addresses)
+        if network.check_controllers is not None:
+            await network.check_controllers(addresses)
+    elif without_majority is not WithoutMajority.GO_ON:
+        await diagnosis.check_not_down(network, addresses, target.directory)
+    if without_majority is WithoutMajority.FAIL:
+        await diagnosis.check_majority(network, addresses, target.directory)
+
+
+async def _check_brokers(network: Network, target: Target) -> None:
+    """Fail early instead of after a timeout."""
+    servers = target.bootstrap_servers.split(",")
     if target.directory is not None:
-        await diagnosis.check_not_down(network, target.controllers, target.directory)
+        diagnosis.check_brokers_not_down(target.directory)
     elif network.check_listening is not None:
-        await network.check_listening(controllers or servers)
-        if controllers and network.check_controllers is not None:
-            await network.check_controllers(controllers)
-    if servers and network.check_access is not None:
+        await network.check_listening(servers)
+    if network.check_access is not None:
         await network.check_access(servers)
 
 
 def bootstrap_servers(network: Network, target: Target, timeout_s: float) -> str:
-    """host:port,… of the cluster's brokers. The controllers are asked if necessary.
+    """host:port,… of the cluster's brokers. If necessary, any controller is asked.
 
     Raises:
         UnreachableError: The cluster is down, or the security protocol is wrong.
         CommandError: The cluster refuses the user.
     """
     if target.bootstrap_servers:
-        asyncio.run(_check(network.to(target.security), target, ()))
+        asyncio.run(_check_brokers(network.to(target.security), target))
         return target.bootstrap_servers
 
-    async def question(controllers: Controllers) -> str:
-        from klamm.v1 import metadata_pb2 as pb
+    from klamm.v1 import metadata_pb2 as pb
 
-        answer = await controllers.list_brokers(
-            pb.ListBrokersRequest(), timeout_ms=round(timeout_s * 1_000)
-        )
+    async def question(request: pb.ListBrokersRequest, controllers: Controllers) -> str:
+        answer = await controllers.list_brokers(request, timeout_ms=round(timeout_s * 1_000))
         # Containers have a listener for their network, and another one for the host.
         endpoints = (endpoint for broker in answer.brokers for endpoint in broker.endpoints)
         return ",".join(
@@ -249,7 +289,10 @@ def bootstrap_servers(network: Network, target: Target, timeout_s: float) -> str
             if endpoint.security_protocol in ("", target.security.protocol)
         )
 
-    servers = ask(network, target, question, timeout_s)
+    local = pb.ListBrokersRequest(consistency=pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL))
+    servers = ask(network, target, partial(question, local), timeout_s)
+    if not servers:  # A controller that has just started knows no brokers until it has a leader.
+        servers = ask(network, target, partial(question, pb.ListBrokersRequest()), timeout_s)
     if not servers:
         raise UnreachableError("The cluster has no brokers yet.")
     return servers

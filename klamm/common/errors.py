@@ -256,6 +256,10 @@ class UnreachableError(DefiniteError):
     """No controller responded, or there was no leader, within the timeout; nothing was sent."""
 
 
+class NoMajorityError(UnreachableError):
+    """Too few controllers run, or reach each other, to elect a leader; nothing was sent."""
+
+
 class HandshakeError(UnreachableError):
     """The controllers are reachable, but TLS fails, because a certificate is missing or invalid. A
     retry would not help."""

@@ -17,6 +17,7 @@ written for users: they become docs/reference/testing.md.
     records      read the records of a topic
     groups       consumer groups and share groups
     status       leaders and replicas; waiting for a condition
+    majority     whether the controllers can have a leader, for operations that need one
     timeline     what was done to the cluster, and how the cluster reacted
     reset        returns the cluster to its initial state
     visit        what the pytest fixtures do before and after each test

@@ -6,9 +6,13 @@ from typing import NamedTuple, Self
 
 from klamm.admin_client import configs, groups
 from klamm.admin_client.kafka_client import CoordinatorType, KafkaClient
-from klamm.common.errors import CommandError
+from klamm.common.errors import CommandError, NoMajorityError, UnreachableError
 from klamm.common.faults.fault import OBSERVER
+from klamm.local_cluster import majority
 from klamm.local_cluster.harness import TIMEOUT_S, Harness, Result
+
+WITHOUT_MAJORITY_S = 4.0
+"""The timeout for the brokers while the quorum has no majority, and so cannot replace any."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +135,7 @@ async def configure_group(harness: Harness, /, name: str, **config: str | int) -
         for key, value in config.items()
     ]
     resource = configs.Resource(configs.ResourceType.GROUP, name)
+    await majority.check(harness)
     await observe(harness, lambda client: configs.alter(client, resource, changes))
 
 
@@ -161,4 +166,14 @@ async def share_group(harness: Harness, name: str) -> list[SharedRecord]:
 async def observe(harness: Harness, work: Callable[[KafkaClient], Awaitable[Result]]) -> Result:
     """Run `work` with a client of the brokers whose requests no fault affects."""
     servers = harness.local.bootstrap_servers
-    return await KafkaClient.call(servers, TIMEOUT_S, harness.security, work, client_id=OBSERVER)
+    missing = majority.why_missing(harness)
+    timeout_s = WITHOUT_MAJORITY_S + harness.extra_wait_s if missing else TIMEOUT_S
+    try:
+        return await KafkaClient.call(
+            servers, timeout_s, harness.security, work, client_id=OBSERVER
+        )
+    except UnreachableError as error:
+        if missing:
+            why = f"a coordinator or leader is missing, and none can be elected, because {missing}"
+            raise NoMajorityError(why) from error
+        raise

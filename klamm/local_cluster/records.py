@@ -2,13 +2,14 @@
 
 A test asks right after a failover or a commit, when a consumer would still get too few records. So
 the controllers name the leaders, each leader must know its epoch and what is committed, and only a
-transaction that is still open may hide records.
+transaction that is still open may hide records. While the controllers have no majority, no leader
+can change, and the brokers are asked instead.
 """
 
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from heapq import merge
 from itertools import chain
 from typing import Any
@@ -18,7 +19,7 @@ from klamm.admin_client.kafka_client import RETRY_PAUSE_S, Address, KafkaClient,
 from klamm.admin_client.offsets import CLIENT_REPLICA_ID, Timestamp
 from klamm.admin_client.records import PARTITION_BYTES_MAX, StoredRecord, decode_batches
 from klamm.common.config.listeners import parse_address
-from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.common.errors import ApiError, ErrorCode, KlammError, NoMajorityError
 from klamm.common.faults.fault import OBSERVER
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
@@ -28,7 +29,8 @@ from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsTopic,
 )
 from klamm.common.protocol.messages.list_transactions import ListTransactionsRequest
-from klamm.local_cluster import status
+from klamm.common.protocol.messages.metadata import MetadataResponseTopic
+from klamm.local_cluster import majority, status
 from klamm.local_cluster.groups import observe
 from klamm.local_cluster.harness import Harness
 from klamm.v1 import metadata_pb2
@@ -80,6 +82,8 @@ async def records(harness: Harness, topic: str, *fields: str, text: bool = True)
             missing (OFFSET_NOT_AVAILABLE), because a partition has a new leader or lacks the marker
             of a transaction, and too few brokers are running.
         TimeoutError: A partition has no leader, or its leader does not respond.
+        UnreachableError: The controllers have no majority, and a broker with an in-sync replica
+            does not respond either. It may have become the leader.
         ValueError: A field does not exist, or a record is not UTF-8.
     """
     fields = fields or ("value",)
@@ -89,11 +93,15 @@ async def records(harness: Harness, topic: str, *fields: str, text: bool = True)
     brokers = {broker.node_id: parse_address(broker.address) for broker in layout.brokers}
     settle_s = SETTLE_S + harness.extra_wait_s
     stored: list[StoredRecord] = []
-    failure: ApiError | None = None  # `until` would retry after it.
+    failure: KlammError | None = None  # `until` would retry after it.
 
     async def read() -> bool:
         nonlocal stored, failure
-        described = await status.topics(harness, topic)
+        try:
+            described = await _describe(harness, topic)
+        except NoMajorityError as error:
+            failure = error
+            return True
         if not described:
             why = f"topic {topic} does not exist"
             failure = ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, why)
@@ -115,6 +123,62 @@ async def records(harness: Harness, topic: str, *fields: str, text: bool = True)
         return [_selected(record, fields, is_text=text) for record in stored]
     except UnicodeDecodeError as error:
         raise ValueError(f"a record in {topic} is not text ({error}): use text=False") from None
+
+
+async def _describe(harness: Harness, topic: str) -> list[metadata_pb2.Topic]:
+    """The topic with its current leaders; empty if it does not exist.
+
+    Raises:
+        NoMajorityError: Neither the controllers nor the brokers can tell who leads.
+        KlammError: No controller has responded.
+    """
+    if majority.why_missing(harness):
+        brokers = harness.local.layout.brokers
+        asked = (_topic_at(harness, broker.address, topic) for broker in brokers)
+        views = {
+            broker.node_id: view
+            for broker, view in zip(brokers, await asyncio.gather(*asked), strict=True)
+            if view is not None
+        }
+        if len(views) == len(brokers) and not any(view.partitions for view in views.values()):
+            return []
+        if partitions := _latest_leaders(views):
+            return [metadata_pb2.Topic(name=topic, partitions=partitions)]
+    try:
+        return await status.topics(harness, topic)
+    except NoMajorityError as error:
+        why = f"the brokers that respond cannot tell who leads {topic}, and {error}"
+        raise NoMajorityError(why) from None
+
+
+async def _topic_at(harness: Harness, address: str, topic: str) -> MetadataResponseTopic | None:
+    """What one broker knows about a topic; None if the broker does not respond."""
+    client = KafkaClient(address, READ_S, harness.security, client_id=OBSERVER)
+    with closing(client), suppress(KlammError):
+        return (await client.metadata([topic])).topics[0]
+    return None
+
+
+def _latest_leaders(views: Mapping[int, MetadataResponseTopic]) -> list[metadata_pb2.Partition]:
+    """The leader and leader epoch of each partition, from what brokers know, by their ids.
+
+    A broker that was cut off may name a former leader, so the latest epoch counts. The result is
+    empty if a partition has no leader, or may have a later one: an in-sync replica that has not
+    responded.
+    """
+    if len({view.topic_id for view in views.values() if view.partitions}) > 1:
+        return []
+    rows = [row for view in views.values() for row in view.partitions]
+    rows.sort(key=lambda row: (row.partition_index, row.leader_epoch, -len(row.isr_nodes)))
+    latest = {row.partition_index: row for row in rows}
+    if any({row.leader_id, *row.isr_nodes} - views.keys() for row in latest.values()):
+        return []
+    return [
+        metadata_pb2.Partition(
+            partition=index, leader_id=row.leader_id, leader_epoch=row.leader_epoch
+        )
+        for index, row in latest.items()
+    ]
 
 
 async def empty_partitions(harness: Harness) -> set[Place]:
@@ -146,7 +210,7 @@ async def _read_topic(
 
     Args:
         client: A client of the brokers.
-        topic: The topic as a controller has just described it.
+        topic: The topic with its current leaders.
         brokers: The addresses of all brokers, by id.
         settle_s: How long to wait for a leader that cannot tell what is committed.
 

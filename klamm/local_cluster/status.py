@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from klamm.admin_client.controllers import all_pages
 from klamm.common.controller_client.client import TIMEOUT_MS
 from klamm.common.errors import KlammError
+from klamm.local_cluster import majority
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
 from klamm.local_cluster.processes.cluster_file import controller_label
 from klamm.local_cluster.timeline import unused_faults
@@ -23,6 +24,7 @@ async def topics(harness: Harness, *names: str) -> list[metadata_pb2.Topic]:
     A topic has a `name` and `partitions`. Each partition has a `leader_id` (-1 if it has no
     leader), and the broker ids of its `replicas` and of its in-sync replicas, `isr`.
     """
+    await majority.check(harness)
     request = metadata_pb2.DescribeTopicsRequest(names=names)
     return list((await all_pages(harness.queries.describe_topics, request, TIMEOUT_MS)).topics)
 
@@ -30,7 +32,7 @@ async def topics(harness: Harness, *names: str) -> list[metadata_pb2.Topic]:
 async def leader(harness: Harness, topic: str, partition: int = 0) -> str:
     """The name of the broker that leads a partition. Waits until all partitions of the topic have
     leaders."""
-
+    await majority.check(harness)
     found: list[metadata_pb2.Topic] = []
 
     async def is_led() -> bool:
@@ -43,7 +45,8 @@ async def leader(harness: Harness, topic: str, partition: int = 0) -> str:
 
 
 async def active_controller(harness: Harness) -> str:
-    """The name of the active controller. Waits until a controller is active."""
+    """The name of the active controller. Waits for an election that is under way."""
+    await majority.check(harness)
     # A controller that is cut off cannot respond, so the client asks the next one.
     async with harness.client() as client:
         response = await client.describe_cluster(metadata_pb2.DescribeClusterRequest())

@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import Any
 
 from klamm.common.errors import ApiError, ErrorCode, KlammError
-from klamm.local_cluster import status
+from klamm.local_cluster import majority, status
 from klamm.local_cluster.harness import Harness
 from klamm.v1 import admin_pb2, metadata_pb2
 
@@ -32,6 +32,7 @@ async def create_topic(
         replication_factor=replicas,
         configs={key.replace("_", "."): str(value) for key, value in config.items()},
     )
+    await majority.check(harness)
     async with harness.client() as client:
         check((await client.create_topics(admin_pb2.CreateTopicsRequest(topics=[new]))).results)
     await status.leader(harness, name)
@@ -44,14 +45,17 @@ async def delete_topics(harness: Harness, *names: str) -> None:
         ApiError: A topic does not exist (UNKNOWN_TOPIC_OR_PARTITION).
     """
     topics = [admin_pb2.TopicReference(name=name) for name in names]
+    await majority.check(harness)
     async with harness.client() as client:
         check((await client.delete_topics(admin_pb2.DeleteTopicsRequest(topics=topics))).results)
 
 
 async def lack_of_replicas(harness: Harness, topic: str) -> str:
     """A sentence about the first partition that refuses records with acks=all, because too few of
-    its replicas are in sync. Empty if there is no such partition, or no controller responds."""
+    its replicas are in sync; or about the controllers, if they have no majority; else empty."""
     request = metadata_pb2.DescribeTopicsRequest(names=[topic], with_effective_configs=True)
+    if why := majority.why_missing(harness):
+        return f"no topic can be created, and no leader or ISR can change, because {why}"
     with suppress(KlammError):
         for described in (await harness.queries.describe_topics(request)).topics:
             configs = {config.name: config.value for config in described.effective_configs}

@@ -154,7 +154,9 @@ class Cluster(Addresses):
     All methods may raise:
         CommandError: There is no node of that name.
         TimeoutError: A node does not do in time what it was asked to do.
-        UnreachableError: No controller or no broker responds.
+        UnreachableError: No controller or no broker responds. Methods that [need the
+            quorum](../explanation/guarantees.md#without-a-majority) raise it within seconds if the
+            test has killed, paused or cut off the majority of the controllers.
     """
 
     def __init__(
@@ -311,7 +313,8 @@ class Cluster(Addresses):
         if missing := len(values) - produced.acknowledged:
             # Clients do not tell why they have retried until the timeout.
             lack = self.remote.run(topics.lack_of_replicas, topic)
-            why = lack or produced.first_error or f"no response within {TIMEOUT_S:g} s"
+            error = produced.first_error or f"no response within {TIMEOUT_S:g} s"
+            why = f"{lack} ({error})" if lack else error
             raise RuntimeError(f"{missing} records were not acknowledged: {why}")
 
     def until(

@@ -79,7 +79,7 @@ def said(capsys: pytest.CaptureFixture[str], it: Network, *words: str) -> str:
 def test_missing_voters_are_named(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     told = said(capsys, network(up=1), "brokers", "list", "--dir", str(directory))
     assert told == (
-        "klamm: The quorum has no leader: of its 3 voters, 1 (controller-1) responded, but 2 are "
+        "klamm: The quorum has no majority: of its 3 voters, 1 (controller-1) responded, but 2 are "
         "needed. "
         f"Down: controller-1. Start them: `klamm start controller-1 --dir {directory}`. "
         "If too many controllers are permanently lost, see `klamm quorum recover --help`.\n"
@@ -98,7 +98,7 @@ def test_missing_voters_are_counted_outside_of_local_clusters(
 
 def test_a_controller_that_knows_no_leader(capsys: pytest.CaptureFixture[str]) -> None:
     told = said(capsys, network(up=1), "brokers", "list", "--controller", "a:1,b:2")
-    assert "The quorum has no leader: of its 3 voters, 1 (101) responded" in told
+    assert "The quorum has no majority: of its 3 voters, 1 (101) responded" in told
 
 
 def test_a_leader_that_does_not_respond_is_named(capsys: pytest.CaptureFixture[str]) -> None:
