@@ -13,7 +13,7 @@ from contextlib import closing
 from klamm.admin_client.kafka_client import DESCRIBE_QUORUM, KafkaClient, check
 from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.common.errors import CommandError, ErrorCode, KlammError, UnreachableError
+from klamm.common.errors import NO_MAJORITY, CommandError, ErrorCode, KlammError, UnreachableError
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.describe_quorum import (
@@ -67,8 +67,7 @@ def controllers_of(
 
     async def work(client: KafkaClient) -> DescribeQuorumResponse:
         answer: DescribeQuorumResponse = await client.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)
-        if answer.error_code == ErrorCode.REQUEST_TIMED_OUT and answer.error_message:
-            raise UnreachableError(answer.error_message)  # The quorum has no leader.
+        _check_has_leader(answer)
         check(answer)
         return answer
 
@@ -95,8 +94,16 @@ async def check_quorum(security: LinkSecurity, bootstrap_servers: str) -> None:
             response = await client.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)
         except KlammError:
             return
-    if response.error_code == ErrorCode.REQUEST_TIMED_OUT and response.error_message:
-        raise UnreachableError(response.error_message)
+    _check_has_leader(response)
+
+
+def _check_has_leader(response: DescribeQuorumResponse) -> None:
+    if response.error_code != ErrorCode.REQUEST_TIMED_OUT or not response.error_message:
+        return
+    why = response.error_message
+    if NO_MAJORITY not in why:
+        why = f"The broker reaches no controller that has a majority: {why}"
+    raise UnreachableError(why)
 
 
 async def check_listening(addresses: Sequence[str]) -> None:

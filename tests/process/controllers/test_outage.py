@@ -27,7 +27,7 @@ from klamm.local_cluster import cuts
 from klamm.local_cluster.harness import TIMEOUT_S
 from klamm.testing import Cluster
 from tests.deadline import DEADLINE_S, until
-from tests.process.commands import kafka_command, klamm
+from tests.process.commands import klamm
 from tests.process.doc_pages import ROOT
 
 pytestmark = pytest.mark.process
@@ -125,12 +125,16 @@ def commit_transaction(kafka: Cluster, transactional_id: str = "during") -> None
 
 
 def use_kafkas_commands(kafka: Cluster) -> None:
-    words = ("--bootstrap-server", kafka.bootstrap_servers, "--topic", TOPIC)
-    program = Path(sys.executable).with_name("kafka-console-producer")
-    subprocess.run([program, *words], input=b"typed\n", timeout=DEADLINE_S, check=True)
+    def run(name: str, *words: str) -> bytes:
+        program = Path(sys.executable).with_name(name)
+        where = ("--bootstrap-server", kafka.bootstrap_servers, "--topic", TOPIC)
+        return subprocess.check_output(
+            [program, *where, *words], input=b"typed\n", timeout=DEADLINE_S
+        )
+
+    run("kafka-console-producer")
     assert "typed" in kafka.records(TOPIC)
-    first = ("--from-beginning", "--max-messages", "1")
-    assert kafka_command("kafka-console-consumer", *words, *first) == "first\n"
+    assert run("kafka-console-consumer", "--from-beginning", "--max-messages", "1") == b"first\n"
 
 
 def use_klamms_commands(kafka: Cluster) -> None:
