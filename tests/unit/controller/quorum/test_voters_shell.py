@@ -35,6 +35,8 @@ pytestmark = pytest.mark.slow  # Each test waits for elections between real node
 
 NOT_LONG_MS = 50
 LONG_MS = 30_000
+EXPIRES_MS = 2_000
+"""The timeout of a call that waits in vain for a leader."""
 
 
 async def observer(group: VoterChanges, node_id: int) -> Member:
@@ -415,8 +417,8 @@ async def test_a_leader_without_a_majority_reports_no_state(tmp_path: Path) -> N
             changes(active).change(AddVoter(voter=me), LONG_MS),
             changes(active).change(UpdateVoter(voter=me), LONG_MS),
             changes(active).dry_run(stranger),
-            active.node.transfer(active.node_id, LONG_MS),
-            active.node.transfer(NodeId(9), LONG_MS),
+            active.node.transfer(active.node_id, EXPIRES_MS),
+            active.node.transfer(NodeId(9), EXPIRES_MS),
             return_exceptions=True,
         )
         assert set(map(type, outcomes)) <= {NotControllerError, UnreachableError}, outcomes
