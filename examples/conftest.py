@@ -1,4 +1,4 @@
-"""The examples share a cluster, so one worker runs them all."""
+"""The examples start real processes and share a cluster, so one worker runs them all."""
 
 import pytest
 
@@ -6,4 +6,5 @@ import pytest
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if "examples" in item.path.parts:
+            item.add_marker(pytest.mark.slow)
             item.add_marker(pytest.mark.xdist_group("examples"))

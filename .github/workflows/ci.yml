@@ -43,6 +43,8 @@ jobs:
           cache: pip
           cache-dependency-path: constraints.txt
       - run: make test PYTEST_ARGS="${{ matrix.tests }}"
+      - run: make test-slow PYTEST_ARGS="${{ matrix.tests }}"
+        if: ${{ !cancelled() }}
 
   compose:
     name: the README's steps with Docker Compose

@@ -18,8 +18,8 @@ jobs:
       matrix:
         include:
           - {target: lint, python: "3.11"}
-          - {target: test, python: "3.11"}
-          - {target: test, python: "3.x"}  # The newest release of Python.
+          - {target: test-all, python: "3.11"}
+          - {target: test-all, python: "3.x"}  # The newest release of Python.
     runs-on: ubuntu-latest
     timeout-minutes: 45
     steps:
@@ -32,7 +32,7 @@ jobs:
       - run: make CONSTRAINTS= dev
       - run: .venv/bin/pip freeze
       - name: Download Kafka's jars, for the test that compares the protocol with its schemas
-        if: matrix.target == 'test'
+        if: matrix.target == 'test-all'
         run: make kafka-jars
       - run: make CONSTRAINTS= ${{ matrix.target }}
 

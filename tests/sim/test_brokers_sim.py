@@ -20,6 +20,7 @@ MORE = 40
 """Number of seeds of each profile with `make sim`."""
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_transactions_copy_each_record_once(seed: int) -> None:
     scenario = run_seed(seed)
@@ -58,7 +59,7 @@ def test_without_faults_no_request_is_refused(seed: int) -> None:
 
 FLIPS = list(flips.cases())
 FLIP_PARTS = 200
-"""`make test` runs one of this many parts of the cases, and `make sim` all others."""
+"""`make test-all` runs one of this many parts of the cases, and `make sim` all others."""
 
 
 @pytest.mark.parametrize(

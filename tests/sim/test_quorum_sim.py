@@ -25,9 +25,10 @@ TROUBLE_MS = 20_000.0
 MOMENT_MS = 1_500.0
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("profile", ["swarm", "disks", "members"])
 def test_the_quorum_survives_short_runs(profile: str) -> None:
-    """Short runs for `make check`. `make test` runs all profiles for longer."""
+    """Short runs for `make test`. `make test-all` runs all profiles for longer."""
     QuorumWorld(0, profile=profile).run(MOMENT_MS)
 
 

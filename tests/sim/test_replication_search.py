@@ -75,6 +75,7 @@ def test_histories_that_a_deeper_search_has_found(settings: Settings, history: s
     assert search.run(settings, histories.parse(history)) is None
 
 
+@pytest.mark.smoke
 def test_no_long_history_breaks_the_promise() -> None:
     result = search.Result()
     for seed in range(SEEDS):

@@ -229,6 +229,7 @@ async def come(port: Port, sent: bytes, *, has_tls: bool, count: int) -> list[as
     return closed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PORTS)
 async def test_a_port_keeps_few_strangers_and_serves_its_clients(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
@@ -246,6 +247,7 @@ async def test_a_port_keeps_few_strangers_and_serves_its_clients(
         assert not closed[-1].done(), "the oldest are closed"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PORTS)
 async def test_a_port_closes_strangers_after_its_deadline(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str

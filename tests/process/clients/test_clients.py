@@ -103,6 +103,7 @@ def one_broker(cluster: Running) -> Callable[[], str]:
 _turn = count()
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("config", SETTINGS, ids=str)
 def test_confluent_kafka(one_broker: Callable[[], str], config: dict[str, Any]) -> None:
     topic = f"confluent-{SETTINGS.index(config)}"
@@ -113,6 +114,7 @@ def test_confluent_kafka(one_broker: Callable[[], str], config: dict[str, Any]) 
     assert_whole(confluent_read(one_broker(), topic))
 
 
+@pytest.mark.smoke
 def test_confluent_kafka_deletes_records(cluster: Running) -> None:
     """They are deleted on all replicas, and a consumer begins after them."""
     cluster.fresh_topic("deleted", PARTITIONS)
@@ -130,6 +132,7 @@ def test_confluent_kafka_deletes_records(cluster: Running) -> None:
         consumer.close()
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("config", SETTINGS, ids=str)
 def test_kafka_python(one_broker: Callable[[], str], config: dict[str, Any]) -> None:
     topic = f"kafka-python-{SETTINGS.index(config)}"
@@ -172,6 +175,7 @@ def kafka_python_read(bootstrap: str, topic: str, records: int = RECORDS) -> Rea
     return read
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("acks", [0, 1, "all"])
 async def test_aiokafka(cluster: Running, one_broker: Callable[[], str], acks: int | str) -> None:
     topic = f"aiokafka-{acks}"
@@ -198,6 +202,7 @@ async def test_aiokafka(cluster: Running, one_broker: Callable[[], str], acks: i
     assert_whole(read, records)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("module", ["faststream.kafka", "faststream.confluent"])
 async def test_faststream(one_broker: Callable[[], str], module: str) -> None:
     """An application that replies to each message of one topic in another, with consumer groups."""

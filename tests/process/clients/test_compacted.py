@@ -54,6 +54,7 @@ async def by_aiokafka(cluster: Running) -> Found:
     return found
 
 
+@pytest.mark.smoke
 def test_every_client_gets_the_last_record_of_each_key(cluster: Running) -> None:
     cluster.fresh_topic(
         TOPIC,

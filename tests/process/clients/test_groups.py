@@ -30,6 +30,7 @@ PROTOCOLS = pytest.mark.parametrize(
 """The protocols of the two members: both classic, both of KIP-848, or one of each."""
 
 
+@pytest.mark.smoke
 @PROTOCOLS
 def test_two_consumers_share_a_topic(cluster: Running, protocols: tuple[str, ...]) -> None:
     topic = f"shared-{'-'.join(protocols)}"

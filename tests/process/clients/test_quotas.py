@@ -63,6 +63,7 @@ def read_until_told_to_wait(client: Client) -> int:
     return found
 
 
+@pytest.mark.smoke
 def test_only_clients_over_their_quota_are_throttled(cluster: Running) -> None:
     limits = f"producer_byte_rate={RATE},consumer_byte_rate={RATE}"
     greedy_ones = ("--bootstrap-server", cluster.bootstrap_servers, "--client", "greedy")

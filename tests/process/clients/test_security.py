@@ -109,6 +109,7 @@ class TokenOfAlice(KafkaTokenProvider):
         return self._node.token("alice")[0]
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("mechanism", [*MECHANISMS, "SSL"])
 def test_kafka_python(node: SecuredNode, mechanism: str) -> None:
     settings: dict[str, Any] = {"ssl_cafile": str(node.authority)}

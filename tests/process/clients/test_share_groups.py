@@ -62,6 +62,7 @@ def test_each_record_is_accepted_once_although_a_broker_is_killed(kafka: Cluster
         consumer.close()
 
 
+@pytest.mark.smoke
 def test_librdkafka_sees_what_it_sees_in_kafka(kafka: Cluster) -> None:
     assert list(share_scenario.run(kafka.bootstrap_servers)) == share_scenario.IN_KAFKA
 

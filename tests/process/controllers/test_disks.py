@@ -38,6 +38,7 @@ def wait_for_log(cluster: Running, name: str, other: str) -> None:
     cluster.wait_for(same, f"{name} to have the log of {other}", PROCESSES_S)
 
 
+@pytest.mark.smoke
 def test_damaged_records_are_fetched_again(cluster: Running) -> None:
     """The damage is found at the start, logged and repaired. Damaged records are never sent."""
     cluster.fresh_topic("before", 3)

@@ -44,6 +44,7 @@ def disks(nodes: Nodes) -> dict[int, str]:
     return {voter["id"]: voter.get("directoryId") for voter in json.loads(found[1])}
 
 
+@pytest.mark.smoke
 def test_a_quorum_grows_from_a_standalone_controller(nodes: Nodes) -> None:
     begin(nodes, 2, "--no-initial-controllers", roles="broker,controller")
     begin(nodes, 1, "--standalone")

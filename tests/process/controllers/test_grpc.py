@@ -50,6 +50,7 @@ def active(cluster: Running) -> Iterator[grpc.Channel]:
         yield channel
 
 
+@pytest.mark.smoke
 def test_reflection_lists_the_services(channel: grpc.Channel) -> None:
     database = ProtoReflectionDescriptorDatabase(channel)
     assert set(database.get_services()) >= set(OURS)
@@ -81,6 +82,7 @@ def test_grpcurl(cluster: Running) -> None:
     assert len(answer["brokers"]) == len(answer["controllers"]) == 3
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("service", ["", *OURS])
 def test_each_service_has_its_own_health(cluster: Running, service: str) -> None:
     """Only the active controller accepts changes."""
@@ -95,12 +97,14 @@ def test_each_service_has_its_own_health(cluster: Running, service: str) -> None
     assert serving == ({active} if service in changes else set(CONTROLLERS))
 
 
+@pytest.mark.smoke
 def test_the_health_of_an_unknown_service_is_not_found(channel: grpc.Channel) -> None:
     with pytest.raises(grpc.RpcError) as caught:
         check_health(channel, "klamm.v1.NoSuchService")
     assert caught.value.code() is grpc.StatusCode.NOT_FOUND
 
 
+@pytest.mark.smoke
 def test_each_controller_returns_the_offset_of_its_state(
     cluster: Running, channel: grpc.Channel
 ) -> None:
@@ -130,6 +134,7 @@ def test_each_controller_returns_the_offset_of_its_state(
             assert answer.header.cluster_id == cluster.cluster.layout.cluster_id
 
 
+@pytest.mark.smoke
 def test_a_read_with_a_minimum_offset_sees_earlier_writes(
     cluster: Running, channel: grpc.Channel, request: pytest.FixtureRequest
 ) -> None:
@@ -154,6 +159,7 @@ def test_a_read_with_a_minimum_offset_sees_earlier_writes(
     assert answer.header.offset >= made.committed_offset
 
 
+@pytest.mark.smoke
 def test_a_read_at_an_offset_sees_what_was_there(
     cluster: Running, channel: grpc.Channel, request: pytest.FixtureRequest
 ) -> None:
@@ -186,6 +192,7 @@ def test_a_read_at_an_offset_sees_what_was_there(
     assert names == []
 
 
+@pytest.mark.smoke
 def test_watch_returns_all_records(
     cluster: Running, channel: grpc.Channel, request: pytest.FixtureRequest
 ) -> None:
@@ -210,6 +217,7 @@ def test_watch_returns_all_records(
     assert made.timestamp_ms > 0
 
 
+@pytest.mark.smoke
 def test_a_standby_refuses_changes_and_names_the_leader(cluster: Running) -> None:
     leader = cluster.active_controller()
     standby = next(controller for controller in cluster.controllers if controller != leader)
@@ -249,6 +257,7 @@ BAD_QUERIES = {
 }
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("field", BAD_QUERIES)
 def test_the_error_for_an_invalid_query_names_the_field(active: grpc.Channel, field: str) -> None:
     method, request = BAD_QUERIES[field]
@@ -258,6 +267,7 @@ def test_the_error_for_an_invalid_query_names_the_field(active: grpc.Channel, fi
     assert_violation(caught.value, field)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("field", "request_"),
     [
@@ -274,6 +284,7 @@ def test_the_error_for_an_invalid_watch_names_the_field(
     assert_violation(caught.value, field)
 
 
+@pytest.mark.smoke
 def test_invalid_bytes_are_refused(active: grpc.Channel) -> None:
     call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = active.unary_unary(
         "/klamm.v1.AdminService/CreateTopics"

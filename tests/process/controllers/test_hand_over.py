@@ -98,6 +98,7 @@ async def stop(cluster: Running, load: Load, other: ControllerClient) -> None:
     await cluster.cluster.start_node(controller_name(leader))
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(("hand_over", "times"), [(transfer, TRANSFERS), (stop, 2)])
 def test_no_write_fails_or_is_repeated_when_the_leader_hands_over(
     cluster: Running, hand_over: Callable[..., Awaitable[None]], times: int

@@ -123,6 +123,7 @@ def _everything(root: Path) -> dict[Path, tuple[int, bytes]]:
     return {file: (file.stat().st_mtime_ns, file.read_bytes()) for file in files}
 
 
+@pytest.mark.smoke
 def test_a_snapshot_is_restored_into_a_new_cluster(nodes: Nodes, tmp_path: Path) -> None:
     _, data = prepare()
     source = tmp_path / SOURCE.name

@@ -116,6 +116,7 @@ def test_a_broker_starts_from_a_snapshot_and_serves(small: Running) -> None:
     produce_and_read(small, name, led[0])
 
 
+@pytest.mark.smoke
 def test_a_controller_that_was_down_catches_up_by_snapshot(small: Running) -> None:
     active = small.active_controller()
     laggard = next(controller for controller in small.controllers if controller != active)

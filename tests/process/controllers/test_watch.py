@@ -21,6 +21,7 @@ from tests.process.toolchains import EXAMPLES, fetched, run
 pytestmark = pytest.mark.process
 
 
+@pytest.mark.smoke
 @pytest.mark.kills
 async def test_a_watch_goes_through_a_failover_and_ends_without_a_majority(tmp_path: Path) -> None:
     with running(tmp_path / "dir", brokers=1) as cluster:

@@ -64,6 +64,7 @@ def test_a_leader_killed_under_a_producer_without_idempotence(cluster: Running) 
     assert report.failed == []
 
 
+@pytest.mark.smoke
 def test_the_active_controller_and_a_leader_killed_at_once(cluster: Running) -> None:
     kill_controller_and_leader(cluster)
 
@@ -164,6 +165,7 @@ def test_the_whole_cluster_is_stopped_and_started_again(cluster: Running) -> Non
         more.wait_acknowledged(GO_ON)
 
 
+@pytest.mark.smoke
 def test_all_nodes_are_killed_at_once(cluster: Running) -> None:
     """Like a power cut after which the disks have everything: all acknowledged records remain."""
     with workload(cluster, "cut") as load:

@@ -251,6 +251,7 @@ def test_the_end_of_a_log_is_missing(cluster: Running) -> None:
     all_is_there(cluster, "cut")
 
 
+@pytest.mark.smoke
 def test_an_operator_elects_a_leader_if_no_replica_has_all_records(cluster: Running) -> None:
     cluster.fresh_topic("decided", 1, min_insync_replicas="1")
     produce(cluster, "decided", RECORDS // 2)

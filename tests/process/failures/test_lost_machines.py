@@ -40,6 +40,7 @@ def wait_for_pings(shared: Cluster) -> None:
     shared.until(lambda: shared.in_sync() and all(map(is_pinged, counts, counts.values())))
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("lose", [Cluster.paused, Cluster.cut], ids=["frozen", "cut off"])
 @pytest.mark.parametrize(
     "leader",

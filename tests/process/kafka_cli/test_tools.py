@@ -16,12 +16,14 @@ from tests.process.kafka_cli.cases import Case
 pytestmark = pytest.mark.process
 
 FILES = sorted(cases.HERE.glob("*.toml"))
+SMOKE = ("topics", "acls", "configs")
 EXCEPTIONS_MAX = 5
 
 
 def _in_a_cluster(path: Path) -> ParameterSet:
     mark = pytest.mark.klamm(controllers=1, brokers=1, config=cases.config(path))
-    return pytest.param(path, id=path.stem, marks=mark)
+    marks = [mark, pytest.mark.smoke] if path.stem in SMOKE else [mark]
+    return pytest.param(path, id=path.stem, marks=marks)
 
 
 @pytest.mark.parametrize("path", [_in_a_cluster(path) for path in FILES])

@@ -66,11 +66,13 @@ def test_the_golden_files_are_small() -> None:
     )
 
 
+@pytest.mark.smoke
 def test_records_keep_their_offsets(cluster: Running) -> None:
     assert cluster.records("plain", "offset", "value") == [(1, "one"), (2, "two"), (3, "three")]
     assert cluster.records("compacted", "offset", "value") == [(1, "new"), (2, "last")]
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 def test_a_group_keeps_its_member_and_its_offset(cluster: Running, protocol: str) -> None:
     assert committed_offset(cluster, protocol) == 2
@@ -81,12 +83,14 @@ def test_a_group_keeps_its_member_and_its_offset(cluster: Running, protocol: str
         assert record.value() == b"two"
 
 
+@pytest.mark.smoke
 def test_a_share_group_delivers_only_the_released_record_again(cluster: Running) -> None:
     with closing(share_member(cluster)) as member:
         records = take(member)
         assert [(record.value(), record.delivery_count()) for record in records] == [(b"two", 2)]
 
 
+@pytest.mark.smoke
 def test_an_idempotent_producers_retry_is_recognized(cluster: Running) -> None:
     batch = (GOLDEN / BROKER / "idempotent-0" / f"{0:020}.log").read_bytes()
     with RawBroker(cluster.address(BROKER)) as broker:
@@ -97,6 +101,7 @@ def test_an_idempotent_producers_retry_is_recognized(cluster: Running) -> None:
     assert cluster.records("idempotent") == ["once"]
 
 
+@pytest.mark.smoke
 def test_a_producer_whose_records_were_deleted_is_known(cluster: Running) -> None:
     """Only `producers.snapshot` has it. A broker that cannot read this file replays the log."""
     request = DescribeProducersRequest(topics=[TopicRequest(name="trimmed", partition_indexes=[0])])
@@ -105,6 +110,7 @@ def test_a_producer_whose_records_were_deleted_is_known(cluster: Running) -> Non
     assert [producer.last_sequence for producer in topic.partitions[0].active_producers] == [1]
 
 
+@pytest.mark.smoke
 def test_transactions_keep_their_outcomes_and_an_open_one_can_commit(cluster: Running) -> None:
     assert cluster.records("payments") == ["committed"]
     offsets = [committed_offset(cluster, group) for group in ("committed", "aborted", "open")]
@@ -125,6 +131,7 @@ def test_transactions_keep_their_outcomes_and_an_open_one_can_commit(cluster: Ru
     until(lambda: committed_offset(cluster, "open") == 3, "the transaction's offset")
 
 
+@pytest.mark.smoke
 def test_the_nodes_find_nothing_damaged_or_lost(cluster: Running) -> None:
     """They would go on without a checkpoint file that they cannot read, and only report it."""
     for metric in ("raft_log_damage_total", "controller_unclean_elections_total"):

@@ -37,6 +37,7 @@ def test_nodes_show_the_version_that_the_command_prints(cluster: Running) -> Non
         cluster.wait_metric(node, "klamm_ready", 1)
 
 
+@pytest.mark.smoke
 def test_the_active_controller_names_lost_nodes(cluster: Running) -> None:
     def is_shown_once(series: str, value: float) -> bool:
         values = (cluster.metric(controller, series) for controller in cluster.controllers)

@@ -77,6 +77,7 @@ def copies(broker: Path) -> list[Path]:
     return list(broker.glob(f"**/{TOPIC}-*"))
 
 
+@pytest.mark.smoke
 def test_partitions_leave_a_broker_although_their_new_broker_is_killed(cluster: Running) -> None:
     cluster.fresh_topic(TOPIC, PARTITIONS, min_insync_replicas="2")
     reassign(cluster, TOPIC, "--to", "1,2,3")

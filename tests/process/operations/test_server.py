@@ -143,6 +143,7 @@ def test_a_user_of_kafka_storage_is_the_first_to_log_in(server: Server) -> None:
     assert producer.list_topics(timeout=PROCESSES_S).cluster_id == "one"
 
 
+@pytest.mark.smoke
 def test_a_formatted_node_starts_with_kafkas_own_file(server: Server) -> None:
     """It has neither a cluster id nor voters."""
     lines = server.file.read_text().splitlines()

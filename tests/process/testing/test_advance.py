@@ -27,6 +27,7 @@ def read(reader: Consumer) -> str:
     return bytes(message.value() or b"").decode()
 
 
+@pytest.mark.smoke
 def test_records_are_deleted_and_later_ones_are_new(kafka: Cluster) -> None:
     kafka.create_topic("orders", partitions=2)
     kafka.produce("orders", "one", "two")

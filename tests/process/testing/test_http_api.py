@@ -58,6 +58,7 @@ def values(directory: str) -> list[str]:
     return klamm(*words)[1].split()
 
 
+@pytest.mark.smoke
 def test_a_lost_response_does_not_store_a_record_twice(api: httpx.Client, directory: str) -> None:
     fault = {"api": "Produce", "topic": "orders", "then": "response lost"}
     made = api.post("/faults", json=fault)

@@ -151,6 +151,7 @@ def test_a_broker_that_is_restarted_has_the_same_faults(kafka: Cluster) -> None:
     assert fault.hits
 
 
+@pytest.mark.smoke
 def test_transactions_survive_lost_responses(kafka: Cluster) -> None:
     kafka.create_topic("orders")
     kafka.create_topic("bills")

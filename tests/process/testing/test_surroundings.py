@@ -1,6 +1,6 @@
 """The README's test in other people's projects: beside what they patch, and with their variables.
 
-Each case runs pytest in a new project, with the real libraries. `make test` combines several
+Each case runs pytest in a new project, with the real libraries. `make test-all` combines several
 surroundings in one run; the long tests try each one alone.
 """
 

@@ -104,6 +104,7 @@ def run(directory: Path, tests: str, *options: str) -> subprocess.CompletedProce
     )
 
 
+@pytest.mark.smoke
 def test_it_finds_the_lost_response_and_how_to_repeat_it(tmp_path: Path) -> None:
     options = ("--klamm-sweep-only=response lost", "--klamm-sweep-exactly-once", "-q")
     done = run(tmp_path, TWICE.replace("LINE", LINE), *options)

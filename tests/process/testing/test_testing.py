@@ -22,6 +22,7 @@ from tests.deadline import PROCESSES_S
 pytestmark = pytest.mark.process
 
 
+@pytest.mark.smoke
 def test_orders_survive_a_dead_broker(kafka: Cluster) -> None:
     kafka.create_topic("orders", partitions=3)
     kafka.produce("orders", "three apples")

@@ -111,6 +111,7 @@ def test_topics_from_creation_to_deletion(terminal: Terminal) -> None:
     assert "short" not in [row["name"] for row in terminal.json("topics", "list")]
 
 
+@pytest.mark.smoke
 def test_records_are_produced_and_consumed(terminal: Terminal) -> None:
     terminal.json("topics", "create", "letters", "-p", "3")
     lines = "".join(f"k{number}:value {number}\n" for number in range(100))
@@ -155,6 +156,7 @@ def test_events_are_followed_through_a_broker(terminal: Terminal) -> None:
         watching.kill()
 
 
+@pytest.mark.smoke
 def test_a_failover_is_explained(terminal: Terminal) -> None:
     terminal.json("topics", "create", "explained", "-p", "1", "-r", "3", "-c", "retention.ms=60000")
     (topic,) = terminal.json("topics", "describe", "explained")

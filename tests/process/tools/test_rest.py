@@ -142,6 +142,7 @@ def test_a_topic_from_creation_to_deletion(rest: httpx.Client) -> None:
     assert (gone.status_code, gone.json()["error_code"]) == (404, 40403)
 
 
+@pytest.mark.smoke
 def test_records_are_produced_and_read_page_by_page(rest: httpx.Client) -> None:
     create(rest, "paged")
     records = [{"value": {"type": "STRING", "data": f"v{number}"}} for number in range(5)]

@@ -47,6 +47,7 @@ class CollidingRequests(Requests):
         return super()._value(field, 0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("salted")
 async def test_topic_ids_with_one_hash_are_not_compared_with_each_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -79,6 +80,7 @@ def test_constants_keep_their_hash(request: pytest.FixtureRequest) -> None:
     assert {UUID(int=0), UUID(int=1)} == constants
 
 
+@pytest.mark.slow
 def test_numbers_that_collide_are_made_distinct_as_quickly_as_others() -> None:
     """The first numbers occupy the slots in which a dict of their size looks for 0."""
     slots = 2**14

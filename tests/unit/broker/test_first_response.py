@@ -10,6 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from klamm.common.ids import Offset
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.protocol.api import ApiKey
@@ -49,6 +51,7 @@ class UnfencingController(Controller):
             yield controller_pb2.SessionResponse(is_fenced=False)
 
 
+@pytest.mark.slow
 async def test_a_client_that_waits_for_a_starting_broker_finds_it_listed(tmp_path: Path) -> None:
     controller = UnfencingController()  # type: ignore[abstract]
     await controller.server.start()

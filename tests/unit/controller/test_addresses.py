@@ -44,6 +44,7 @@ def test_only_an_address_that_was_configured_is_recorded(advertised: str, host: 
     assert endpoint.host == host
 
 
+@pytest.mark.slow
 async def test_voters_that_have_each_others_addresses_elect_a_leader(tmp_path: Path) -> None:
     """The log has the former addresses, at each of which another voter responds."""
     async with members(tmp_path) as group:

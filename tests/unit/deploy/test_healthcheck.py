@@ -40,6 +40,7 @@ async def adjacent_servers(reasons: Sequence[str]) -> tuple[int, HealthServer, H
             return port, broker, controller
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("roles", "controller_says", "status"),
     [

@@ -4,10 +4,13 @@ import ast
 import re
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = ROOT / "docs" / "development" / "past-vulnerabilities.md"
 
 
+@pytest.mark.slow
 def test_each_named_test_exists() -> None:
     named = set(re.findall(r"`(test_\w+)`", PAGE.read_text()))
     code = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
@@ -27,6 +30,7 @@ def test_each_promise_of_the_security_page_names_a_test() -> None:
 SECRETS = re.compile(r"password|proof|signature|stored|secret|nonce")
 
 
+@pytest.mark.slow
 def test_secrets_are_compared_in_constant_time() -> None:
     """With hmac.compare_digest instead of ==."""
     places = [

@@ -3,10 +3,13 @@
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from klamm import run_node
 from tests.deadline import PROCESSES_S
 
 
+@pytest.mark.slow
 def test_files_in_the_working_directory_are_not_imported(tmp_path: Path) -> None:
     """Users run `klamm quorum recover` in their projects, which may have a `secrets.py`."""
     for name in ("secrets", "argparse", "klamm"):

@@ -54,6 +54,7 @@ async def topic(one: OneBroker, **configs: str) -> None:
     await one.controllers.create_topics(pb.CreateTopicsRequest(topics=[new]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", versions(ApiKey.CREATE_PARTITIONS))
 async def test_create_partitions(one: OneBroker, version: int) -> None:
     await topic(one)

@@ -134,6 +134,7 @@ async def produce_to_all(broker: OneBroker, records: memoryview) -> tuple[list[A
         tracemalloc.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("config", "size_bytes", "codes"),
     [
@@ -238,6 +239,7 @@ async def test_an_expensive_pattern_is_matched_in_pieces_and_gets_its_assignment
         assert [is_on_the_loop for _, is_on_the_loop in pieces] == [False]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pattern", "code"),
     [("bill.*", ErrorCode.NONE), (".*a.{1000}", ErrorCode.INVALID_REGULAR_EXPRESSION)],

@@ -106,6 +106,7 @@ def test_others_get_all_partitions_at_once(
     assert len(Reader(leader, replica_id, has_session=has_session).fetch()) == PARTITIONS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("busy_count", [2, 2 * PORTION_ROWS])
 def test_busy_partitions_that_fill_each_response_do_not_starve_others(
     leader: Replicas, busy_count: int

@@ -120,6 +120,7 @@ async def is_loading(replicas: Replicas) -> None:
     await wait_until(hangs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("wait_ms", "min_bytes"), [(0, 1), (60_000, 0), (60_000, 100_000)])
 async def test_a_consumer_gets_old_records_however_briefly_it_wants_to_wait(
     replicas: Replicas, disk: Disk, wait_ms: int, min_bytes: int

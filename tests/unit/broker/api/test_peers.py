@@ -24,6 +24,7 @@ class Silent:
         return
 
 
+@pytest.mark.slow
 async def test_requests_that_wait_for_a_silent_broker_fail_with_the_first() -> None:
     async def connect(*_: object) -> Silent:
         return Silent()

@@ -12,6 +12,7 @@ from tests.unit.broker.api.one_broker import OneBroker
 ALTER = ApiKey.ALTER_USER_SCRAM_CREDENTIALS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "mechanisms", "code"),
     [

@@ -41,6 +41,7 @@ async def broker(controller: Controller, tmp_path: Path) -> AsyncIterator[asynci
         yield running
 
 
+@pytest.mark.slow
 async def test_a_snapshot_without_the_brokers_directory_deletes_nothing(
     controller: Controller, broker: asyncio.Task[None], tmp_path: Path
 ) -> None:
@@ -73,6 +74,7 @@ def registered_with_another_directory(broker_epoch: int, offset: int) -> Metadat
     return replace(FORMER, brokers=FORMER.brokers.set(ME, other), provenance=provenance)
 
 
+@pytest.mark.slow
 async def test_a_broker_that_was_replaced_while_it_was_cut_off_stops(
     controller: Controller, broker: asyncio.Task[None], tmp_path: Path
 ) -> None:
@@ -86,6 +88,7 @@ async def test_a_broker_that_was_replaced_while_it_was_cut_off_stops(
         await broker
 
 
+@pytest.mark.slow
 async def test_a_backup_from_before_the_disk_was_replaced_does_not_stop_the_broker(
     controller: Controller, broker: asyncio.Task[None], caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -23,6 +23,7 @@ def orders(*partitions: PartitionImage) -> TopicsImage:
     return TopicsImage(Map({topic.topic_id: topic}), Map({topic.name: topic.topic_id}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("images", "waits_for"),
     [

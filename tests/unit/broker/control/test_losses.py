@@ -89,6 +89,7 @@ async def test_a_power_failure_and_an_end_arrive_together(world: SilentControlle
     assert requests.log_ends(request) == ((TOPIC, 3, 2, end),)
 
 
+@pytest.mark.slow
 def test_an_end_that_is_under_way_holds_up_no_checkpoint() -> None:
     reports = SilentControllers().reports
     end = LogEnd(NodeId(1), Offset(5), Epoch(0), Offset(9), Offset(9))

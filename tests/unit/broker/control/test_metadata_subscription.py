@@ -106,6 +106,7 @@ async def test_committed_records_are_loaded_once_and_in_order() -> None:
         assert (request.caller.cluster_id, request.caller.node_id) == (CLUSTER, 7)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["killed", "frozen", "cut off", "resigned"])
 async def test_the_follower_changes_to_the_next_leader(
     fault: str, monkeypatch: pytest.MonkeyPatch
@@ -147,6 +148,7 @@ async def test_the_follower_leaves_a_leader_that_has_died_before_the_first_fetch
         await it.loader.reached(1)
 
 
+@pytest.mark.slow
 async def test_no_records_are_taken_while_no_controller_is_active() -> None:
     async with world() as it:
         it.log.elect(NO_NODE)
@@ -186,6 +188,7 @@ async def test_a_restored_metadata_log_ends_the_broker_with_an_explanation() -> 
         assert it.follower.divergence == ""
 
 
+@pytest.mark.slow
 async def test_controllers_that_count_their_epochs_anew_are_noticed() -> None:
     async with world() as it:
         it.log.commit(2)
@@ -197,6 +200,7 @@ async def test_controllers_that_count_their_epochs_anew_are_noticed() -> None:
         await wait_until(lambda: it.follower.divergence)
 
 
+@pytest.mark.slow
 async def test_controllers_of_another_cluster_end_the_broker() -> None:
     async with world() as it:
         for controller in it.controllers:
@@ -205,6 +209,7 @@ async def test_controllers_of_another_cluster_end_the_broker() -> None:
             await it.task
 
 
+@pytest.mark.slow
 async def test_one_address_at_which_another_cluster_responds_is_ignored() -> None:
     async with world() as it:
         ours, foreign = it.controllers

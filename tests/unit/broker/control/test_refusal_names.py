@@ -7,6 +7,7 @@ from klamm.common.rpc.status import ConnectionLostError
 from klamm.v1 import quorum_pb2 as pb
 
 
+@pytest.mark.slow
 def test_an_unknown_error_of_a_newer_controller_is_shown_as_a_number() -> None:
     wire = pb.FetchResponse.FromString(b"\x08\x63")  # error: 99
     with pytest.raises(ConnectionLostError, match="host:1 rejected the request: 99"):

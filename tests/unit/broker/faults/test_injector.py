@@ -93,6 +93,7 @@ def rows(response: Any) -> dict[tuple[str, int], str]:
     }
 
 
+@pytest.mark.slow
 async def test_only_the_partition_that_matches_gets_an_error(world: FaultyBroker) -> None:
     client = await world.client()
     fault = await world.inject(

@@ -394,6 +394,7 @@ def _told_before_it_is_stored(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ConsumerHistory, "write", always)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "plant",
     [_given_away_too_early, _gone_is_waited_for, _owners_are_forgotten, _told_before_it_is_stored],

@@ -129,6 +129,7 @@ def java_hash(text: str) -> int:
     return abs(value - 2**32 if value >= 2**31 else value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", versions(ApiKey.JOIN_GROUP))
 async def test_a_member_joins_and_leaves_in_every_version(one: OneBroker, version: int) -> None:
     member_id = await member(one, version, min(version, 5))
@@ -152,6 +153,7 @@ async def test_leaving_an_unknown_group_returns_an_error_for_each_member(
     assert (answer.error_code, [row.error_code for row in answer.members]) == told
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", versions(ApiKey.OFFSET_COMMIT))
 async def test_offsets_are_committed_and_fetched_in_every_version(
     one: OneBroker, version: int

@@ -83,6 +83,7 @@ async def test_a_member_joins_sends_heartbeats_and_leaves(one: OneBroker, versio
     assert (await beat(one, version, **me)).error_code == ErrorCode.UNKNOWN_MEMBER_ID
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("more", "code"),
     [

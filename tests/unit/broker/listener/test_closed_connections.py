@@ -39,6 +39,7 @@ def protocols() -> "weakref.WeakSet[object]":
     return weakref.WeakSet(found for found in gc.get_objects() if isinstance(found, kinds))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["PLAINTEXT", "SSL", "SASL_SSL"])
 async def test_both_ends_are_freed(tmp_path: Path, protocol: str) -> None:
     authority = Authority.new("tests")

@@ -30,6 +30,7 @@ class Transport:
         self.outbox.is_blocked = self.taken >= self.room
 
 
+@pytest.mark.slow
 @given(
     buffers=st.lists(st.tuples(st.integers(0, 700_000), st.booleans()), max_size=12),
     room=st.integers(1, 1_000_000),

@@ -46,6 +46,7 @@ def queued_requests() -> QueuedRequests:
     return QueuedRequests(1, 1_000, cast("asyncio.AbstractEventLoop", Loop()))
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(1, 2_000), max_size=30), st.data())
 def test_requests_that_have_begun_fit_into_the_memory(
     sizes: list[int], data: st.DataObject
@@ -123,6 +124,7 @@ async def test_a_client_that_stops_sending_is_disconnected_if_others_wait_for_me
         await client.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("most", ["1", "500"])
 async def test_many_concurrent_requests_are_answered_in_turns(most: str) -> None:
     async with listening(

@@ -33,6 +33,7 @@ BUSY = 40
 """The number of clients. Each has more pending requests than are handled during the test."""
 
 
+@pytest.mark.slow
 async def test_busy_clients_do_not_delay_others() -> None:
     handled = 0
 

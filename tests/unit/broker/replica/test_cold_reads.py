@@ -60,6 +60,7 @@ async def test_a_cancelled_read_frees_its_thread_when_the_disk_has_responded() -
     assert await asyncio.wait_for(later, DEADLINE_S)
 
 
+@pytest.mark.slow
 async def test_a_reader_that_is_turned_away_repeatedly_is_woken_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

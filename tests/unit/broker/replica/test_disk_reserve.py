@@ -185,6 +185,7 @@ def test_a_full_disk_is_logged_once_however_long_it_lasts(
     assert caplog.messages == ["disk full: rejecting writes", "accepting writes again"]
 
 
+@pytest.mark.slow
 async def test_a_lower_retention_frees_a_full_disk_although_nobody_writes(tmp_path: Path) -> None:
     """And not only at the next log.retention.check.interval.ms."""
     files = SimFiles(capacity=SMALL_DISK_BYTES)

@@ -43,6 +43,7 @@ def watch_for_a_minute(
     return SimulatedLoop(Random(0)).run_world(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "text"), [(errno.EIO, "Input/output error"), (errno.EROFS, "Read-only file system")]
 )

@@ -256,6 +256,7 @@ async def test_the_work_can_be_done_again(
             break
 
 
+@pytest.mark.slow
 @EACH_FAULT
 async def test_a_failed_shutdown_hides_no_loss(operation: str, code: int) -> None:
     """The power fails afterwards. Without a report, the replica would count as complete."""
@@ -274,6 +275,7 @@ async def test_a_failed_shutdown_hides_no_loss(operation: str, code: int) -> Non
             break
 
 
+@pytest.mark.slow
 @EACH_FAULT
 async def test_a_failed_start_changes_no_records(
     stopped: SimFiles, operation: str, code: int
@@ -431,6 +433,7 @@ async def test_work_that_meets_an_unreadable_segment_deletes_no_other_records(
     assert read_records(log.read_verified(Offset(8), 1))[0].value == b"value"
 
 
+@pytest.mark.slow
 @EACH_FAULT
 async def test_a_damaged_follower_that_cannot_cut_its_log_stays_reported(
     stopped: SimFiles, operation: str, code: int

@@ -42,6 +42,7 @@ async def damage_a_length(files: SimFiles, replicas: Replicas) -> None:
     files.replace_content(SEGMENT, content[: len(content) // 2] + b"\xff" * 80)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "stops"])
 @pytest.mark.parametrize(
     ("end", "boot_id", "reports"),
@@ -91,6 +92,7 @@ async def fail_to_start(files: SimFiles, boot_id: str, operations: int, *, is_ki
     return has_loaded
 
 
+@pytest.mark.slow
 async def test_the_mark_of_a_clean_shutdown_is_gone_for_good_after_a_start() -> None:
     """Also if the start before was killed right after it had removed the mark."""
     for operations in range(30):
@@ -125,6 +127,7 @@ async def test_nothing_is_cut_off_if_that_cannot_be_marked() -> None:
     assert files.content(SEGMENT) == before
 
 
+@pytest.mark.slow
 async def test_registrations_are_remembered_until_an_epoch_is_written() -> None:
     files, _ = await serving()
     ids = [UUID(int=number) for number in range(INCARNATIONS_MAX + 2)]

@@ -224,6 +224,7 @@ async def test_refused_partitions_are_sent_again() -> None:
     assert [len(request.topics) for request in asked[:2]] == [1, 1]
 
 
+@pytest.mark.slow
 async def test_partitions_that_move_while_a_request_is_made_leave_the_session(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -63,6 +63,7 @@ async def flush(replicas: Replicas, partition: Partition) -> None:
     await maintenance._checkpoint(partition, replicas.manager._log_directory)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("work", [expire, compact, flush])
 async def test_work_in_a_thread_does_not_reach_the_files_of_a_later_topic(
     tmp_path: Path, work: Callable[[Replicas, Partition], Awaitable[None]]
@@ -145,6 +146,7 @@ async def assert_is_unaffected(replicas: Replicas) -> None:
     assert again.partition().log_start_offset == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True], ids=["one process", "killed in between"])
 @pytest.mark.parametrize("checkpoints", ["none", "in between", "afterwards"])
 async def test_the_offsets_of_a_deleted_topic_do_not_apply_to_a_later_one(

@@ -413,6 +413,7 @@ def test_changed_configs_apply_to_partitions_at_once(replicas: Replicas) -> None
     assert {one_partition.config.segment_bytes for one_partition in partitions} == {1 << 30}
 
 
+@pytest.mark.slow
 async def test_producers_expire_after_the_time_that_is_set_now(replicas: Replicas) -> None:
     replicas.publish(partition_image(isr=(ME,)))
     held = replicas.partition()

@@ -138,6 +138,7 @@ def test_records_without_timestamps_have_the_age_of_their_file(replicas: Replica
         assert held.log_start_offset == start
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", range(0, 66, 5))
 async def test_damaged_segments_have_the_age_of_their_file(tmp_path: Path, at: int) -> None:
     """A damaged timestamp, or indexes that cannot be loaded, once kept them and all later ones for
@@ -283,6 +284,7 @@ def test_segment_ms_limits_the_time_between_a_segments_records(replicas: Replica
     assert files(replicas) == [0, 2, 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("old_batches", [5, 2_500])
 async def test_a_time_index_without_its_end_lets_no_young_record_expire(
     replicas: Replicas, old_batches: int

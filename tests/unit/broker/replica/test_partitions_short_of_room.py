@@ -316,6 +316,7 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     assert {perhaps for _, _, perhaps in again.losses.reported} == {True}
 
 
+@pytest.mark.slow
 @SHORT
 @pytest.mark.parametrize("deleted", [1, 2], ids=["one segment", "all records"])
 @pytest.mark.parametrize("is_checkpointed", [False, True])

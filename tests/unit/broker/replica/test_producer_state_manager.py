@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -31,6 +32,7 @@ def append(log: Log, memory: ProducerStateManager, producer_id: int, sequence: i
     log.append(data)
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.one_of(
@@ -63,6 +65,7 @@ def test_the_state_equals_one_rebuilt_from_the_log(
         producer_state_manager.SAVE_INTERVAL_BATCHES = real
 
 
+@pytest.mark.slow
 def test_a_snapshot_is_used_only_for_its_own_log() -> None:
     log = Log.open(SimFiles(), Path("/log"))
     memory = ProducerStateManager()

@@ -4,6 +4,8 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
+
 from broker.replica.disk.log_directory import LogDirectory
 from broker.replica.loss_verdict import Saved
 from klamm.common.clock import SystemClock
@@ -30,6 +32,7 @@ class SlowFiles(SystemFiles):
         self.second.set()
 
 
+@pytest.mark.slow
 def test_a_shutdown_waits_for_a_periodic_checkpoint(tmp_path: Path) -> None:
     """The task is cancelled, but its thread continues. Once, both wrote the same temporary file."""
     files = SlowFiles()

@@ -165,6 +165,7 @@ async def test_a_former_disk_keeps_the_records_that_it_would_truncate(replicas: 
     assert again.partition().fetch_position() is not None
 
 
+@pytest.mark.slow
 async def test_so_does_a_former_disk_that_has_no_room_to_open_them_at_first() -> None:
     files = SimFiles()
     directory = Path("/data")

@@ -15,6 +15,7 @@ from klamm.common.log.records import NewRecord
 from tests.sim.loop import SimulatedLoop
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("outage_s", "is_written"), [(15, True), (60, False)])
 def test_dead_letters_outlast_a_restart(outage_s: int, is_written: bool) -> None:
     """Kafka tries for 15 s."""

@@ -2,11 +2,14 @@
 
 from pathlib import Path
 
+import pytest
+
 from broker.shares.configs import share_configs
 from klamm.common.config.group_keys import violations
 from tests.unit.broker.api.one_broker import OneBroker
 
 
+@pytest.mark.slow
 async def test_flags_may_have_capitals_and_values_blanks(tmp_path: Path) -> None:
     """`kafka.configure_group` makes "True" of True."""
     own = {

@@ -3,6 +3,7 @@
 import random
 from uuid import UUID
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -114,6 +115,7 @@ def check(view: View) -> None:
     assert len(view.collisions) == len(marked), "two topic names collide"
 
 
+@pytest.mark.slow
 @settings(max_examples=120, deadline=None)
 @given(STEPS)
 def test_the_rules_hold_in_random_histories(steps: list[tuple[str, int]]) -> None:
@@ -137,6 +139,7 @@ def test_the_rules_hold_in_random_histories(steps: list[tuple[str, int]]) -> Non
                 assert (partition.partition_epoch > was.partition_epoch) == (partition != was)
 
 
+@pytest.mark.slow
 @settings(max_examples=120, deadline=None)
 @given(STEPS)
 def test_applying_all_records_in_one_delta_gives_the_same_view(
@@ -155,6 +158,7 @@ def test_applying_all_records_in_one_delta_gives_the_same_view(
     assert at_once.collisions == view.collisions
 
 
+@pytest.mark.slow
 @settings(max_examples=120, deadline=None)
 @given(STEPS, st.sampled_from(["fence", "unfence", "shutdown"]), st.integers(0, 99))
 def test_a_failover_in_parts_has_the_same_result(
@@ -180,6 +184,7 @@ def test_a_failover_in_parts_has_the_same_result(
         assert sum(len(record.changes) for record in by_topic) <= 2
 
 
+@pytest.mark.slow
 @settings(max_examples=120, deadline=None)
 @given(STEPS)
 def test_the_shortcut_for_common_changes_decides_the_same(steps: list[tuple[str, int]]) -> None:

@@ -127,6 +127,7 @@ def blackout(replicas: tuple[int, ...] = (1, 2, 3)) -> Cluster:
     return world
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [(1, 2, 3), (3, 2, 1), (2, 3, 1)])
 @pytest.mark.parametrize(
     ("ends", "leader"),

@@ -87,6 +87,7 @@ async def test_a_vote_is_saved_or_refused(left: int, few: FakeOs, tmp_path: Path
     assert found.recovery_reason is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("left", range(5))
 async def test_a_new_segment_is_created_or_refused(left: int, few: FakeOs, tmp_path: Path) -> None:
     store = opened(tmp_path)

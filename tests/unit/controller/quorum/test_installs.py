@@ -344,6 +344,7 @@ def test_a_damaged_first_snapshot_is_set_aside_if_there_are_other_voters(what: s
     )
 
 
+@pytest.mark.slow
 @WITHOUT_BASE
 def test_the_loss_is_recorded_before_any_file_is_moved(what: str) -> None:
     """So after a crash at any operation, the voter does not look undamaged or new."""

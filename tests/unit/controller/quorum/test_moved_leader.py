@@ -4,6 +4,8 @@ import asyncio
 import socket
 from uuid import UUID
 
+import pytest
+
 from controller.quorum.wire.peers import GrpcPeers
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.ids import DirectoryId, NodeId
@@ -14,6 +16,7 @@ NOBODY = Endpoint(name="CONTROLLER", host="127.0.0.1", port=1)
 LEADER = NodeId(2)
 
 
+@pytest.mark.slow
 async def test_the_address_that_another_controller_sends_is_tried() -> None:
     server = socket.create_server(("127.0.0.1", 0))
     server.setblocking(False)

@@ -38,6 +38,7 @@ def spare(room: ReservedSpace, batch_bytes: int, files: SimFiles) -> int:
         taken += batch_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("capacity", [1 << 20, 20 << 20])
 def test_a_part_of_the_disk_is_left_free(capacity: int) -> None:
     files, snapshots = disk(capacity)

@@ -83,6 +83,7 @@ async def held(it: SingleVoter, count: int) -> None:
     await wait_until(lambda: len(it.node.snapshots) == count)
 
 
+@pytest.mark.slow
 async def test_after_a_restart_the_state_comes_from_the_snapshot(tmp_path: Path) -> None:
     async with world(tmp_path) as it:
         await it.write(80)

@@ -109,6 +109,7 @@ def judge(found: RecoveredDisk) -> str:
     return "believed"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("durable", [0, RECORDS // 2, RECORDS])
 def test_an_incomplete_last_batch_is_truncated(durable: int) -> None:
     """It is a loss only if it was known to be durable."""
@@ -164,6 +165,7 @@ async def test_the_end_of_a_recovery_is_recorded() -> None:
     assert records(again.log) == WHOLE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut_off", ["middle", "short", "empty"])
 def test_after_a_crash_during_the_repair_the_loss_is_still_known(cut_off: str) -> None:
     """At any operation."""
@@ -309,6 +311,7 @@ def test_a_directory_of_a_version_without_quorum_bounds() -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_new_disk_counts_as_wiped_until_the_quorum_knows_better() -> None:
     """They look the same; see tests/unit/controller/raft/test_first_start.py. This is recorded
     first, so that it holds after a crash at any operation."""

@@ -189,6 +189,7 @@ async def test_an_invalid_directory_id_is_refused(quorum: Quorum) -> None:
     assert quorum.standing == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["Vote", "pre-vote", "Begin", "End", "Fetch"])
 async def test_messages_of_an_earlier_epoch_are_refused(quorum: Quorum, name: str) -> None:
     before = quorum.standing
@@ -224,6 +225,7 @@ async def test_a_second_leader_of_the_epoch_is_refused(quorum: Quorum) -> None:
     assert quorum.standing == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["Vote", "BeginQuorumEpoch", "EndQuorumEpoch", "ReadIndex"])
 async def test_invalid_bytes_are_refused_with_a_status(quorum: Quorum, method: str) -> None:
     channel = open_channel(f"127.0.0.1:{quorum.leader.port}")
@@ -235,6 +237,7 @@ async def test_invalid_bytes_are_refused_with_a_status(quorum: Quorum, method: s
         await channel.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "before"), [("Fetch", 0), ("Fetch", 1), ("FetchSnapshot", 0)])
 async def test_invalid_bytes_on_a_stream_are_refused_with_a_status(
     quorum: Quorum, method: str, before: int
@@ -277,6 +280,7 @@ async def test_the_end_of_a_stream_with_a_voters_id_and_another_disk_is_ignored(
     await quorum.follower.machine.until(lambda: quorum.follower.machine.end == end_offset)
 
 
+@pytest.mark.slow
 async def test_a_second_process_with_a_voters_id_becomes_an_observer(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

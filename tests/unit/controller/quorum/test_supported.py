@@ -13,6 +13,7 @@ from tests.unit.controller.quorum.nodes import members
 LONG_MS = 30_000
 
 
+@pytest.mark.slow
 async def test_a_voter_returns_its_supported_levels(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         active = await group.active()
@@ -20,6 +21,7 @@ async def test_a_voter_returns_its_supported_levels(tmp_path: Path) -> None:
             assert await active.node.supported_by(peer, LONG_MS) == supported()
 
 
+@pytest.mark.slow
 async def test_another_node_or_no_node_at_the_address_is_an_error(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         active = await group.active()

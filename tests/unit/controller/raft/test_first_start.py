@@ -53,6 +53,7 @@ def with_one_wiped_disk(kind: type[NewDisks], seed: int) -> tuple[NewDisks, Node
     return world, down, lost
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_wiped_disk_and_an_empty_one_elect_no_leader(seed: int) -> None:
     world, down, lost = with_one_wiped_disk(NewDisks, seed)
@@ -81,6 +82,7 @@ def test_the_previous_test_finds_the_planted_bug() -> None:
     assert found == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [2, 3, 5])
 def test_the_first_leader_is_elected_without_waiting_for_a_timeout(size: int) -> None:
     for seed in range(20):
@@ -91,6 +93,7 @@ def test_the_first_leader_is_elected_without_waiting_for_a_timeout(size: int) ->
         assert world.claims[0][0] <= 1_000, (seed, world.claims)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_the_first_start_succeeds_in_spite_of_crashes(seed: int) -> None:
     """Voters crash at any point of it."""

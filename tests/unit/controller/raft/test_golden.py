@@ -214,6 +214,7 @@ def page_of(name: str) -> str:
     return "\n".join(CONVERSATIONS[name]().page).strip("\n") + "\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CONVERSATIONS)
 def test_conversation(name: str) -> None:
     page = (PAGES / f"{name}.txt").read_text()

@@ -229,6 +229,7 @@ def _proposal(state: RaftState) -> ProposalMade:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_a_voter_that_starts_late_and_is_wiped_causes_no_second_history(seed: int) -> None:
     """It had voted for another leader and acknowledged its records, of which the first leader did

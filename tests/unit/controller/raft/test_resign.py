@@ -1,5 +1,7 @@
 """A leader resigns: it names successors, and repeats this until all voters know it."""
 
+import pytest
+
 from controller.raft.effects import Effects, SaveQuorumState, SendRequest
 from controller.raft.events import Moment, ResignRequested, ResponseReceived, TimePassed
 from controller.raft.messages import (
@@ -39,6 +41,7 @@ def resigned() -> tuple[RaftState, Effects]:
     return step(state, ResignRequested(EPOCH), NOW)
 
 
+@pytest.mark.slow
 def test_the_first_successor_becomes_a_candidate_at_once_and_the_second_later() -> None:
     state, _ = ask(voter(UNATTACHED), 2, EndQuorumEpochRequest(epoch=EPOCH, successors=(ME, THREE)))
     assert isinstance(state.role, Candidate)

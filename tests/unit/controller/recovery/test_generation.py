@@ -179,6 +179,7 @@ async def test_an_undamaged_log_is_chosen_before_a_longer_damaged_one() -> None:
     assert not inspect(files, path(2)).intact
 
 
+@pytest.mark.slow
 async def test_a_crash_leaves_the_old_or_the_new_generation() -> None:
     operation = 0
     olds = 0
@@ -218,6 +219,7 @@ async def test_a_crash_leaves_the_old_or_the_new_generation() -> None:
     assert set(gone) == {1, 2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", ["append", "sync", "rename", "sync_directory"])
 async def test_a_recovery_can_be_repeated_after_a_disk_error(operation: str) -> None:
     for after in count():

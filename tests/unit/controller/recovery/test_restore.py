@@ -103,6 +103,7 @@ async def test_a_crash_leaves_nothing_or_the_complete_state() -> None:
     assert halves > 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", ["append", "sync", "rename", "remove", "sync_directory"])
 async def test_a_restore_can_be_repeated_after_a_disk_error(operation: str) -> None:
     """The error comes in the second attempt, which also has to delete the files of the first."""

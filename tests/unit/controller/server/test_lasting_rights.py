@@ -48,6 +48,7 @@ async def outcomes_of_quorum_calls(channel: grpc.aio.Channel) -> set[grpc.Status
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("allows_everyone", ["true", "false"])
 async def test_a_controller_that_starts_allows_nothing_that_its_acls_forbid(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, allows_everyone: str
@@ -91,6 +92,7 @@ async def test_a_controller_that_starts_allows_nothing_that_its_acls_forbid(
             assert await outcome(metadata.Watch(WATCH).read()) is expected
 
 
+@pytest.mark.slow
 async def test_a_controller_without_a_snapshot_finds_the_acls_in_its_log(tmp_path: Path) -> None:
     async with secured(tmp_path, 2) as cluster:
         await cluster.stop()
@@ -139,6 +141,7 @@ async def test_an_idle_stream_ends_too(tmp_path: Path, monkeypatch: pytest.Monke
         assert await outcome(fetch.read()) is DENIED
 
 
+@pytest.mark.slow
 async def test_acls_cannot_lock_out_a_majority_of_the_controllers(tmp_path: Path) -> None:
     """One controller can be locked out, and the others commit the repair."""
     async with secured(tmp_path, 3) as cluster:
@@ -162,6 +165,7 @@ async def test_acls_cannot_lock_out_a_majority_of_the_controllers(tmp_path: Path
         assert all(len(each._active.log.image.acls) == 4 for each in cluster.running.values())
 
 
+@pytest.mark.slow
 async def test_a_controller_refuses_a_certificate_that_no_rule_matches(tmp_path: Path) -> None:
     """The administrator's is matched by none either, but `super.users` names it."""
     rules = r"RULE:^(CN=node-\d)$/$1/"

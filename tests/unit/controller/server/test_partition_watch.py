@@ -90,6 +90,7 @@ def partitions_of(image: MetadataImage, topics: Sequence[str]) -> Partitions:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_watch_has_each_state_once_and_continues_after_any_response(
     seed: int, monkeypatch: pytest.MonkeyPatch
@@ -136,6 +137,7 @@ async def test_a_watch_has_each_state_once_and_continues_after_any_response(
             assert events_of(rest) == events_of(sent[cut + 1 :]), token
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("turn_ms", "events_max"), [(0, 1_000), (60_000, 1), (60_000, 3)])
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_response_is_a_fragment_or_ends_at_a_state_that_existed(

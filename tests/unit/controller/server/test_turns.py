@@ -21,6 +21,7 @@ CALLS = 10
 DESCRIBE = pb.DescribeTopicsRequest(consistency=LOCAL)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "module", "work", "count"),
     [

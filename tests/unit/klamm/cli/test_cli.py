@@ -63,6 +63,7 @@ def test_help_lists_every_command_without_importing_it(capsys: pytest.CaptureFix
         assert run([name, "--help"]) == 0, "a listed command does not exist"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", ["cli.app", "local_cluster.lifecycle", "http.thread"])
 def test_help_and_up_import_no_large_libraries(module: str) -> None:
     """gRPC, clients and tables are imported only when a command needs them. `klamm up` forks, which

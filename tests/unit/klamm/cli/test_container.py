@@ -19,6 +19,7 @@ def controllers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeControll
     return FakeControllers()
 
 
+@pytest.mark.slow
 def test_the_cluster_comes_from_the_environment(
     controllers: FakeControllers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -42,6 +43,7 @@ def test_the_running_node_says_where_its_controllers_are(
     assert controllers.addresses == ["zoo-1:2888", "zoo-2:2888"]
 
 
+@pytest.mark.slow
 def test_the_file_of_another_user_is_ignored(
     controllers: FakeControllers, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -4,6 +4,7 @@ import json
 import random
 from pathlib import Path
 
+import pytest
 from typer.testing import CliRunner
 
 from klamm.cli.app import app
@@ -13,6 +14,7 @@ from tests.unit.klamm.common.metadata.files import snapshot_of
 from tests.unit.klamm.common.metadata.histories import history
 
 
+@pytest.mark.slow
 def test_all_records_header_and_footer_are_shown(tmp_path: Path) -> None:
     _, image = history(random.Random(2), 40)
     path = tmp_path / format_name(image.provenance)

@@ -25,6 +25,7 @@ def examples() -> list[str]:
     return sorted({command.strip() for command in COMMAND.findall(code.replace("\\\n", ""))})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("example", examples())
 def test_an_example_can_be_parsed(example: str) -> None:
     command: Any = get_command(app)

@@ -96,6 +96,7 @@ def test_a_lost_abort_marker_brings_no_aborted_record_back(tmp_path: Path, gap: 
     assert read(write(tmp_path, segments | GAPS[gap])) == ([b"committed"], [(0, 1), (1, 2)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damaged", range(3))
 def test_a_flipped_bit_costs_at_most_its_batch_and_is_named(tmp_path: Path, damaged: int) -> None:
     values = [b"a", b"b", b"c"]

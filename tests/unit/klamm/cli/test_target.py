@@ -19,6 +19,7 @@ def target(tmp_path: Path) -> Target:
     return Target(directory=tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["controller-2", "2", "102"])
 def test_controllers_are_found_by_name_number_or_id(target: Target, text: str) -> None:
     assert target.controller_id("--to", text) == 102
@@ -29,6 +30,7 @@ def test_outside_of_local_clusters_only_ids_are_known() -> None:
     assert Target().controller_id("--to", "controller-2") == 2
 
 
+@pytest.mark.slow
 def test_the_error_for_an_unknown_controller_lists_the_existing_ones(target: Target) -> None:
     with pytest.raises(typer.BadParameter, match=r"controller-2 \(102\)"):
         target.controller_id("--to", "broker-1")

@@ -10,6 +10,7 @@ from klamm.common.errors import StartError
 from klamm.local_cluster import lifecycle
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("message", "is_kept"),
     [("See {directory}/logs/controller-1.log.", True), ("The port is in use.", False)],

@@ -177,6 +177,7 @@ def test_a_node_without_memory_ends_at_once(where: str) -> None:
     assert done.stderr == node.NO_MEMORY.decode()
 
 
+@pytest.mark.slow
 def test_a_lack_of_descriptors_for_connections_is_logged_in_one_line(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -10,6 +10,7 @@ KEYS = st.integers(0, 200) | st.text(max_size=2)
 CHANGES = st.tuples(st.dictionaries(KEYS, st.integers()), st.sets(KEYS))
 
 
+@pytest.mark.slow
 @given(start=st.dictionaries(KEYS, st.integers()), changes=st.lists(CHANGES))
 def test_each_state_equals_a_dict(
     start: dict[int | str, int], changes: list[tuple[dict[int | str, int], set[int | str]]]

@@ -211,6 +211,7 @@ async def test_a_broker_says_what_it_has_found_instead(srvr: bytes, said: str) -
             await find_cluster(connect, "/data", round(DEADLINE_S * 1_000) if srvr else 50)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("not_serving", [NOT_SERVING, BASELINE_NOT_SERVING], ids=["new", "old"])
 @pytest.mark.parametrize("leader", [None, 3001, 3002])
 async def test_a_member_that_has_just_started_is_not_taken_for_a_real_zookeeper(

@@ -27,6 +27,7 @@ def status(token: str | None, query: str = "", **headers: str) -> int | None:
     return None if refused is None else refused[0]
 
 
+@pytest.mark.slow
 def test_requests_of_other_pages_are_refused() -> None:
     assert status(None) is None
     assert status(None, origin=SAME) is None
@@ -61,6 +62,7 @@ def test_other_machines_need_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
     assert listener.token == "secret"
 
 
+@pytest.mark.slow
 def test_a_port_in_use_is_named() -> None:
     first = listen(port=0)
     try:

@@ -20,11 +20,13 @@ def test_only_pages_are_shown(path: str) -> None:
         docs.show(path)
 
 
+@pytest.mark.slow
 def test_every_page_can_be_shown() -> None:
     for path in directory().rglob("*.md"):
         docs.show(str(path.relative_to(directory())))
 
 
+@pytest.mark.slow
 def test_all_links_lead_to_a_page() -> None:
     for file in directory().rglob("*.md"):
         html = docs.page(file.read_text(), str(file.relative_to(directory())))

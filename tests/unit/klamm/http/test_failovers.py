@@ -15,6 +15,7 @@ def leaders(leader: int, *partitions: int) -> records.MetadataRecord:
     return changed(*(records.PartitionChange(partition=n, leader=leader) for n in partitions))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("principal", "name", "written", "expected"),
     [

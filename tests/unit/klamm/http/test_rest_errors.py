@@ -12,6 +12,7 @@ from klamm.common.errors import (
 from klamm.http.rest.cluster import status_of
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "status"),
     [

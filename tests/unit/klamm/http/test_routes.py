@@ -44,6 +44,7 @@ def without_token(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(TOKEN_VARIABLE, raising=False)
 
 
+@pytest.mark.slow
 async def test_without_a_token_a_port_that_others_reach_refuses_every_change() -> None:
     assert await statuses("0.0.0.0", only_changes=True) == {403}
 
@@ -53,10 +54,12 @@ async def test_with_a_token_every_route_needs_it(monkeypatch: pytest.MonkeyPatch
     assert await statuses("0.0.0.0") == {401}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["other", "a{b}", "a`b", 'a"b', "localhost:1@a", "localhost"])
 async def test_every_route_refuses_other_host_names(name: str) -> None:
     assert await statuses("127.0.0.1", host=f"{name}.example:9099") == {421}
 
 
+@pytest.mark.slow
 async def test_every_route_refuses_other_origins() -> None:
     assert await statuses("127.0.0.1", origin="http://other.example") == {403}

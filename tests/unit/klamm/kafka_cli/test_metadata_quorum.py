@@ -37,6 +37,7 @@ QUORUM = Quorum(
 )
 
 
+@pytest.mark.slow
 def test_status() -> None:
     lines = metadata_quorum.status(QUORUM).splitlines()
 

@@ -66,6 +66,7 @@ VALUES = {
 """For options that refuse the value 1."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", EFFECTIVE)
 def test_an_option_has_an_effect_or_is_refused_or_warned_of(
     line: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

@@ -84,6 +84,7 @@ def run(
     return run
 
 
+@pytest.mark.slow
 def test_the_sessions_topics_outlive_tests(run: Pytest, started: list[FakeCluster]) -> None:
     tests = """
 def test_first(kafka, shop, request):
@@ -101,6 +102,7 @@ def test_later(shop, request):
     assert [cluster.is_running for cluster in started] == [False, False]
 
 
+@pytest.mark.slow
 def test_modules_use_one_cluster_in_turn(run: Pytest, started: list[FakeCluster]) -> None:
     tests = """
 def test_first(kafka_module):
@@ -114,6 +116,7 @@ def test_second(kafka, kafka_module):
     assert len(started) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("started")
 def test_a_module_that_uses_both_has_the_sessions_cluster(run: Pytest) -> None:
     tests = """
@@ -126,6 +129,7 @@ def test_both(kafka_module, shop):
     assert " 2 passed in" in run(tests)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("started")
 def test_a_marker_is_followed_or_refused(run: Pytest) -> None:
     tests = """
@@ -143,6 +147,7 @@ def test_other(kafka_module):
     assert "asks for a different cluster" in told
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("started")
 def test_one_cluster_at_a_time_has_the_port(run: Pytest) -> None:
     tests = """
@@ -160,6 +165,7 @@ def test_plain_again(kafka): pass
     assert "Only one cluster can use port 9092, and kafka_session is using it." in told
 
 
+@pytest.mark.slow
 def test_a_port_that_is_in_use_is_named(run: Pytest) -> None:
     with socket.create_server((HOST, 0)) as other:
         port = other.getsockname()[1]
@@ -168,6 +174,7 @@ def test_a_port_that_is_in_use_is_named(run: Pytest) -> None:
     assert "ports.py" not in told
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "port", "said"),
     [
@@ -181,6 +188,7 @@ def test_a_port_without_an_effect_is_reported(
     assert said in run(f"def test_it({arguments}): pass", options=f"--klamm-port {port}")
 
 
+@pytest.mark.slow
 def test_workers_cannot_share_a_port(run: Pytest) -> None:
     tests = """
 def test_it(request):

@@ -38,6 +38,7 @@ def test_an_interruption_is_not_raised_within_popen(interrupted: list[BaseExcept
     assert interrupted == []
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("interrupted")
 def test_an_ignored_signal_does_not_end_the_command() -> None:
     """As with nohup."""

@@ -248,6 +248,7 @@ def test_there_is_a_limit() -> None:
     assert lines[-1] == "… and 5 more"
 
 
+@pytest.mark.slow
 def test_it_is_not_certain_that_a_record_is_missing_if_others_are() -> None:
     lost = [produced("request lost", "a")]
     assert verdict(Evidence(logs={ORDERS: [stored(1, "b")]}, noticed=lost)) == []

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from klamm.common.config.group_keys import GROUP_KEYS
 from klamm.common.config.reference import reference_json, reference_markdown
 from klamm.common.config.security_keys import SECURITY_KEYS
@@ -47,6 +49,7 @@ def test_cells_contain_no_separators() -> None:
     assert not [key.name for key in ALL_KEYS.values() if "|" in key.doc or "\n" in key.doc]
 
 
+@pytest.mark.slow
 def test_each_key_with_an_effect_is_used_by_the_code() -> None:
     sources = [
         path for room in ("klamm", "controller", "broker") for path in ROOT.glob(f"{room}/**/*.py")

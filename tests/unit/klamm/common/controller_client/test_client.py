@@ -232,6 +232,7 @@ async def test_after_a_lost_response_the_outcome_is_unknown(world: World) -> Non
         await change
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("told", [True, False])
 async def test_the_client_leaves_a_paused_leader_when_another_is_elected(
     world: World, told: bool
@@ -398,6 +399,7 @@ async def test_given_addresses_are_used_if_the_advertised_ones_cannot_be_reached
         await client.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("named_by", ["a refusal", "a transfer"])
 async def test_a_leader_named_by_an_unreachable_address_is_found_at_the_given_one(
     world: World, named_by: str

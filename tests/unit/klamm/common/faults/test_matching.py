@@ -102,6 +102,7 @@ def test_the_affected_part_and_the_rest(
     assert parts == tuple(part and message(key, part) for part in (affected, rest))
 
 
+@pytest.mark.slow
 def test_what_requests_can_be_selected_by() -> None:
     """Follows from the names of fields. New APIs may have others."""
     assert {api.title: " ".join(sorted(selectors(api))) for api in ApiKey if selectors(api)} == {

@@ -36,6 +36,7 @@ def around_damage(log: Log) -> list[bytes]:
     return batches
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_loaded", [True, False])
 @pytest.mark.parametrize("index", [0, 4, 5])
 def test_damage_at_any_byte_hides_only_its_batch(index: int, is_loaded: bool) -> None:
@@ -58,6 +59,7 @@ def test_damage_at_any_byte_hides_only_its_batch(index: int, is_loaded: bool) ->
         assert around_damage(again) == found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [True, False])
 @pytest.mark.parametrize("index", range(6))
 def test_wrong_offsets_in_a_header_hide_and_change_no_other_batch(

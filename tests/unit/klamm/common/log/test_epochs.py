@@ -118,6 +118,7 @@ def test_a_chain_gives_the_same_results_as_a_list_of_epochs(epochs: list[int], c
             assert chain.end_of(Epoch(epoch)) == at(len(upto), upto[-1])
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_repeated_truncation_ends_at_the_common_prefix(data: st.DataObject) -> None:
     """The follower truncates its log as the leader says, until they agree (KIP-279)."""

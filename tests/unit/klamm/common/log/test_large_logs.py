@@ -112,6 +112,7 @@ def test_a_start_after_a_crash_reads_only_the_ends_of_files(
     assert totals[1] < 1.1 * totals[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("segment_bytes", [40_000, 10_000_000], ids=["closed", "active"])
 def test_indexes_do_not_stay_in_memory(tmp_path: Path, segment_bytes: int) -> None:
     config = LogConfig(segment_bytes=segment_bytes, index_interval_bytes=0)
@@ -209,6 +210,7 @@ DAMAGE: dict[str, Callable[[bytes], bytes]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("few_entries_kept")
 @pytest.mark.parametrize("config", [DENSE, SEGMENTED], ids=["active", "closed"])
 @pytest.mark.parametrize("path", INDEXES, ids=lambda path: path.suffix)
@@ -236,6 +238,7 @@ def test_an_index_file_that_is_damaged_while_in_use_changes_no_result(
     check(log, batches)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("few_entries_kept")
 @pytest.mark.parametrize("path", INDEXES, ids=lambda path: path.suffix)
 @pytest.mark.parametrize("then", ["truncate", "restart"])
@@ -258,6 +261,7 @@ def test_no_flipped_bit_of_an_index_changes_a_result(path: Path, then: str) -> N
         check(log, batches)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("few_entries_kept")
 @pytest.mark.parametrize("seed", range(60))
 def test_searches_are_right_after_power_cuts_at_any_step(seed: int) -> None:

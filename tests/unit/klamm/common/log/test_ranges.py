@@ -1,5 +1,6 @@
 """Ranges of a file, compared with a set of its bytes."""
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -8,6 +9,7 @@ from klamm.common.log.ranges import RANGES_MAX, Ranges
 places = st.integers(0, 30)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from(["add", "cut"]), places, places), max_size=30))
 @example([("add", 2, 3), ("add", 0, 1), ("add", 1, 2)])  # The last range fills a gap.
 def test_ranges_cover_exactly_what_was_added(steps: list[tuple[str, int, int]]) -> None:

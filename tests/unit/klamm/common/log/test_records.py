@@ -69,6 +69,7 @@ RECORDS = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(RECORDS, max_size=20))
 def test_records_are_encoded_according_to_the_specification(made: list[NewRecord]) -> None:
     data = encode_records(made, TIME_MS)

@@ -46,6 +46,7 @@ def closed_log(counts: list[int], config: LogConfig = SMALL) -> tuple[SimFiles, 
     return files, batches
 
 
+@pytest.mark.slow
 @CONFIGS
 def test_an_incomplete_last_batch_is_truncated(config: LogConfig) -> None:
     files, batches = closed_log([1, 2, 1], config)
@@ -110,6 +111,7 @@ def opened(files: SimFiles, config: LogConfig) -> Log | CorruptLogError:
         return error
 
 
+@pytest.mark.slow
 def test_the_metadata_log_refuses_damage_before_its_last_batch() -> None:
     """Durable records are never truncated without a message."""
     files, batches = closed_log([1, 1, 1, 1], REFUSE)
@@ -157,6 +159,7 @@ def test_the_metadata_log_notices_each_changed_byte() -> None:
                 assert everything(log_or_error) == batches[:3]
 
 
+@pytest.mark.slow
 def test_the_log_of_a_partition_is_truncated_at_a_changed_bit() -> None:
     files, batches = closed_log([1, 1, 1, 1])
     whole = files.content(FIRST)
@@ -175,6 +178,7 @@ def test_the_log_of_a_partition_is_truncated_at_a_changed_bit() -> None:
         assert cut.followed_by == behind or at % size in {*range(8), *range(12, 16)}
 
 
+@pytest.mark.slow
 def test_a_changed_bit_costs_a_partition_one_batch_if_all_was_durable() -> None:
     files, batches = closed_log([1, 1, 1, 1])
     whole = files.content(FIRST)
@@ -261,6 +265,7 @@ def test_a_missing_segment_is_noticed(missing: int) -> None:
     assert log.end_offset == int(paths[missing].stem)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("number", range(3))
 @pytest.mark.parametrize("left", [0, 1, 60, 61, 66, 68, None])
@@ -318,6 +323,7 @@ def test_a_missing_first_segment_is_noticed(clean: bool, checkpointed: bool) -> 
     assert not open_log(expired, clean_shutdown=clean).recovery.lost_something
 
 
+@pytest.mark.slow
 def test_a_damaged_index_does_not_change_results() -> None:
     """Each entry of an index is verified when it is used."""
     files, batches = closed_log([1, 2, 1] * 12)
@@ -332,6 +338,7 @@ def test_a_damaged_index_does_not_change_results() -> None:
                 assert_all_there(log, batches)
 
 
+@pytest.mark.slow
 def test_an_incomplete_or_missing_index_does_not_change_results() -> None:
     files, batches = closed_log([1, 2, 1] * 6)
     for name in [name for name in files.list(DIRECTORY) if "index" in name]:
@@ -405,6 +412,7 @@ def test_records_before_the_recovery_point_are_not_checked(recovery_point: int) 
         assert log.recovery.bytes_checked < scanned.recovery.bytes_checked / 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("checkpointed", [1, 2, 7, 150, 299, 300])
 @pytest.mark.parametrize("epochs", [(1, 1), (1, 2), (1, 1, 1, 4)])
 def test_a_recovery_point_within_a_segment(checkpointed: int, epochs: tuple[int, ...]) -> None:

@@ -58,6 +58,7 @@ def everything(log: Log) -> bytes:
     return b"".join(log.read(Offset(at), 1) for at in range(log.end_offset))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_logs_and_small_files_are_complete_after_short_writes(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -27,6 +27,7 @@ def batch(*times_ms: int, value: bytes = b"x", codec: Compression = Compression.
     return memoryview(bytearray(made))
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.integers(NO_TIMESTAMP, 2**62), min_size=1, max_size=9),
     st.binary(max_size=200),
@@ -61,6 +62,7 @@ def test_too_many_decompressed_bytes_are_refused() -> None:
         timestamps_of(batch(TIME_MS, value=b"x" * 2_000, codec=Compression.ZSTD), 1_000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("is_append_time", "expected"), [(False, [TIME_MS, TIME_MS + 5]), (True, [7, 7])]
 )

@@ -75,6 +75,7 @@ def test_the_error_names_the_damaged_offset() -> None:
     assert (caught.value.path, caught.value.position) == (str(path), size)
 
 
+@pytest.mark.slow
 def test_an_epoch_that_goes_back_is_found() -> None:
     files = SimFiles()
     log = open_log(files, CONFIG)

@@ -142,6 +142,7 @@ def placed(record: NewRecord, offset: int) -> Record:
     )
 
 
+@pytest.mark.slow
 @given(st.lists(RECORDS, min_size=1, max_size=4))
 def test_records_can_be_encoded_and_decoded(records: list[MetadataRecord]) -> None:
     written = [placed(record, index) for index, record in enumerate(encode(tuple(records), CAUSE))]

@@ -102,6 +102,7 @@ def test_the_snapshot_of_an_empty_image() -> None:
     assert last_timestamp_ms(data) == 77
 
 
+@pytest.mark.slow
 def test_any_changed_byte_is_noticed() -> None:
     """With each bit of each byte, read in parts as during a download."""
     _, image = history(random.Random(3), 15)

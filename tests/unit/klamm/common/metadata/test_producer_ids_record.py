@@ -3,6 +3,7 @@
 import random
 from dataclasses import replace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,6 +15,7 @@ from klamm.v1 import records_pb2 as pb
 from tests.unit.klamm.common.metadata.histories import history
 
 
+@pytest.mark.slow
 @given(st.integers(-1, 2**31 - 1), st.integers(-1, 2**63 - 1), st.integers(0, 2**63 - 1))
 def test_the_record_has_the_same_bytes(
     broker_id: int, broker_epoch: int, next_producer_id: int

@@ -93,6 +93,7 @@ def samples(api_key: int, version: int, direction: str) -> list[Any]:
     return [random_message(api_key, version, direction, random) for _ in range(MESSAGES)]
 
 
+@pytest.mark.slow
 @messages
 def test_encoded_messages_can_be_decoded(api_key: ApiKey, version: int, direction: str) -> None:
     for message in samples(api_key, version, direction):

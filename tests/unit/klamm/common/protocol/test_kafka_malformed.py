@@ -115,6 +115,7 @@ def test_large_counts_and_lengths_take_no_memory(
     assert peak < MEMORY_BYTES_MAX
 
 
+@pytest.mark.slow
 @messages
 def test_unknown_tags_are_skipped(api_key: ApiKey, version: int, direction: str) -> None:
     if not api_key.is_flexible(version):

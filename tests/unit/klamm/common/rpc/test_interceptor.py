@@ -52,6 +52,7 @@ async def test_messages_larger_than_the_flow_control_window(channel: grpc.aio.Ch
     assert await call.read() is grpc.aio.EOF
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["Many", "ByHand"])
 async def test_a_stream_of_responses(channel: grpc.aio.Channel, name: str) -> None:
     many = unary_stream(channel, path(name))

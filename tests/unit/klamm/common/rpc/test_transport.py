@@ -103,6 +103,7 @@ async def test_a_certificate_for_another_host(authority: Authority, tmp_path: Pa
         assert "not valid for '127.0.0.1'" in await said(client, port)
 
 
+@pytest.mark.slow
 async def test_renewed_certificates_of_servers_and_clients(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

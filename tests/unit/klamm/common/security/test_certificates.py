@@ -141,6 +141,7 @@ TRUST = {
 """A truststore, the issuers of the other side's certificate, and whether that is accepted."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("connects", [by_kafka_port, by_grpc])
 @pytest.mark.parametrize("case", TRUST)
 async def test_whom_a_truststore_accepts(tmp_path: Path, connects: Connects, case: str) -> None:
@@ -160,6 +161,7 @@ def test_a_node_does_not_start_with_the_key_of_another_certificate(tmp_path: Pat
         Transport(write(tmp_path, [with_another_key()], [ROOT]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("connects", [by_kafka_port, by_grpc])
 @pytest.mark.parametrize("fault", ["another key", "expired", "no authority", "missing"])
 async def test_a_bad_file_is_reported_once_and_changes_nothing(

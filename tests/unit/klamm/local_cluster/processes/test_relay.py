@@ -16,6 +16,7 @@ from tests.deadline import DEADLINE_S
 from tests.loop_in_thread import loop_in_thread
 
 
+@pytest.mark.slow
 def test_the_process_ends_without_output_when_the_test_is_killed() -> None:
     """Although there are open connections."""
     process = subprocess.Popen(
@@ -40,6 +41,7 @@ def test_the_process_ends_without_output_when_the_test_is_killed() -> None:
     assert process.returncode == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("credentials", [None, b"broker-1:", b"broker-1:guessed"])
 async def test_callers_without_the_password_are_not_connected(
     credentials: bytes | None, capfd: pytest.CaptureFixture[str]
@@ -60,6 +62,7 @@ async def test_callers_without_the_password_are_not_connected(
     assert "Traceback" not in capfd.readouterr().err
 
 
+@pytest.mark.slow
 def test_an_interrupted_start_ends_the_process_before_its_loop_is_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
