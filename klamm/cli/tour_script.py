@@ -1,4 +1,5 @@
-"""The steps of `klamm tour`: start a cluster, kill and freeze its leaders, and check records."""
+"""The steps of `klamm tour`: start a cluster, kill and freeze its leaders, kill the majority of its
+controllers, and check the records."""
 
 import asyncio
 import shutil
@@ -21,8 +22,8 @@ from klamm.cli import output
 from klamm.cli.tour_traffic import GROUP, MEMBERS, Traffic
 from klamm.common.clock import SystemClock
 from klamm.common.controller_client.client import ControllerClient
-from klamm.common.errors import CommandError, CommitUnknownError
-from klamm.local_cluster import lifecycle, nodes, status
+from klamm.common.errors import CommandError, CommitUnknownError, UnreachableError
+from klamm.local_cluster import lifecycle, nodes, status, topics
 from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes import state
 from klamm.local_cluster.processes.cluster import LocalCluster
@@ -33,10 +34,12 @@ from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import records_pb2 as records
 
 TOPIC = "orders"
+SECOND_TOPIC = "invoices"
 PARTITIONS = 6
 REPLICATION_FACTOR = 3
 STEP_TIMEOUT_S = 60.0
 CALL_TIMEOUT_MS = 10_000
+REFUSED_TIMEOUT_MS = 1_000
 WARM_UP_RECORDS = 600
 BEFORE_NEXT_KILL_RECORDS = 1_200
 POLL_S = 0.005
@@ -112,6 +115,7 @@ class Tour:
             frozen_broker = await self._lose_broker(harness, controllers, traffic, freeze=True)
             await self._bring_back(harness, (frozen_broker,))
             await self._more_records(traffic)
+            await self._lose_majority(harness, controllers, traffic)
             await self._check_records(traffic)
         finally:
             await asyncio.to_thread(traffic.stop)
@@ -172,6 +176,39 @@ class Tour:
             f"{after.epoch}."
         )
         return victim
+
+    async def _lose_majority(
+        self, harness: Harness, controllers: ControllerClient, traffic: Traffic
+    ) -> None:
+        """Kill two controllers, show what works without them, and start them again."""
+        active = controller_name((await self._cluster(controllers)).header.leader_id)
+        standby = next(name for name in harness.controllers if name != active)
+        victims = sorted((active, standby))
+        await asyncio.gather(*(nodes.kill(harness, victim) for victim in victims))
+        before = traffic.deliveries.acknowledged_count
+        await self._check_change_is_refused(harness)
+        await self._more_records(traffic)
+        self._say(
+            f"kill -9 {' and '.join(victims)}, the majority: a new topic was refused, but "
+            f"[bold]{traffic.deliveries.acknowledged_count - before:,} more records[/bold] were "
+            "acknowledged."
+        )
+        began_ms = self._clock.monotonic_ms()
+        await asyncio.gather(*(nodes.start_node(harness, victim) for victim in victims))
+        await topics.create_topic(harness, SECOND_TOPIC)
+        self._say(
+            f"{' and '.join(victims)} came back, and the quorum had created that topic after "
+            f"{self._clock.monotonic_ms() - began_ms:,} ms."
+        )
+
+    async def _check_change_is_refused(self, harness: Harness) -> None:
+        request = admin.CreateTopicsRequest(topics=[admin.NewTopic(name=SECOND_TOPIC)])
+        async with harness.client() as client:
+            try:
+                await client.create_topics(request, REFUSED_TIMEOUT_MS)
+            except UnreachableError:
+                return
+        raise CommandError("A controller has accepted a change without a majority.")
 
     async def _commit_something(self, controllers: ControllerClient) -> None:
         alteration = admin.AlterConfig(
