@@ -41,7 +41,7 @@ def explain_no_leader(
     Args:
         me: The controller.
         voters: The voters that it knows.
-        unreachable: The voters to which it has no connection.
+        unreachable: The voters to which it has no connection, or that have stopped responding.
         earlier_leader: See `Quorum.earlier_leader`.
         has_log: Whether its log has ever had a record.
     """

@@ -314,8 +314,10 @@ class Quorum:
         if self.leader != NO_NODE:
             return ""
         has_log = self.log_end.offset > 0
+        missing_ids = {*self._peers.unreachable(), *self._peers.silent()}
+        missing = [peer for peer in self.peers if peer.node_id in missing_ids]
         return explain_no_leader(
-            self.node_id, self.peers, self.unreachable, self.earlier_leader, has_log=has_log
+            self.node_id, self.peers, missing, self.earlier_leader, has_log=has_log
         )
 
     @property

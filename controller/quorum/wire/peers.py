@@ -185,6 +185,11 @@ class GrpcPeers:
             if voter in self._peers and not self._peers[voter].is_connected
         )
 
+    def silent(self) -> tuple[NodeId, ...]:
+        """The peers that have stopped responding, as when they are paused or cut off. Their
+        connections stay open for up to a minute."""
+        return tuple(peer.node_id for peer in self._peers.values() if peer.is_silent)
+
     def earlier_leader(self) -> tuple[NodeId, Epoch] | None:
         """The leader and epoch that other voters follow, if that epoch is earlier than this node's.
         That lasts only a moment if they accept this node as a voter."""
@@ -416,6 +421,8 @@ class _Peer:
         """When the pending fetch, of records or of a snapshot, was sent; None if there is none."""
         self._silence_watch: asyncio.Task[None] | None = None
         """Runs `_end_silent_streams` from the end of the pings until they return."""
+        self.is_silent = False
+        """Whether its pings have ended or a call has timed out, and it has not responded since."""
         self._is_denied = False
         self.wrong_peer: asyncio.Future[Refusal] = asyncio.get_running_loop().create_future()
         """Done when a response shows that another node is at this address."""
@@ -437,6 +444,7 @@ class _Peer:
             self._is_denied = False
             self._post(ResponseReceived(self.node_id, request, response))
         except grpc.aio.AioRpcError as error:
+            self.is_silent |= error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
             self._log_denied(error)
             self._post(RequestFailed(self.node_id, request))
         except ValueError as error:
@@ -493,6 +501,8 @@ class _Peer:
 
     def _post(self, event: Event) -> None:
         refusal = event.response.refusal if isinstance(event, ResponseReceived) else None
+        if isinstance(event, ResponseReceived):
+            self.is_silent = False
         if _ends_fetch(event):
             self._asked_s = None
             is_accepted = refusal is Refusal.NONE
@@ -544,12 +554,14 @@ class _Peer:
             while True:
                 if await transport.wait_lost(self.address, self._channel, self._on_pings_began):
                     _log.info("pings ended", peer=self.node_id)
+                    self.is_silent = True
                     self._silence_watch = asyncio.create_task(self._end_silent_streams())
         finally:
             self._stop_silence_watch()
 
     def _on_pings_began(self) -> None:
         _log.info("pings began", peer=self.node_id)
+        self.is_silent = False
         self._stop_silence_watch()
 
     def _stop_silence_watch(self) -> None:
