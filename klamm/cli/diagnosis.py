@@ -5,6 +5,7 @@ message can name the controllers that are left.
 """
 
 import asyncio
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -75,8 +76,8 @@ def _no_leader(
     # Outside a local cluster, the user may not have named all controllers.
     if latest.no_leader_reason and (is_majority or directory is None):
         return UnreachableError(_sentence(latest.no_leader_reason, directory))
-    if is_majority:
-        return UnreachableError(f"The quorum has no leader, although {answered}. {advice}")
+    if is_majority or not voters:
+        return UnreachableError(f"The quorum has no leader. {advice}")
     return NoMajorityError(
         f"The quorum has no majority: of its {len(voters)} voters, {answered}, but "
         f"{len(voters) // 2 + 1} are needed. {advice}"
@@ -92,25 +93,26 @@ def _sentence(reason: str, directory: Path | None) -> str:
 
 
 async def check_majority(
-    network: Network, addresses: Sequence[str], directory: Path | None
+    network: Network, addresses: Sequence[str], directory: Path | None, timeout_s: float
 ) -> None:
-    """Fail within seconds if the majority is known to be missing. Controllers that are only slow,
-    or are holding an election, pass.
+    """Wait for a leader that a majority confirms, but only until that is known to be missing.
 
     Raises:
         NoMajorityError: All controllers that respond say so, or too many local ones are paused.
+        UnreachableError: There was no leader within `timeout_s` for another reason.
     """
     if network.why_no_leader is None:
         return
-    reason = await network.why_no_leader(addresses, ELECTION_S)
-    if reason is None:
-        return
-    controllers = () if directory is None else _controllers(directory)
-    running = sum(controller.state == "running" for controller in controllers)
-    if controllers and 2 * running <= len(controllers):
-        reason = NO_MAJORITY
-    if reason.startswith(NO_MAJORITY):
-        raise NoMajorityError(_sentence(reason, directory))
+    deadline_s = time.monotonic() + timeout_s
+    while (reason := await network.why_no_leader(addresses, ELECTION_S)) is not None:
+        controllers = () if directory is None else _controllers(directory)
+        running = sum(controller.state == "running" for controller in controllers)
+        if controllers and 2 * running <= len(controllers):
+            reason = NO_MAJORITY
+        if reason.startswith(NO_MAJORITY):
+            raise NoMajorityError(_sentence(reason, directory))
+        if time.monotonic() >= deadline_s:
+            raise await explain(network, addresses, directory, timeout_s)
 
 
 def check_brokers_not_down(directory: Path) -> None:

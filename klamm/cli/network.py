@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import typer
 
 from klamm.admin_client.controllers import Controllers
-from klamm.common.errors import UnreachableError
+from klamm.common.errors import HandshakeError, UnreachableError
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
     from klamm.common.config.security import LinkSecurity
@@ -81,6 +81,8 @@ async def _why_no_leader(
     async with _connect(security, addresses) as client:
         try:
             await client.controllers.find(round(wait_s * 1_000))
+        except HandshakeError:
+            raise
         except UnreachableError:
             return await client.controllers.ask_why_no_leader()
     return None

@@ -142,19 +142,15 @@ def reassign(
             "required; --cancel, --list and --throttle off cannot be combined with others"
         )
     asked = [_named(name) for name in names or []]
-    connection.check_majority()
+    if not (list_ or dry_run):
+        connection.check_majority()
     rows, brokers = connection.request(_describe)
     rows = _selected(rows, asked)
     if throttle == OFF:
         _lift(connection, rows, asked, dry_run)
         return
     if cancel or list_:
-        moving = [row for row in rows if _moves(row)]
-        if cancel and not dry_run and moving:
-            _cancel(connection, moving)
-            rows, _ = connection.request(_describe)
-            moving = _selected(rows, [(row["topic"], row["partition"]) for row in moving])
-        _write(moving, format_)
+        _write(_current_moves(connection, rows, cancels=cancel and not dry_run), format_)
         return
     moves = _planned(rows, brokers, constraints, asked)
     begun = _begun(rows, moves)
@@ -167,6 +163,18 @@ def reassign(
             _begin(connection, moves)
         if not no_wait and every:
             _wait(connection, every, wait_timeout or (WAIT_S if rate is None else THROTTLED_WAIT_S))
+
+
+def _current_moves(
+    connection: Connection, rows: list[dict[str, Any]], *, cancels: bool
+) -> list[dict[str, Any]]:
+    """The rows of the partitions that are moving; with `cancels`, as they are after that ends."""
+    moving = [row for row in rows if _moves(row)]
+    if not (cancels and moving):
+        return moving
+    _cancel(connection, moving)
+    rows, _ = connection.request(_describe)
+    return _selected(rows, [(row["topic"], row["partition"]) for row in moving])
 
 
 def _ids(option: str, text: str) -> tuple[int, ...]:

@@ -208,7 +208,7 @@ def ask(
     )
 
     async def conversation() -> Answer:
-        await _check_controllers(network, target, addresses, without_majority)
+        await _check_controllers(network, target, addresses, without_majority, timeout_s)
         controllers = network.connect(addresses)
         try:
             async with asyncio.timeout(
@@ -226,7 +226,9 @@ def ask(
     return asyncio.run(conversation())
 
 
-def check_majority(network: Network, target: Target, without_majority: WithoutMajority) -> None:
+def check_majority(
+    network: Network, target: Target, without_majority: WithoutMajority, timeout_s: float
+) -> None:
     """Check the quorum before a change is sent through a broker. After it is sent, the command
     would have to wait for its timeout, and could not tell whether the change was made.
 
@@ -235,13 +237,19 @@ def check_majority(network: Network, target: Target, without_majority: WithoutMa
     """
     network = network.to(target.security)
     if target.controllers:
-        asyncio.run(_check_controllers(network, target, target.controllers, without_majority))
+        asyncio.run(
+            _check_controllers(network, target, target.controllers, without_majority, timeout_s)
+        )
     elif without_majority is WithoutMajority.FAIL and network.check_quorum is not None:
         asyncio.run(network.check_quorum(target.bootstrap_servers))
 
 
 async def _check_controllers(
-    network: Network, target: Target, addresses: Sequence[str], without_majority: WithoutMajority
+    network: Network,
+    target: Target,
+    addresses: Sequence[str],
+    without_majority: WithoutMajority,
+    timeout_s: float,
 ) -> None:
     """Fail early instead of after a timeout."""
     if target.directory is None:
@@ -252,7 +260,7 @@ async def _check_controllers(
     elif without_majority is not WithoutMajority.GO_ON:
         await diagnosis.check_not_down(network, addresses, target.directory)
     if without_majority is WithoutMajority.FAIL:
-        await diagnosis.check_majority(network, addresses, target.directory)
+        await diagnosis.check_majority(network, addresses, target.directory, timeout_s)
 
 
 async def _check_brokers(network: Network, target: Target) -> None:

@@ -89,6 +89,15 @@ async def records(harness: Harness, topic: str, *fields: str, text: bool = True)
     fields = fields or ("value",)
     if unknown := [field for field in fields if field not in FIELDS]:
         raise ValueError(f"unknown record field {unknown[0]}; the fields are {', '.join(FIELDS)}")
+    stored = await _stored_records(harness, topic)
+    try:
+        return [_selected(record, fields, is_text=text) for record in stored]
+    except UnicodeDecodeError as error:
+        raise ValueError(f"a record in {topic} is not text ({error}): use text=False") from None
+
+
+async def _stored_records(harness: Harness, topic: str) -> list[StoredRecord]:
+    """Read a topic, and retry while its leaders change. Raises the errors of `records`."""
     layout = harness.local.layout
     brokers = {broker.node_id: parse_address(broker.address) for broker in layout.brokers}
     settle_s = SETTLE_S + harness.extra_wait_s
@@ -119,10 +128,7 @@ async def records(harness: Harness, topic: str, *fields: str, text: bool = True)
     await status.until(harness, read, f"the records of {topic}")
     if failure is not None:
         raise failure
-    try:
-        return [_selected(record, fields, is_text=text) for record in stored]
-    except UnicodeDecodeError as error:
-        raise ValueError(f"a record in {topic} is not text ({error}): use text=False") from None
+    return stored
 
 
 async def _describe(harness: Harness, topic: str) -> list[metadata_pb2.Topic]:
