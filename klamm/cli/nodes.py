@@ -25,7 +25,8 @@ NODE_COMMANDS = {
     "stop": "Shut down a node gracefully (SIGTERM). A broker hands over its partitions first.",
     "pause": "Pause a node's process (SIGSTOP). Its connections stay open.",
     "resume": "Resume a paused node (SIGCONT).",
-    "start": "Start a node that is down, and wait until it is ready.",
+    "start": "Start a node that is down, and wait until it is ready.\n\nIf the node cannot reach a "
+    "majority of the controllers, the command says so, and does not wait.",
 }
 
 

@@ -182,7 +182,8 @@ def node_routes(
     @routes.post("/{node}/{action}")
     async def change_node(node: str, action: Action) -> Node:
         """Kill, stop, pause, resume, start or restart a node. Responds when the process has exited,
-        or when a started node is ready."""
+        or when a started node is ready. If that node cannot reach a majority of the controllers,
+        the request that brings the majority back waits for it instead."""
         known = states()
         if node not in known:
             raise HTTPException(404, f"unknown node {node}; the nodes are {', '.join(known)}")

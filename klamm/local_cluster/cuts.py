@@ -7,6 +7,7 @@ the cuts of the others.
 from collections.abc import Sequence
 
 from klamm.common.errors import CommandError
+from klamm.local_cluster import nodes
 from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes.network import CLIENTS, Cut
 
@@ -34,6 +35,7 @@ async def reconnect(harness: Harness, cut: Cut) -> None:
     """End a network partition, unless it has ended already."""
     if await harness.local.network.join(cut):
         harness.note(f"{', '.join(cut.side)} reconnected to {', '.join(cut.others) or 'all'}")
+        await nodes.finish_starts(harness)
 
 
 async def reconnect_by_id(harness: Harness, cut_id: int) -> None:

@@ -168,7 +168,6 @@ async def heal(harness: Harness) -> None:
     harness.local.network.reset_ids()
     await harness.local.faults.clear()
     cures = {"paused": nodes.resume, "down": nodes.start_node}
-    # All at once, because a node is only ready when a majority of the controllers runs.
     await asyncio.gather(
         *(cures[state](harness, name) for name, state in harness.nodes.items() if state in cures)
     )

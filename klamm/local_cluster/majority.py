@@ -18,15 +18,39 @@ def why_missing(harness: Harness) -> str:
     states = {name: harness.nodes[name] for name in harness.controllers}
     running = [name for name, state in states.items() if state == "running"]
     needed = len(states) // 2 + 1
-    for candidate in running:
-        if sum(not network.is_cut(candidate, voter) for voter in running) >= needed:
-            return ""
+    if _electable(harness):
+        return ""
     causes = [f"{name} is {state}" for name, state in states.items() if state != "running"]
     if len(running) >= needed:
         causes.append(f"the network is cut ({'; '.join(map(str, network.cuts))})")
     return (
         f"{NO_MAJORITY}: it needs {needed} of {len(states)} controllers, but {' and '.join(causes)}"
     )
+
+
+def obstacle(harness: Harness, node: str) -> str:
+    """A sentence about what may keep a node that has started from becoming ready; empty if the
+    controllers can have a leader, and the node reaches it whichever it is."""
+    if why := why_missing(harness):
+        return f"{node} is waiting for a majority of the controllers; {why}."
+    network = harness.local.network
+    if unreachable := [name for name in _electable(harness) if network.is_cut(node, name)]:
+        return (
+            f"{node} is waiting for the controllers; it is cut off from {', '.join(unreachable)}."
+        )
+    return ""
+
+
+def _electable(harness: Harness) -> list[str]:
+    """The running controllers that reach a majority of the controllers."""
+    network = harness.local.network
+    running = [name for name in harness.controllers if harness.nodes[name] == "running"]
+    needed = len(harness.controllers) // 2 + 1
+    return [
+        candidate
+        for candidate in running
+        if sum(not network.is_cut(candidate, voter) for voter in running) >= needed
+    ]
 
 
 async def check(harness: Harness) -> None:

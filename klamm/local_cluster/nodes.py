@@ -3,8 +3,10 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 
-from klamm.local_cluster.harness import Harness
+from klamm.local_cluster import majority
+from klamm.local_cluster.harness import TIMEOUT_S, Harness
 from klamm.local_cluster.processes.node_process import Say
 
 
@@ -24,6 +26,10 @@ async def stop(harness: Harness, node: str) -> None:
 async def start_node(harness: Harness, node: str) -> None:
     """Start a node that is down, and wait until it is ready.
 
+    Nodes can be started in any order. If the controllers have no majority, or the node is cut off
+    from a controller that could be the active one, this waits only until the node's process
+    responds. The call that ends that fault then waits until the node is ready.
+
     Raises:
         StartError: The node is paused, exits during startup, or is not ready in time.
     """
@@ -32,9 +38,23 @@ async def start_node(harness: Harness, node: str) -> None:
 
 async def start_and_report(harness: Harness, node: str, say: Say) -> None:
     """Like `start_node`. `say` gets a line whenever the node has to wait for something."""
+    obstacle = partial(majority.obstacle, harness, node)
     # A start that is cancelled halfway could leave a process that the cluster does not know.
-    await asyncio.shield(harness.local.start_node(node, say=say))
+    await asyncio.shield(harness.local.start_node(node, say=say, obstacle=obstacle))
     harness.note(f"{node} started")
+    await finish_starts(harness)
+
+
+async def finish_starts(harness: Harness) -> None:
+    """Wait for the nodes that could not become ready when they were started, but can now.
+
+    Raises:
+        StartError: Such a node exits, or is not ready in time.
+    """
+    for node in [*harness.local.nodes.values()]:
+        obstacle = partial(majority.obstacle, harness, node.name)
+        if node.is_left_waiting and node.state == "running" and not obstacle():
+            await node.wait_ready(TIMEOUT_S, obstacle=obstacle)
 
 
 async def restart(harness: Harness, node: str) -> None:
@@ -58,6 +78,7 @@ async def resume(harness: Harness, node: str) -> None:
     """Resume a paused node with SIGCONT."""
     harness.local.resume(node)
     harness.note(f"{node} resumed")
+    await finish_starts(harness)
 
 
 ACTIONS = {

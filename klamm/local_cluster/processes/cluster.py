@@ -44,7 +44,13 @@ from klamm.local_cluster.processes.layout import (
     new_layout,
 )
 from klamm.local_cluster.processes.network import Network
-from klamm.local_cluster.processes.node_process import NodeCommand, NodeProcess, Say, python_module
+from klamm.local_cluster.processes.node_process import (
+    NodeCommand,
+    NodeProcess,
+    Obstacle,
+    Say,
+    python_module,
+)
 from klamm.local_cluster.processes.state import LOCK_NAME, is_node_running, socket_path
 from klamm.local_cluster.processes.time_limit import time_limit
 
@@ -232,9 +238,13 @@ class LocalCluster:
         on_ready(node)
 
     async def start_node(
-        self, name: str, timeout_s: float = START_TIMEOUT_S, say: Say = lambda _: None
+        self,
+        name: str,
+        timeout_s: float = START_TIMEOUT_S,
+        say: Say = lambda _: None,
+        obstacle: Obstacle = str,
     ) -> None:
-        """Start a node, and wait until it is ready.
+        """Start a node, and wait until it is ready; see `NodeProcess.wait_ready`.
 
         Raises:
             StartError: It has ended, or is not ready in time. In the second case it still runs.
@@ -242,26 +252,7 @@ class LocalCluster:
         node = self.node(name)
         await self.faults.start()
         await node.start()
-        if missing := self._missing_controllers():
-            say(f"{name} is waiting for a majority of the controllers; {missing}")
-        try:
-            await node.wait_ready(timeout_s, say)
-        except StartError as error:
-            if not node.running or not (missing := self._missing_controllers()):
-                raise
-            raise StartError(
-                f"{error} The node keeps running, and will serve requests once a majority of the "
-                f"controllers is up; {missing}"
-            ) from error
-
-    def _missing_controllers(self) -> str:
-        """Controllers that are missing for a majority, and how to start one; or nothing."""
-        controllers = [self.nodes[controller.name] for controller in self.layout.controllers]
-        down = [controller.name for controller in controllers if not controller.running]
-        if len(controllers) - len(down) > len(controllers) // 2:
-            return ""
-        command = f"klamm start {down[0]} --dir {self.layout.directory}"
-        return f"down: {', '.join(down)}. Start one: `{command}`"
+        await node.wait_ready(timeout_s, say, obstacle)
 
     async def add_controller(self, node_id: int, timeout_s: float = START_TIMEOUT_S) -> None:
         """Add and start a controller. It follows the quorum without a vote.

@@ -6,6 +6,7 @@ import ssl
 
 ANSWER_BYTES_MAX = 65_536
 TIMEOUT_S = 1.0
+NO_RESPONSE = ("it is not responding",)
 
 
 async def not_ready(host: str, port: int, tls: ssl.SSLContext | None = None) -> tuple[str, ...]:
@@ -14,7 +15,7 @@ async def not_ready(host: str, port: int, tls: ssl.SSLContext | None = None) -> 
         async with asyncio.timeout(TIMEOUT_S):
             return _reasons(await _get(host, port, "/readyz?format=json", tls))
     except (OSError, TimeoutError):
-        return ("it is not responding",)
+        return NO_RESPONSE
     except ValueError:
         return ("its response is not from a Klamm node",)
 

@@ -19,7 +19,7 @@ from klamm.common.errors import NOT_A_VOTER, NOT_IN_SYNC, CommandError, StartErr
 from klamm.local_cluster.processes import credentials, forked_process
 from klamm.local_cluster.processes.environment import node_environment
 from klamm.local_cluster.processes.forked_process import ForkedProcess
-from klamm.local_cluster.processes.health import not_ready
+from klamm.local_cluster.processes.health import NO_RESPONSE, not_ready
 from klamm.local_cluster.processes.layout import ClusterLayout, NodeLayout
 from klamm.local_cluster.processes.time_limit import time_limit
 
@@ -39,6 +39,10 @@ SAY_S = 2.0
 
 Say = Callable[[str], None]
 """Prints a line about what a command is waiting for."""
+
+Obstacle = Callable[[], str]
+"""Returns a sentence about a fault that keeps a node from becoming ready; empty if there is
+none."""
 
 NodeCommand = Callable[[NodeLayout, Path], Sequence[str]]
 """Returns the command line that runs a node with this configuration file."""
@@ -72,6 +76,8 @@ class NodeProcess:
         self._process: Process | ForkedProcess | None = None
         self._watch: asyncio.Task[None] | None = None
         self._paused = False
+        self.is_left_waiting = False
+        """Whether the last `wait_ready` has returned early because of an obstacle."""
         self._starting = asyncio.Lock()
         """Two tests may start the same node at once."""
 
@@ -148,11 +154,13 @@ class NodeProcess:
                 start_new_session=True,  # Ctrl-C must reach only the supervisor.
             )
 
-    async def wait_ready(self, timeout_s: float, say: Say = lambda _: None) -> None:
+    async def wait_ready(
+        self, timeout_s: float, say: Say = lambda _: None, obstacle: Obstacle = str
+    ) -> None:
         """Wait until the node is ready, and report from time to time why it is not. While a broker
         checks its logs, the timeout begins again with each progress. For a controller that only
         waits to be added to the voters, report that and return. Do not wait until a broker is in
-        sync.
+        sync. If there is an obstacle, report it, and return as soon as the node responds.
 
         Raises:
             StartError: The node has ended, or is not ready in time. The message has the node's
@@ -177,6 +185,10 @@ class NodeProcess:
                         )
                     before = reasons
                     reasons = await not_ready("127.0.0.1", self.layout.http_port, tls)
+                    self.is_left_waiting = reasons not in ((), NO_RESPONSE) and bool(obstacle())
+                    if self.is_left_waiting:
+                        say(obstacle())
+                        return
                     if len(reasons) == 1 and reasons[0].startswith(NOT_A_VOTER):
                         say(f"{self.name} is running, but {reasons[0]}.")
                         return

@@ -14,8 +14,9 @@ from confluent_kafka import OFFSET_END, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from klamm.admin_client.controllers import PAGE_SIZE
-from klamm.common.errors import ApiError, CommandError, StartError
+from klamm.common.errors import NOT_IN_SYNC, ApiError, CommandError, StartError
 from klamm.local_cluster.host.remote import Link
+from klamm.local_cluster.processes.health import NO_RESPONSE, not_ready
 from klamm.testing import AsyncCluster, Cluster
 from tests.deadline import PROCESSES_S
 
@@ -153,6 +154,16 @@ def test_heal_starts_all_nodes_after_all_were_killed(kafka: Cluster) -> None:
         kafka.kill(name)
     kafka.heal()
     assert set(kafka.nodes.values()) == {"running"}
+
+
+@pytest.mark.parametrize("fault", ["killed", "paused", "cut"])
+def test_a_broker_can_come_back_before_the_majority(kafka: Cluster, fault: str) -> None:
+    lose = getattr(kafka, fault)
+    with lose("controller-1"), lose("controller-2"), kafka.killed("controller-3"):
+        kafka.restart("broker-1")
+    reasons = asyncio.run(not_ready("127.0.0.1", kafka.layout.brokers[0].http_port))
+    # A busy machine may delay the response.
+    assert all(reason.startswith((NOT_IN_SYNC, *NO_RESPONSE)) for reason in reasons)
 
 
 def test_requests_can_be_refused_delayed_and_lost(kafka: Cluster) -> None:

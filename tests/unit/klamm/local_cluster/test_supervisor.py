@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.common.errors import CommandError, StartError
+from klamm.common.errors import CommandError
 from klamm.local_cluster import lifecycle
 from klamm.local_cluster.processes import cluster_file
 from klamm.local_cluster.processes.cluster import LocalCluster
@@ -68,31 +68,21 @@ async def test_the_supervisor_executes_each_command(
     assert "controller-2" not in supervisor.cluster.nodes
 
 
-async def test_starting_a_node_says_at_once_which_others_are_missing(
-    directory: Path, fake: NodeCommand, monkeypatch: pytest.MonkeyPatch
+async def test_a_start_without_a_majority_says_so_and_returns(
+    supervisor: Supervisor, directory: Path
 ) -> None:
-    """Once, the command printed nothing for half a minute."""
-    monkeypatch.setattr("klamm.local_cluster.processes.node_process.SAY_S", 0.0)
-    cluster = LocalCluster.open(directory, controllers=3, brokers=1, base_port=0, command=fake)
-    async with cluster:
-        reason = directory / "controller-1" / "NOT-READY"
-        reason.write_text("nobody leads")
-        heard: list[str] = []
-        with pytest.raises(StartError, match="The node keeps running") as caught:
-            await cluster.start_node("controller-1", timeout_s=1.0, say=heard.append)
-        advice = (
-            "down: controller-2, controller-3. "
-            f"Start one: `klamm start controller-2 --dir {directory}`"
-        )
-        first = f"controller-1 is waiting for a majority of the controllers; {advice}"
-        assert heard[0] == first, "the message must come at once"
-        assert str(caught.value).endswith(advice)
-        reason.unlink()
-        heard.clear()
-        await cluster.start_node("controller-2", say=heard.append)
-        assert not any("majority" in name for name in heard), (
-            "a majority of the controllers is running"
-        )
+    await asked(directory, "kill", "broker-1")
+    await asked(directory, "pause", "controller-1")
+    reason = directory / "broker-1" / "NOT-READY"
+    reason.write_text("its session is not open")
+    heard: list[str] = []
+    await asyncio.to_thread(lifecycle.change_node, directory, "start", "broker-1", heard.append)
+    assert heard[-1].startswith("broker-1 is waiting for a majority of the controllers; ")
+    assert heard[-1].endswith("controller-1 is paused.")
+    assert supervisor.cluster.node("broker-1").is_left_waiting
+    reason.unlink()
+    await asked(directory, "resume", "controller-1")
+    assert not supervisor.cluster.node("broker-1").is_left_waiting
 
 
 async def test_the_client_gets_the_reasons_why_a_node_is_not_ready(
