@@ -165,9 +165,7 @@ def reassign(
             _wait(connection, every, wait_timeout or (WAIT_S if rate is None else THROTTLED_WAIT_S))
 
 
-def _current_moves(
-    connection: Connection, rows: list[dict[str, Any]], *, cancels: bool
-) -> list[dict[str, Any]]:
+def _current_moves(connection: Connection, rows: list[Row], *, cancels: bool) -> list[Row]:
     """The rows of the partitions that are moving; with `cancels`, as they are after that ends."""
     moving = [row for row in rows if _moves(row)]
     if not (cancels and moving):
