@@ -4,7 +4,7 @@ Commands call `network_of(context)`. It returns the real implementation, or the 
 `context.obj`.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
@@ -32,7 +32,7 @@ class Network:
     """Raises UnreachableError if these are addresses of brokers."""
     check_access: "Callable[[Sequence[str]], Awaitable[None]] | None" = None
     """Raises CommandError or UnreachableError if brokers refuse the security settings."""
-    check_quorum: "Callable[[str], Awaitable[None]] | None" = None
+    check_quorum: "Callable[[str], Coroutine[object, object, None]] | None" = None
     """Raises UnreachableError if these bootstrap servers find no active controller."""
     why_no_leader: "Callable[[Sequence[str], float], Awaitable[str | None]] | None" = None
     """Waits for a leader of these controllers, for a time in seconds. Returns None if there is one;
