@@ -10,9 +10,20 @@ from controller.active.snapshots import Snapshots
 from controller.quorum.quorum import Quorum
 from controller.server.responses import count
 from klamm.common.errors import StorageError
+from klamm.common.ids import NO_NODE
 from klamm.common.metadata.features import METADATA_VERSION
 from klamm.common.metadata.image import TopicsImage
 from klamm.common.telemetry import metrics
+
+OF_CLUSTER = (
+    metrics.CONTROLLER_BROKERS,
+    metrics.CONTROLLER_TOPICS,
+    metrics.CONTROLLER_PARTITIONS,
+    metrics.CONTROLLER_OFFLINE_PARTITIONS,
+    metrics.CONTROLLER_PREFERRED_REPLICA_IMBALANCE,
+)
+"""What a controller cannot know without a leader: either nobody fences the brokers that fail, or
+the other controllers go on without this one."""
 
 
 class Gauges:
@@ -27,7 +38,8 @@ class Gauges:
         self._read_quorum()
         self._read_metadata()
         self._read_lost_nodes()
-        return partial(_count_and_format, self._metadata.image.topics)
+        has_leader = self._quorum.leader != NO_NODE
+        return partial(_count_and_format, self._metadata.image.topics, has_leader=has_leader)
 
     def _read_quorum(self) -> None:
         quorum = self._quorum
@@ -70,10 +82,10 @@ class Gauges:
             metrics.CONTROLLER_BROKER_FENCED.labels(broker_id).set(broker.fenced)
 
 
-def _count_and_format(topics: TopicsImage) -> bytes:
+def _count_and_format(topics: TopicsImage, *, has_leader: bool) -> bytes:
     counts = count(topics)
     metrics.CONTROLLER_TOPICS.set(len(topics.by_id))
     metrics.CONTROLLER_PARTITIONS.set(counts.partitions)
     metrics.CONTROLLER_OFFLINE_PARTITIONS.set(counts.offline)
     metrics.CONTROLLER_PREFERRED_REPLICA_IMBALANCE.set(counts.not_preferred)
-    return metrics.exposition(metrics.CONTROLLER)
+    return metrics.exposition(metrics.CONTROLLER, unknown=() if has_leader else OF_CLUSTER)

@@ -249,7 +249,7 @@ CONTROLLER_BROKERS = _gauge(
     _C,
     "controller_brokers",
     "ActiveBrokerCount, FencedBrokerCount",
-    "Registered brokers; state is active or fenced.",
+    "Registered brokers; state is active or fenced. Absent if no controller is active.",
     "state",
 )
 CONTROLLER_BROKER_FENCED = _gauge(
@@ -275,13 +275,22 @@ CONTROLLER_SESSIONS_LOST = _counter(
     "Brokers fenced because their process exited or their pings stopped.",
 )
 CONTROLLER_TOPICS = _gauge(
-    _C, "controller_topics", "GlobalTopicCount", "Number of topics in the cluster."
+    _C,
+    "controller_topics",
+    "GlobalTopicCount",
+    "Number of topics in the cluster. Absent if no controller is active.",
 )
 CONTROLLER_PARTITIONS = _gauge(
-    _C, "controller_partitions", "GlobalPartitionCount", "Number of partitions across all topics."
+    _C,
+    "controller_partitions",
+    "GlobalPartitionCount",
+    "Number of partitions across all topics. Absent if no controller is active.",
 )
 CONTROLLER_OFFLINE_PARTITIONS = _gauge(
-    _C, "controller_offline_partitions", "OfflinePartitionsCount", "Partitions without a leader."
+    _C,
+    "controller_offline_partitions",
+    "OfflinePartitionsCount",
+    "Partitions without a leader. Absent if no controller is active.",
 )
 CONTROLLER_UNCLEAN_ELECTIONS = _counter(
     _C,
@@ -293,7 +302,7 @@ CONTROLLER_PREFERRED_REPLICA_IMBALANCE = _gauge(
     _C,
     "controller_preferred_replica_imbalance",
     "PreferredReplicaImbalanceCount",
-    "Partitions whose leader is not the preferred replica.",
+    "Partitions whose leader is not the preferred replica. Absent if no controller is active.",
 )
 
 # Brokers
@@ -540,12 +549,16 @@ class _Page(CollectorRegistry):
         yield from self._families
 
 
-def exposition(registry: CollectorRegistry, more: Iterable[Metric] = ()) -> bytes:
+def exposition(
+    registry: CollectorRegistry, more: Iterable[Metric] = (), unknown: Iterable[Gauge] = ()
+) -> bytes:
     """The current values in Prometheus' text format, also under Kafka's names.
 
     Args:
         registry: CONTROLLER or BROKER.
         more: Metrics that were created for this scrape only.
+        unknown: Gauges to leave out. A value of NaN would spoil sums over all nodes.
     """
-    families = list(registry.collect())
+    omitted = {family.name for gauge in unknown for family in gauge.describe()}
+    families = [family for family in registry.collect() if family.name not in omitted]
     return generate_latest(_Page((*families, *_kafka_names.of(families), *more)))
