@@ -19,7 +19,7 @@ _Health = message_class("grpc.health.v1.HealthCheckResponse")
 
 
 class OwnController:
-    """All methods but `leader_if_ready` raise KlammError if the quorum has no leader."""
+    """All methods but `leader_if_ready` and `has_lost_leader` raise KlammError without a leader."""
 
     def __init__(self, port: int) -> None:
         self._client = ControllerClient([f"localhost:{port}"])
@@ -39,6 +39,15 @@ class OwnController:
         except grpc.aio.AioRpcError:
             return None
         return found.header.leader_id if health.status == _Health.SERVING else None
+
+    async def has_lost_leader(self) -> bool:
+        """Whether this controller responds and has metadata, but knows no leader."""
+        request = metadata.FindControllerRequest(after_epoch=-1)
+        try:
+            found = await self._node.metadata.FindController(request, timeout=TIMEOUT_MS / 1_000)
+        except grpc.aio.AioRpcError:
+            return False
+        return found.header.leader_id < 0 < found.header.offset
 
     async def brokers(self) -> list[int]:
         """The ids of all registered brokers."""

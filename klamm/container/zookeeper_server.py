@@ -202,7 +202,7 @@ class ZooKeeperServer:
     async def _four_letters(self, command: bytes) -> str:
         """The lines of ZooKeeper's answers that health checks look for."""
         if command == b"ruok":
-            return "imok" if await self._mode() or await self._waits_for_others() else ""
+            return "imok" if await self._is_alive() else ""
         if command in (b"srvr", b"stat", b"mntr", b"isro"):
             if not (mode := await self._mode()):
                 return NOT_SERVING
@@ -222,6 +222,12 @@ class ZooKeeperServer:
                 "brokers, with --bootstrap-server instead of --zookeeper"
             )
         return ""
+
+    async def _is_alive(self) -> bool:
+        """Liveness probes send `ruok`, and a restart would not bring a lost majority back."""
+        if self._controller is not None and await self._controller.has_lost_leader():
+            return True
+        return bool(await self._mode()) or await self._waits_for_others()
 
     async def _mode(self) -> str:
         """standalone, leader or follower; empty unless the controller has a vote and a leader."""

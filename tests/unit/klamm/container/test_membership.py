@@ -36,11 +36,15 @@ class Servers:
     ports: tuple[int, ...]
     """Three client ports, and three for the controllers."""
     leader: int | None = 3001
+    is_leader_lost: bool = False
     registered: list[int] = field(default_factory=list)
     of_all: dict[str, str] = field(default_factory=dict)
 
     async def leader_if_ready(self) -> int | None:
         return self.leader
+
+    async def has_lost_leader(self) -> bool:
+        return self.is_leader_lost
 
     async def brokers(self) -> list[int]:
         return self.registered
@@ -187,6 +191,8 @@ async def test_a_member_is_healthy_only_with_a_vote(
             other.close()
         assert await send(HOST, servers.ports[0], b"ruok") == ruok
         response = await send(HOST, servers.ports[0], b"srvr")
+        servers.is_leader_lost = True
+        assert await send(HOST, servers.ports[0], b"ruok") == b"imok", "liveness needs no quorum"
     assert srvr in response
     assert b"Klamm" in response, "older brokers recognize a member by this word"
 
