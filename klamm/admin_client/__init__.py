@@ -12,6 +12,7 @@ this package.
     librdkafka    converts the configuration of Java clients to librdkafka's
     reachable     explains why a cluster cannot be reached
     history       describes the cluster's events in words: their `changes` and their `reasons`
+    outages       finds the quorum's outages and their lengths, for the history
     quorum_by_grpc    sends the requests of --bootstrap-controller to controllers instead of brokers
     controllers   the interface of the controllers' gRPC services, and the loop over their pages
 """

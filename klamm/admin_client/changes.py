@@ -56,14 +56,28 @@ class Change(NamedTuple):
         return f"{self.field} {self.before} -> {self.after}"
 
 
+CUT_OFF = "was cut off from"
+RECONNECTED = "was reconnected to"
+EVERYBODY = "all"
+"""Follows CUT_OFF or RECONNECTED if the node is alone on its side of the cut."""
+
+
 class NodeEvent(NamedTuple):
-    """Something that happened to the process of a node."""
+    """Something that happened to the process of a node, or to its links."""
 
     at_ms: int
     """In ms since the Unix epoch."""
     node: str
     what: str
-    """started, ended, was killed, was paused or was resumed"""
+    """started, ended, was killed, was paused or was resumed; or CUT_OFF or RECONNECTED with the
+    other side."""
+    peers: tuple[str, ...] = ()
+    """For a cut and its end: the names on the other side."""
+
+    @property
+    def is_return(self) -> bool:
+        """Whether the event is the end of a failure."""
+        return self.what.startswith(("started", "was resumed", RECONNECTED))
 
 
 def broker(node_id: int) -> Key:

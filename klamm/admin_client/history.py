@@ -4,18 +4,25 @@
                 └─▶ facts      the leader of orders-0 is 1, because broker 2 disconnected
 
 The records of a decision follow each other; the first has the principal and the request that caused
-it. `History` is pure; `read` gets the events from a cluster.
+it. `History` is pure; `read` gets the events from a cluster, also from one without a majority.
+
+Long because the reader and the history share the state of a log that may be compacted or stale.
 """
 
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+import asyncio
+import time
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from klamm.admin_client import changes, reasons
 from klamm.admin_client.changes import INTERNAL, Change, Key, NodeEvent, Value
 from klamm.admin_client.controllers import Controllers, all_pages
+from klamm.admin_client.outages import Notice, Outages
 from klamm.admin_client.reasons import Reason, reason
-from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError, ErrorCode, HandshakeError, UnreachableError
 from klamm.common.ids import NO_NODE, Offset
 
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
@@ -25,6 +32,22 @@ READ_INTERVAL_MS = 100
 FOLLOW_INTERVAL_MS = 1_000
 """A controller reports so often how far it is in the log, even if there is nothing new. If it is
 silent for the timeout, another is used."""
+
+LEADER_WAIT_MS = 4_000
+"""How long to wait for an active controller, before the log is read from any controller."""
+
+HOPELESS_WAIT_MS = 500
+"""The timeout of a request that is expected to fail."""
+
+SURVIVOR_WAIT_MS = 3_000
+"""How long to wait for any controller if the events of nodes show that there is no majority: enough
+to get past two paused ones."""
+
+COPIES_MAX = 4
+"""How often to ask for a longer copy of the log."""
+
+POLL_INTERVAL_S = 0.25
+"""How often the events of nodes are read while the controllers are silent."""
 
 LINES_MAX = 20
 """Limit for a decision. A broker may have thousands of partitions."""
@@ -42,10 +65,10 @@ class Earlier(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Decision:
-    """A change of the metadata, or of the process of a node."""
+    """A change of the metadata, an event of a node, or a step of an outage."""
 
     offset: int | None
-    """That of its first record; None for processes."""
+    """That of its first record; None if it is not in the log."""
     at_ms: int
     """When it was written, in ms since the Unix epoch."""
     what: str
@@ -59,6 +82,7 @@ class Decision:
     """The decision that led to this one, if it is known."""
     link: str = ""
     """The page that explains it: a path in the repository."""
+    outage: Notice | None = None
 
     @property
     def is_internal(self) -> bool:
@@ -119,8 +143,16 @@ class Fact(NamedTuple):
 class History:
     """Follows the metadata log, and keeps all present values."""
 
-    def __init__(self, controller: Callable[[int], str] = "controller-{}".format) -> None:
-        """`controller` returns the name of a controller."""
+    def __init__(
+        self,
+        controller: Callable[[int], str] = "controller-{}".format,
+        voters: Collection[str] = (),
+    ) -> None:
+        """`controller` returns the name of a controller. `voters` has the names of the voters,
+        for as long as neither a controller nor the log has named them."""
+        self.outages = Outages(voters)
+        self.is_current = False
+        """Whether an active controller has confirmed that no decision is missing."""
         self.begins_at = Offset(0)
         """The log has nothing before this offset."""
         self._controller = controller
@@ -131,6 +163,7 @@ class History:
     def begin(self, offset: Offset, topics: "Iterable[pb.Topic]") -> None:
         """Begin at an offset, with the topics that were there."""
         self.begins_at = offset
+        self.outages.on_compaction()
         self._topics = {}
         self._facts = {}
         for topic in topics:
@@ -143,6 +176,9 @@ class History:
                     name, row.partition, row.leader_id, row.isr, row.replicas
                 ):
                     self._keep(part, None)
+
+    def has_topic(self, topic: str) -> bool:
+        return Key(topic) in self._facts
 
     def explain(self, topic: str, partition: int | None = None) -> list[Fact]:
         """The leader, ISR, replicas and reported log ends of a partition, or of all; the number of
@@ -159,6 +195,35 @@ class History:
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"{name} does not exist")
         rows = [self._facts[Key(topic, number)] for number in numbers]
         return [fact for row in (*rows, of_topic) for fact in row.values()]
+
+    def set_voters(self, ids: Iterable[int]) -> None:
+        self.outages.voters = [self._controller(voter_id) for voter_id in ids]
+
+    def merge(
+        self, events: "Sequence[pb.WatchEvent]", node_events: Iterable[NodeEvent]
+    ) -> list[Decision]:
+        """The decisions of the next events of the log, the next events of nodes, and the steps of
+        outages that follow from both, ordered by time."""
+        waiting = deque(sorted(node_events, key=lambda event: event.at_ms))
+        found = [*map(_of_node, waiting)]
+        found += self.decisions(event for event in events if not event.record.HasField("no_op"))
+        notices = list[Notice]()
+        for event in events:
+            while waiting and waiting[0].at_ms <= event.timestamp_ms:
+                notices += self.outages.on_node_event(waiting.popleft())
+            if event.HasField("voters"):
+                self.set_voters(voter.voter_id for voter in event.voters.voters)
+            notices += self.outages.on_record(
+                event.timestamp_ms,
+                is_election=event.HasField("leader_change"),
+                is_no_op=event.record.HasField("no_op"),
+            )
+        for node_event in waiting:
+            notices += self.outages.on_node_event(node_event)
+        found += map(_of_outage, notices)
+        if all(decision.offset is not None for decision in found):
+            return found  # The log's order holds even if the leaders' clocks differ.
+        return sorted(found, key=lambda decision: decision.at_ms)
 
     def decisions(self, events: "Iterable[pb.WatchEvent]") -> Iterator[Decision]:
         """The decisions of the events that follow the former ones."""
@@ -256,61 +321,158 @@ async def read(
     node_events: Callable[[], Iterable[NodeEvent]] = tuple,
     follow: bool = False,
 ) -> AsyncIterator[Decision]:
-    """Read the decisions of the whole log.
-
-    Long because one loop merges two sources by time, and starts again after a compaction.
+    """Read the decisions of the whole log. Without an active controller, read what any controller
+    has; the last decision then says so.
 
     Args:
         history: A new one. It has all present values at the end.
         timeout_ms: How long to wait for a response.
-        node_events: Returns what has happened to the processes of a local cluster so far.
-        follow: Continue with new decisions, without end.
+        node_events: Returns what has happened to the nodes of a local cluster so far.
+        follow: Continue with new decisions, without end, also through outages.
+
+    Raises:
+        UnreachableError: No controller responds in time. The events of nodes come before it.
+    """
+    present = Outages(history.outages.voters)
+    had_outage = [notice for event in node_events() for notice in present.on_node_event(event)]
+    is_hopeless = bool(had_outage) and not present.has_majority
+    parts = _parts(controllers, history, timeout_ms, follow=follow, is_hopeless=is_hopeless)
+    shown = set[NodeEvent]()
+    is_at_end = False
+
+    async def receive() -> _Part | None:
+        return await anext(parts, None)
+
+    receiving = asyncio.create_task(receive())
+    try:
+        while True:
+            await asyncio.wait([receiving], timeout=POLL_INTERVAL_S if is_at_end else None)
+            has_part = receiving.done()
+            part = receiving.result() if has_part else _Part((), is_at_end=True)
+            if part is None:
+                return
+            is_at_end = part.is_at_end
+            until_ms = part.events[-1].timestamp_ms if part.events else 0
+            due = [event for event in node_events() if is_at_end or event.at_ms <= until_ms]
+            found = history.merge(part.events, [event for event in due if event not in shown])
+            shown.update(due)
+            if has_part and is_at_end:
+                now_ms = round(1_000 * time.time())
+                notices = history.outages.on_read(now_ms, is_confirmed=history.is_current)
+                found += map(_of_outage, notices)
+            for decision in found:
+                yield decision
+            if has_part:
+                receiving = asyncio.create_task(receive())
+    finally:
+        receiving.cancel()
+
+
+class _Part(NamedTuple):
+    """Consecutive events of the log."""
+
+    events: "Sequence[pb.WatchEvent]"
+    is_at_end: bool
+    """Whether nothing more can be read for now."""
+
+
+async def _parts(
+    controllers: Controllers, history: History, timeout_ms: int, *, follow: bool, is_hopeless: bool
+) -> AsyncIterator[_Part]:
+    """The log from its beginning; see `read`. `is_hopeless`: the majority seems to be missing.
+
+    Raises:
+        UnreachableError: No controller responds in time; with `follow`, only if TLS fails.
+    """
+    from klamm.common.rpc.status import CompactedError
+
+    at = Offset(0)
+    begins_at = Offset(0)
+    while True:
+        try:
+            if follow and at:  # No controller has much more than what was read already.
+                end = await _confirmed_end(controllers, history, min(timeout_ms, LEADER_WAIT_MS))
+            else:
+                end = await _find_end(controllers, history, timeout_ms, is_hopeless=is_hopeless)
+            if begins_at > at:
+                history.begin(begins_at, await _topics_at(begins_at, controllers, timeout_ms))
+                at = begins_at
+            stays = follow and history.is_current
+            async for response in controllers.watch(
+                at,
+                progress_interval_ms=FOLLOW_INTERVAL_MS if stays else READ_INTERVAL_MS,
+                timeout_ms=min(timeout_ms, FOLLOW_INTERVAL_MS) if stays else timeout_ms,
+                # A watch that allows stale records would stay with a controller that is cut off.
+                allow_stale=not history.is_current,
+            ):
+                at = Offset(response.header.offset)
+                events: Sequence[pb.WatchEvent] = response.events
+                is_at_end = at >= end
+                if not history.is_current:  # Later records would be from after the outage.
+                    at = min(at, end)
+                    events = [event for event in events if event.offset < end]
+                    is_at_end = is_at_end or not events
+                yield _Part(events, is_at_end)
+                if is_at_end and not stays:
+                    break
+            if not follow:
+                return
+        except CompactedError as error:
+            begins_at = error.first_offset
+            continue
+        except HandshakeError:
+            raise
+        except UnreachableError:
+            if not history.is_current:
+                yield _Part((), is_at_end=True)
+            if not follow:
+                raise
+        is_hopeless = False
+        await asyncio.sleep(POLL_INTERVAL_S)
+
+
+async def _confirmed_end(controllers: Controllers, history: History, timeout_ms: int) -> Offset:
+    """The end of the committed log. Sets `history.is_current`.
+
+    Raises:
+        UnreachableError: No active controller confirms it in time.
+    """
+    from klamm.v1 import metadata_pb2 as pb
+
+    history.is_current = False
+    cluster = await controllers.describe_cluster(pb.DescribeClusterRequest(), timeout_ms)
+    history.is_current = True
+    history.set_voters(controller.node_id for controller in cluster.controllers)
+    return Offset(cluster.header.offset)
+
+
+async def _find_end(
+    controllers: Controllers, history: History, timeout_ms: int, *, is_hopeless: bool
+) -> Offset:
+    """The end of the committed log, or else of its longest copy. Sets `history.is_current`.
 
     Raises:
         UnreachableError: No controller responds in time.
     """
-    from klamm.common.rpc.status import CompactedError
     from klamm.v1 import metadata_pb2 as pb
-    from klamm.v1 import records_pb2
 
-    kinds = {"leader_change", "voters", *records_pb2.MetadataRecord.DESCRIPTOR.fields_by_name}
-    kinds.remove("no_op")
-    cluster = await controllers.describe_cluster(pb.DescribeClusterRequest(), timeout_ms=timeout_ms)
-    at = Offset(0)
-    shown = set[NodeEvent]()
-    while True:
-        try:
-            if at:
-                history.begin(at, await _topics_at(at, controllers, timeout_ms))
-            async for answer in controllers.watch(
-                at,
-                progress_interval_ms=FOLLOW_INTERVAL_MS if follow else READ_INTERVAL_MS,
-                timeout_ms=timeout_ms,
-                kinds=sorted(kinds),
-                allow_stale=True,  # Without a majority, there are still events of nodes to show.
-            ):
-                at = Offset(answer.header.offset)
-                found = list(history.decisions(answer.events))
-                is_last = at >= cluster.header.offset
-                until_ms = (
-                    None if is_last else max((decision.at_ms for decision in found), default=0)
-                )
-                new = [
-                    event
-                    for event in node_events()
-                    if event not in shown and (until_ms is None or event.at_ms <= until_ms)
-                ]
-                if new:
-                    shown.update(new)
-                    found = sorted(
-                        (*map(_of_node, new), *found), key=lambda decision: decision.at_ms
-                    )
-                for decision in found:
-                    yield decision
-                if is_last and not follow:
-                    return
-        except CompactedError as error:
-            at = error.first_offset
+    async def end_of_copy(min_offset: int, wait_ms: int) -> Offset:
+        level = pb.CONSISTENCY_LEVEL_BOUNDED if min_offset else pb.CONSISTENCY_LEVEL_LOCAL
+        consistency = pb.Consistency(level=level, min_offset=min_offset, timeout_ms=1)
+        request = pb.DescribeClusterRequest(consistency=consistency)
+        return Offset((await controllers.describe_cluster(request, wait_ms)).header.offset)
+
+    if not is_hopeless:
+        with suppress(UnreachableError):
+            return await _confirmed_end(controllers, history, min(timeout_ms, LEADER_WAIT_MS))
+    end = await end_of_copy(0, SURVIVOR_WAIT_MS if is_hopeless else timeout_ms)
+    with suppress(UnreachableError):  # That controller may have been cut off before the others.
+        for _ in range(COPIES_MAX):
+            end = await end_of_copy(end + 1, HOPELESS_WAIT_MS)
+    with suppress(UnreachableError):
+        return await _confirmed_end(controllers, history, HOPELESS_WAIT_MS)
+    await end_of_copy(end, timeout_ms)  # The client stays with the controller that responds.
+    return end
 
 
 def _with_elections(why: Reason, events: "list[pb.WatchEvent]") -> Reason:
@@ -330,8 +492,14 @@ def _of_node(event: NodeEvent) -> Decision:
     return Decision(
         offset=None,
         at_ms=event.at_ms,
-        what=f"the process of {event.node} {event.what}",
-        link="" if event.what in ("started", "was resumed") else link,
+        what=f"{'' if event.peers else 'the process of '}{event.node} {event.what}",
+        link="" if event.is_return else link,
+    )
+
+
+def _of_outage(notice: Notice) -> Decision:
+    return Decision(
+        offset=None, at_ms=notice.at_ms, what=notice.what, link=reasons.OUTAGE, outage=notice
     )
 
 

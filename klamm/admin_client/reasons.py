@@ -11,6 +11,7 @@ NAMES_MAX = 3
 ANONYMOUS = "User:ANONYMOUS"
 
 FAILOVER = "docs/explanation/failover.md"
+OUTAGE = "docs/explanation/guarantees.md#without-a-majority"
 DIES = f"{FAILOVER}#a-broker-dies"
 RETURNS = f"{FAILOVER}#it-comes-back"
 STOPS = f"{FAILOVER}#a-broker-shuts-down-gracefully"

@@ -15,6 +15,7 @@ from klamm.admin_client.reasons import FAILOVER
 from klamm.cli import output, target
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
+from klamm.common.errors import UnreachableError
 from klamm.local_cluster.processes import cluster_file
 
 DURATION = re.compile(r"([0-9]{1,5})([smhd])", re.ASCII)
@@ -50,7 +51,8 @@ def events(
 ) -> None:
     """Show what happened to the cluster: each change, its cause and its results.
 
-    The second column is the time since the previous event.
+    The second column is the time since the previous event. Outages of the quorum are shown with
+    their lengths. The command also works without a majority.
 
     \b
     klamm events --since 10m
@@ -59,7 +61,7 @@ def events(
     """
     now = datetime.now().astimezone()
     since_ms = 0 if since is None else round(begin_of(since, now).timestamp() * 1_000)
-    past = history.History(cluster_file.controller_labels(connection.target.directory))
+    past = _new_history(connection)
 
     async def question(controllers: Controllers) -> None:
         before = None
@@ -79,7 +81,7 @@ def events(
             typer.echo(event_text(decision, before, datetime.now().astimezone(), internal=all_))
             before = decision
 
-    connection.ask(question, at_most_s=target.FOREVER_S)
+    connection.ask(question, at_most_s=target.FOREVER_S, needs_majority=False)
     _note_begin(past)
 
 
@@ -100,13 +102,20 @@ def why(
     klamm why orders
     klamm why orders 0
     """
-    past = history.History(cluster_file.controller_labels(connection.target.directory))
+    past = _new_history(connection)
 
     async def question(controllers: Controllers) -> None:
-        async for _ in history.read(controllers, past, connection.timeout_ms):
-            pass
+        of_nodes = partial(cluster_file.node_events, connection.target.directory)
+        decisions = history.read(controllers, past, connection.timeout_ms, node_events=of_nodes)
+        notices = [decision.outage async for decision in decisions if decision.outage]
+        if not past.is_current and not past.has_topic(topic):
+            raise UnreachableError(notices[-1].what)  # The topic may exist nevertheless.
+        if notices:
+            at = _clock(notices[-1].at_ms, datetime.now().astimezone())
+            warning = "" if past.is_current else " These are the last known values."
+            output.note(f"{at}: {notices[-1].what}.{warning}")
 
-    connection.ask(question, at_most_s=target.FOREVER_S)
+    connection.ask(question, at_most_s=target.FOREVER_S, needs_majority=False)
     facts = past.explain(topic, partition)
     if format_ is Output.JSON:
         output.write_json([fact.to_json() for fact in facts])
@@ -139,7 +148,10 @@ def event_text(
     decision: Decision, before: Decision | None, now: datetime, *, internal: bool = False
 ) -> str:
     """An event with its time, in one line, and its results in others."""
-    after = "" if before is None else f"+{_step(decision.at_ms - before.at_ms)}"
+    after = ""
+    # With --follow, the beginning of an outage may become known only after later events.
+    if before is not None and before.at_ms <= decision.at_ms:
+        after = f"+{_step(decision.at_ms - before.at_ms)}"
     request = f" ({decision.request})" if decision.request else ""
     if decision.who and decision.who not in decision.what:
         request = f" ({decision.request} by {decision.who})"
@@ -164,6 +176,13 @@ def fact_row(fact: Fact, now: datetime) -> tuple[object, ...]:
     after = None if made.after is None else f"{made.after.what} ({_clock(made.after.at_ms, now)})"
     by = f"{made.request} by {made.who}" if made.who else None
     return str(fact.key), fact.field, fact.value, _clock(made.at_ms, now), ago, made.what, by, after
+
+
+def _new_history(connection: Connection) -> History:
+    directory = connection.target.directory
+    return History(
+        cluster_file.controller_labels(directory), cluster_file.controller_names(directory)
+    )
 
 
 def _clock(at_ms: int, now: datetime) -> str:

@@ -5,17 +5,20 @@
     the metadata log ────┘            broker-2   ────────── leads orders-0
 
 Only a local cluster has events of processes. The metadata log does not say when a node failed, so
-the failovers of other clusters begin with the election or the fencing.
+the failovers of other clusters begin with the election or the fencing. Outages have a lane of their
+own, `quorum`; no controller is active during one.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import groupby
 from typing import NamedTuple
 
-from klamm.admin_client.changes import LEADER, STATE, Key, NodeEvent
+from klamm.admin_client.changes import EVERYBODY, LEADER, STATE, Key, NodeEvent
 from klamm.admin_client.history import QUORUM, Decision
+from klamm.admin_client.outages import Phase
 
 GAP_MS = 3_000
 """A mark that comes later than this after the previous mark begins a new failover."""
@@ -46,6 +49,15 @@ class Kind(StrEnum):
     """The broker has become the leader of partitions."""
     OFFLINE = "offline"
     """Partitions that the broker led have no leader."""
+    CUT = "cut"
+    RECONNECTION = "reconnection"
+    MAJORITY_LOST = "majority-lost"
+    MAJORITY_BACK = "majority-back"
+    OUTAGE = "outage"
+    """The quorum commits nothing, for an unknown reason."""
+    UNKNOWN = "unknown"
+    """No active controller can be reached."""
+    RECOVERY = "recovery"
 
 
 class Lane(StrEnum):
@@ -54,9 +66,10 @@ class Lane(StrEnum):
     ACTIVE = "active"
     """The active controller."""
     FAILED = "failed"
-    """Has failed, but is still the active controller, or an unfenced broker."""
+    """Has failed, but is still the active controller, or an unfenced broker; or the quorum
+    during an outage."""
     OUT = "out"
-    """Down, paused or fenced."""
+    """Down, paused, isolated or fenced."""
 
 
 class Mark(NamedTuple):
@@ -68,6 +81,8 @@ class Mark(NamedTuple):
     """Its name on the page, such as `broker-1`."""
     kind: Kind
     text: str
+    length: str = ""
+    """For the end of an outage: its length in words."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +106,23 @@ class Failover:
     steps: list[Step] = field(default_factory=list)
     replaced_ms: dict[str, int] = field(default_factory=dict)
     """For each node whose failure has a mark: the time from there to the election or fencing."""
+    outage: str = ""
+    """The length of the quorum's outage in words, or NOT_OVER; empty if there was none."""
+
+
+NOT_OVER = "no end known"
+
+OUTAGE_PHASES = {
+    Phase.MAJORITY_LOST: (Kind.MAJORITY_LOST, "majority lost"),
+    Phase.MAJORITY_BACK: (Kind.MAJORITY_BACK, "majority back"),
+    Phase.STALLED: (Kind.OUTAGE, "last commit"),
+    Phase.ENDED: (Kind.RECOVERY, "works again"),
+    Phase.UNREACHABLE: (Kind.UNKNOWN, "no leader reachable"),
+    Phase.REACHABLE: (Kind.RECOVERY, "leader reachable"),
+}
+
+OUTAGE_BEGINNINGS = {Kind.MAJORITY_LOST, Kind.OUTAGE, Kind.UNKNOWN}
+TROUBLES = {Kind.FAILURE, Kind.CUT, Kind.FENCING, Kind.ELECTION, *OUTAGE_BEGINNINGS}
 
 
 BROKER_STATES = {
@@ -106,14 +138,20 @@ FENCING_CAUSES = {"FenceBroker": "connection lost", "FenceSilentBroker": "no hea
 
 
 def of_process(event: NodeEvent) -> Mark:
-    """The mark for an event of a node's process."""
-    kind = Kind.START if event.what in ("started", "was resumed") else Kind.FAILURE
+    """The mark for an event of a node's process or links."""
+    if event.peers:
+        kind = Kind.RECONNECTION if event.is_return else Kind.CUT
+    else:
+        kind = Kind.START if event.is_return else Kind.FAILURE
     return Mark(event.at_ms, event.node, kind, event.what.removeprefix("was "))
 
 
 def of_decision(decision: Decision) -> Iterator[Mark]:
-    """The marks for the elections, states of brokers and new partition leaders in a decision."""
+    """The marks for the outage, elections, brokers' states and partition leaders in a decision."""
     at_ms = decision.at_ms
+    if decision.outage is not None:
+        kind, text = OUTAGE_PHASES[decision.outage.phase]
+        yield Mark(at_ms, QUORUM.name, kind, text, decision.outage.length)
     partitions: dict[tuple[str, Kind], list[Key]] = {}
     for key, name, before, after in decision.changes:
         if key == QUORUM and name == LEADER and after is not None:
@@ -140,7 +178,7 @@ def group(marks: Iterable[Mark]) -> list[Failover]:
     """Group marks, in any order, into failovers with the latest `STEPS_MAX` steps, oldest first.
 
     A failover ends before the next failure, or before a gap without marks; but it goes on while a
-    failed node has not been replaced. The start of the cluster is left out.
+    failed node has not been replaced, and through an outage. The start of the cluster is left out.
     """
     found = list[Failover]()
     nodes = _Nodes()
@@ -148,13 +186,17 @@ def group(marks: Iterable[Mark]) -> list[Failover]:
     ordered = sorted(marks, key=lambda mark: mark.at_ms)
     for at_ms, same_time in groupby(ordered, key=lambda mark: mark.at_ms):
         now = list(same_time)
-        is_trouble = any(mark.kind in (Kind.FAILURE, Kind.FENCING, Kind.ELECTION) for mark in now)
+        is_trouble = any(mark.kind in TROUBLES for mark in now)
         if not found:
             is_new = is_trouble
+        elif nodes.is_outage:
+            is_new = False
         elif nodes.failed_ms:
             is_new = at_ms - previous_ms > WAITING_GAP_MS
         else:
             is_new = at_ms - previous_ms > GAP_MS or any(map(nodes.is_new_failure, now))
+        if found and found[-1].outage and not nodes.is_outage:  # Each outage has its own title.
+            is_new = is_new or any(mark.kind in OUTAGE_BEGINNINGS for mark in now)
         if is_new:
             found.append(Failover(at_ms))
         replaced_ms = nodes.apply(now)
@@ -162,6 +204,10 @@ def group(marks: Iterable[Mark]) -> list[Failover]:
             by_node: dict[str, list[tuple[Kind, str]]] = {}
             for mark in now:
                 by_node.setdefault(mark.node, []).append((mark.kind, mark.text))
+                if mark.kind in OUTAGE_BEGINNINGS:
+                    found[-1].outage = NOT_OVER
+                elif mark.kind is Kind.RECOVERY and found[-1].outage == NOT_OVER:
+                    found[-1].outage = mark.length
             found[-1].steps.append(Step(at_ms - found[-1].at_ms, by_node, nodes.lanes()))
             found[-1].replaced_ms |= replaced_ms
         previous_ms = at_ms
@@ -177,19 +223,28 @@ def _node(name: str) -> str:
     return name.replace(" ", "-")
 
 
+def _is_about_all_links(mark: Mark) -> bool:
+    """Whether a cut isolates its node, or a reconnection ends that. Other cuts may do no harm."""
+    return mark.text.endswith(f" {EVERYBODY}")
+
+
 class _Nodes:
     """What the marks so far say about the nodes."""
 
     def __init__(self) -> None:
         self.failed_ms: dict[str, int] = {}
         """When the nodes failed that have not been replaced yet."""
+        self.is_outage = False
+        self._is_majority_lost = False
+        self._isolations = Counter[str]()
         self._active: str | None = None
         self._down = set[str]()
         self._fenced = set[str]()
 
     def is_new_failure(self, mark: Mark) -> bool:
         """Whether the mark is the failure of a node that was working until then."""
-        return mark.kind is Kind.FAILURE and mark.node not in self._down | self._fenced
+        is_isolation = mark.kind is Kind.CUT and _is_about_all_links(mark)
+        return (mark.kind is Kind.FAILURE or is_isolation) and mark.node not in self._out()
 
     def apply(self, marks: Sequence[Mark]) -> dict[str, int]:
         """Returns the failed nodes that these marks replace, with the ms since their failure."""
@@ -197,12 +252,18 @@ class _Nodes:
         for mark in marks:
             node = mark.node
             replaced = None
+            if self.is_new_failure(mark) and (node == self._active or node.startswith("broker")):
+                self.failed_ms[node] = mark.at_ms
+            self._apply_to_quorum(mark)
             match mark.kind:
                 case Kind.FAILURE:
-                    has_duties = node == self._active or node.startswith("broker")
-                    if has_duties and self.is_new_failure(mark):
-                        self.failed_ms[node] = mark.at_ms
                     self._down.add(node)
+                case Kind.CUT if _is_about_all_links(mark):
+                    self._isolations[node] += 1
+                case Kind.RECONNECTION if _is_about_all_links(mark):
+                    self._isolations -= Counter([node])
+                    if node not in self._out():
+                        self.failed_ms.pop(node, None)
                 case Kind.START:
                     self._down.discard(node)
                     self.failed_ms.pop(node, None)
@@ -221,5 +282,21 @@ class _Nodes:
     def lanes(self) -> dict[str, Lane]:
         """The state of each node that is not an ordinary one."""
         lanes = {} if self._active is None else {self._active: Lane.ACTIVE}
-        lanes |= dict.fromkeys(sorted(self._down | self._fenced), Lane.OUT)
+        if self.is_outage:
+            lanes = {QUORUM.name: Lane.FAILED}
+        lanes |= dict.fromkeys(sorted(self._out()), Lane.OUT)
         return lanes | dict.fromkeys(self.failed_ms, Lane.FAILED)
+
+    def _out(self) -> set[str]:
+        return {*self._down, *self._fenced, *self._isolations}
+
+    def _apply_to_quorum(self, mark: Mark) -> None:
+        if mark.kind in OUTAGE_BEGINNINGS:
+            self.is_outage = True
+            self._is_majority_lost |= mark.kind is Kind.MAJORITY_LOST
+        elif mark.kind is Kind.RECOVERY:
+            self.is_outage = False
+            self._is_majority_lost = False
+        if self._is_majority_lost and self._active is not None:
+            # The time until it is replaced would be mistaken for the length of the outage.
+            self.failed_ms.pop(self._active, None)

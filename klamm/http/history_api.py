@@ -9,7 +9,7 @@ from fastapi import APIRouter, HTTPException
 
 from klamm.admin_client import history
 from klamm.admin_client.controllers import Controllers
-from klamm.common.errors import ApiError
+from klamm.common.errors import ApiError, UnreachableError
 from klamm.http.cluster_api import Model
 from klamm.local_cluster.processes import cluster_file
 
@@ -27,10 +27,10 @@ class Earlier(Model):
 
 
 class Event(Model):
-    """A decision of the controllers, or something that happened to a node's process."""
+    """A decision of the controllers, something that happened to a node, or a step of an outage."""
 
     offset: int | None
-    """The offset of the event's first record in the metadata log; null for process events."""
+    """The offset of the event's first record in the metadata log; null if it has no record."""
     at_ms: int
     """The time of the event, in milliseconds since the Unix epoch."""
     what: str
@@ -70,11 +70,17 @@ def history_routes(controllers: Controllers, directory: Path | None) -> APIRoute
         seconds since the Unix epoch, are omitted. With `internal`, events of internal topics are
         included."""
         found = deque[Event](maxlen=EVENTS_MAX)
-        past = history.History(cluster_file.controller_labels(directory))
+        past = history.History(
+            cluster_file.controller_labels(directory), cluster_file.controller_names(directory)
+        )
         of_nodes = partial(cluster_file.node_events, directory)
-        async for event in history.read(controllers, past, TIMEOUT_MS, node_events=of_nodes):
-            if event.at_ms >= 1_000 * since and (internal or not event.is_internal):
-                found.append(Event(**event.to_json(internal=internal)))
+        try:
+            async for event in history.read(controllers, past, TIMEOUT_MS, node_events=of_nodes):
+                if event.at_ms >= 1_000 * since and (internal or not event.is_internal):
+                    found.append(Event(**event.to_json(internal=internal)))
+        except UnreachableError:
+            if past.is_current or not found:  # Otherwise, the last event says so.
+                raise
         return list(found)
 
     @routes.get("/why/{topic}/{partition}")
@@ -83,6 +89,8 @@ def history_routes(controllers: Controllers, directory: Path | None) -> APIRoute
         past = history.History(cluster_file.controller_labels(directory))
         async for _ in history.read(controllers, past, TIMEOUT_MS):
             pass
+        if not past.is_current:
+            raise HTTPException(503, "No active controller can be reached to confirm the values.")
         try:
             return [Fact(**fact.to_json()) for fact in past.explain(topic, partition)]
         except ApiError as error:

@@ -159,17 +159,20 @@ class View:
         return cluster_file.controller_label(node_id, self.directory)
 
     async def _follow(self) -> None:
-        """Collect decisions and their marks. If the controllers do not respond, begin again."""
+        """Collect decisions and their marks. If the cluster was replaced, begin again."""
         while True:
             decisions = deque[Json](maxlen=DECISIONS_MAX)
             marks = deque[failovers.Mark](maxlen=MARKS_MAX)
             with suppress(KlammError):
-                past = history.History(cluster_file.controller_labels(self.directory))
+                past = history.History(
+                    cluster_file.controller_labels(self.directory),
+                    cluster_file.controller_names(self.directory),
+                )
                 of_nodes = partial(cluster_file.node_events, self.directory)
                 async for decision in history.read(
                     self.controllers, past, TIMEOUT_MS, node_events=of_nodes, follow=True
                 ):
-                    if decision.offset is not None:
+                    if decision.offset is not None or (decision.outage and not past.begins_at):
                         self._known_since_ms = min(self._known_since_ms, decision.at_ms)
                     marks += failovers.of_decision(decision)
                     self._marks = marks

@@ -3,14 +3,19 @@
 import asyncio
 import time
 from datetime import datetime
+from functools import partial
 
 from klamm.admin_client import history
-from klamm.common.errors import KlammError
+from klamm.admin_client.outages import Notice, Phase
+from klamm.common.errors import KlammError, UnreachableError
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
 from klamm.local_cluster.processes import cluster_file
 
 CONTROLLER_TIMEOUT_MS = 5_000
 """How long to wait for a controller's response. A failed test may have killed the controllers."""
+
+NOTE_DELAY_S = 0.1
+"""How much later than an action the harness usually notes it, at most."""
 
 INDENT = "\n" + 14 * " "
 """Precedes each result of a decision."""
@@ -42,18 +47,36 @@ def unused_faults(harness: Harness) -> list[str]:
     return [f"fault was not triggered: {fault.fault}" for fault in harness.faults if not fault.hits]
 
 
+def _after_cause(harness: Harness, notice: Notice) -> float:
+    """The time for a notice, so that it comes after the note of the action that has caused it."""
+    at_s = notice.at_ms / 1_000
+    if notice.phase not in (Phase.MAJORITY_LOST, Phase.MAJORITY_BACK):
+        return at_s
+    noted = [noted_s for noted_s, _ in harness.actions if 0 <= noted_s - at_s < NOTE_DELAY_S]
+    return min(noted, default=at_s)
+
+
 async def _decisions(harness: Harness) -> list[tuple[float, str]]:
     """The time and text of each decision. If no controller responds, the last text says so: an
     error in a hook of pytest would end the whole session."""
-    past = history.History(cluster_file.controller_labels(harness.local.layout.directory))
+    directory = harness.local.layout.directory
+    past = history.History(cluster_file.controller_labels(directory), harness.controllers)
+    of_nodes = partial(cluster_file.node_events, directory)
     events = []
     try:
         async with harness.client() as client, asyncio.timeout(TIMEOUT_S):
-            async for decision in history.read(client, past, CONTROLLER_TIMEOUT_MS):
-                if not decision.is_internal:
+            async for decision in history.read(
+                client, past, CONTROLLER_TIMEOUT_MS, node_events=of_nodes
+            ):
+                if decision.outage is not None:
+                    events.append((_after_cause(harness, decision.outage), decision.what))
+                # The harness has its own notes of what was done to nodes.
+                elif decision.offset is not None and not decision.is_internal:
                     text = INDENT.join((decision.what, *decision.lines()))
                     events.append((decision.at_ms / 1_000, text))
     except (KlammError, TimeoutError) as error:
-        why = str(error) or "no controller is responding"
-        events.append((time.time(), f"later events are unknown: {why}"))
+        is_silent = isinstance(error, UnreachableError | TimeoutError)
+        why = "no controller is responding" if is_silent else str(error)
+        last_s = max([time.time(), *(at_s for at_s, _ in events)])
+        events.append((last_s, f"later events are unknown: {why}"))
     return events

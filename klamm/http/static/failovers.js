@@ -9,7 +9,8 @@ export function showFailovers(failovers, nodes, isLocal) {
   by("only-log").hidden = isLocal;
   const box = by("lanes"), wasAtEnd = box.scrollLeft + box.clientWidth >= box.scrollWidth - 2;
   const steps = failovers.flatMap(failover => failover.steps.map((step, at) => ({...step, isFirst: at === 0})));
-  const names = new Set([...nodes, ...steps.flatMap(step => Object.keys(step.marks))]);
+  const marked = steps.flatMap(step => Object.keys(step.marks));
+  const names = new Set([...marked.filter(name => name === "quorum"), ...nodes, ...marked]);
   const titles = element("tr"), times = element("tr");
   titles.append(element("td", undefined, "node"), ...failovers.map(title));
   times.append(element("td", undefined, "node"), ...steps.map(({after_ms, isFirst}) =>
@@ -23,11 +24,13 @@ export function showFailovers(failovers, nodes, isLocal) {
   if (wasAtEnd) box.scrollLeft = box.scrollWidth;   // A reader of an earlier failover keeps the place.
 }
 
-function title({at_ms, steps, replaced_ms}) {
-  const made = heading("col", element("time", clock(at_ms)), "first");
+function title({at_ms, steps, replaced_ms, outage}) {
+  const words = element("span", undefined, "title"), made = heading("col", words, "first");
+  words.append(element("time", clock(at_ms)));
   made.colSpan = steps.length;
+  if (outage) words.append(" ", element("strong", `quorum outage: ${outage}`, "bad"));
   for (const [node, ms] of Object.entries(replaced_ms))
-    made.append(" ", element("strong", `${node} ${node.startsWith("broker") ? "fenced" : "replaced"} after ${ms} ms`));
+    words.append(" ", element("strong", `${node} ${node.startsWith("broker") ? "fenced" : "replaced"} after ${ms} ms`));
   return made;
 }
 

@@ -102,7 +102,7 @@ class LocalCluster:
         self.faults = FaultService(
             layout.faults_socket, lambda name: self.node(name).paused, self.kill
         )
-        self.network = Network(self.faults)
+        self.network = Network(self.faults, self._add_events)
         self._nodes = {node.name: self._process(node) for node in layout.nodes}
         self._states: dict[str, str] = {}
         self._killed_ms: dict[str, int] = {}
@@ -384,6 +384,10 @@ class LocalCluster:
                 self._states[node.name] = node.state
         paused = [node.name for node in nodes if node.paused]
         return {node.name: node.pid for node in nodes}, paused, self._events
+
+    def _add_events(self, events: Iterable[NodeEvent]) -> None:
+        self._events += events
+        self._write_file()
 
     def _write_file(self) -> None:
         if not self.is_deleted:

@@ -87,7 +87,7 @@ def write(
             {**process(broker), "kafka": broker.address, "rack": broker.rack}
             for broker in layout.brokers
         ],
-        "events": [list(event) for event in events],
+        "events": [[event.at_ms, event.node, event.what, *event.peers] for event in events],
     }
     replace_file(layout.directory / NAME, json.dumps(data, indent=2) + "\n")
 
@@ -104,7 +104,10 @@ def read(directory: Path) -> ClusterFile:
         data: dict[str, Any] = json.loads(path.read_bytes())
         return ClusterFile(
             cluster_id=data["cluster_id"],
-            events=tuple(NodeEvent(*event) for event in data.get("events", ())),
+            events=tuple(
+                NodeEvent(at_ms, node, what, tuple(peers))
+                for at_ms, node, what, *peers in data.get("events", ())
+            ),
             controllers=tuple(
                 RunningNode(
                     name=controller_name(controller["id"]),
@@ -155,8 +158,17 @@ def controller_labels(directory: Path | None) -> Callable[[int], str]:
     return lru_cache(partial(controller_label, directory=directory))
 
 
+def controller_names(directory: Path | None) -> list[str]:
+    """The names of a local cluster's controllers; nothing without a directory.
+
+    Raises:
+        CommandError: The local cluster does not exist any more.
+    """
+    return [] if directory is None else [node.name for node in read(directory).controllers]
+
+
 def node_events(directory: Path | None) -> tuple[NodeEvent, ...]:
-    """What has happened to the processes of a local cluster; nothing without a directory.
+    """What has happened to the nodes of a local cluster; nothing without a directory.
 
     Raises:
         CommandError: The local cluster does not exist any more.

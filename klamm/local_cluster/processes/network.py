@@ -5,11 +5,13 @@ brokers and clients from which they are cut off. What was sent arrives after the
 """
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count, product
 from typing import NamedTuple
 
+from klamm.admin_client.changes import CUT_OFF, EVERYBODY, RECONNECTED, NodeEvent
 from klamm.common.errors import CommandError
 from klamm.local_cluster.processes.fault_service import FaultService
 from klamm.local_cluster.processes.relay import Relay
@@ -55,7 +57,9 @@ class Network:
     """The network of a cluster. Without `start`, its nodes connect directly, and cannot be cut
     off."""
 
-    def __init__(self, faults: FaultService) -> None:
+    def __init__(self, faults: FaultService, on_events: Callable[[list[NodeEvent]], None]) -> None:
+        """`on_events` is called when a cut begins or ends, before any node can react."""
+        self._on_events = on_events
         self._faults = faults
         self._relay: Relay | None = None
         self._cuts: dict[Cut, _Links] = {}
@@ -122,6 +126,7 @@ class Network:
                 raise CommandError(f"A cluster can have at most {CUTS_MAX} cuts. Heal some first.")
             cut = Cut(next(self._ids), tuple(side), tuple(others))
             self._cuts[cut] = links
+            self._on_events(_events(CUT_OFF, cut, links))
             for broker, caller in sorted(links.at_brokers):
                 await self._faults.cut(broker, caller)
             if links.by_relay:
@@ -134,6 +139,7 @@ class Network:
         async with self._changing:
             if (links := self._cuts.pop(cut, None)) is None:
                 return False
+            self._on_events(_events(RECONNECTED, cut, links))
             remaining = self._interrupted()
             for broker, caller in sorted(links.at_brokers - remaining.at_brokers):
                 await self._faults.join(broker, caller)
@@ -151,6 +157,18 @@ class Network:
             {pair for links in self._cuts.values() for pair in links.by_relay},
             {pair for links in self._cuts.values() for pair in links.at_brokers},
         )
+
+
+def _events(verb: str, cut: Cut, links: _Links) -> list[NodeEvent]:
+    """An event for each node that is cut off. `verb` is CUT_OFF or RECONNECTED."""
+    now_ms = round(1_000 * time.time())
+    other_side = ", ".join(cut.others) or (EVERYBODY if len(cut.side) == 1 else "the other side")
+    pairs = sorted(links.by_relay | links.at_brokers)
+    return [
+        NodeEvent(now_ms, node, f"{verb} {other_side}", peers)
+        for node in cut.side
+        if (peers := tuple(peer for source, peer in pairs if source == node))
+    ]
 
 
 def _links(side: Sequence[str], others: Sequence[str], controllers: Collection[str]) -> _Links:

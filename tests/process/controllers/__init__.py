@@ -7,6 +7,7 @@ test_hand_over.py               transfers of the leadership
 test_no_vote.py                 a controller without a vote
 test_no_majority.py             what commands and APIs say without a majority
 test_outage.py                  what works without a majority, and what does not
+test_outage_monitoring.py       events, metrics and health checks through an outage
 test_recover.py                 a survivor continues after the loss of the majority
 test_backup.py                  a backup starts a new cluster
 test_disks.py                   damaged and full disks

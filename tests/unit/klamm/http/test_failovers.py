@@ -176,6 +176,31 @@ def test_lanes_have_the_state_of_nodes_after_each_step() -> None:
     ]
 
 
+@pytest.mark.parametrize("beginning", ["majority-lost", "outage", "unknown"])
+def test_no_controller_is_active_during_an_outage(beginning: str) -> None:
+    marks = after_start(f"0 quorum {beginning}, 90000 controller-2 start")
+    (failover,) = failovers.group(marks)
+    assert failover.outage == failovers.NOT_OVER
+    assert [step.lanes for step in failover.steps] == 2 * [{"quorum": Lane.FAILED}]
+    (failover,) = failovers.group([*marks, Mark(99_000, "quorum", Kind.RECOVERY, "", "99.0 s")])
+    assert failover.outage == "99.0 s"
+    assert failover.steps[-1].lanes == {"controller-1": Lane.ACTIVE}
+
+
+def test_a_failure_during_an_outage_has_no_time_of_replacement() -> None:
+    story = "0 quorum majority-lost, 31000 controller-1 failure, 49500 controller-2 election"
+    (failover,) = failovers.group(after_start(story))
+    assert failover.replaced_ms == {}
+
+
+@pytest.mark.parametrize(("side", "expected"), [("all", {"controller-1": 700}), ("broker-1", {})])
+def test_an_isolation_is_a_failure(side: str, expected: dict[str, int]) -> None:
+    cut = NodeEvent(0, "controller-1", f"was cut off from {side}", ("broker-1",))
+    marks = [failovers.of_process(cut), *after_start("700 controller-2 election")]
+    (failover,) = failovers.group(marks)
+    assert (failover.at_ms, failover.replaced_ms) == (0, expected)
+
+
 def test_a_long_history_keeps_its_latest_steps_with_their_times() -> None:
     moves = ", ".join(f"{10_000 + ms} broker-2 leaders" for ms in range(1, STEPS_MAX + 1))
     story = f"0 controller-2 election, 10000 broker-1 fencing, {moves}"
