@@ -53,7 +53,10 @@ async def finish_starts(harness: Harness) -> None:
     """
     for node in [*harness.local.nodes.values()]:
         obstacle = partial(majority.obstacle, harness, node.name)
-        if node.is_left_waiting and node.state == "running" and not obstacle():
+        if node.is_left_waiting and not node.paused and not obstacle():
+            if not node.running:  # A broker exits after initial.broker.registration.timeout.ms.
+                node.is_left_waiting = False
+                await asyncio.shield(node.start())
             await node.wait_ready(TIMEOUT_S, obstacle=obstacle)
 
 

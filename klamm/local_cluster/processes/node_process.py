@@ -77,7 +77,8 @@ class NodeProcess:
         self._watch: asyncio.Task[None] | None = None
         self._paused = False
         self.is_left_waiting = False
-        """Whether the last `wait_ready` has returned early because of an obstacle."""
+        """Whether the last `wait_ready` has returned early because of an obstacle, and the node
+        was not killed or stopped since."""
         self._starting = asyncio.Lock()
         """Two tests may start the same node at once."""
 
@@ -211,6 +212,7 @@ class NodeProcess:
 
     async def kill(self) -> None:
         """Send SIGKILL, and wait until the process has ended. Does nothing if it is not running."""
+        self.is_left_waiting = False
         self._signal(signal.SIGKILL)
         await self._ended()
 
@@ -221,6 +223,7 @@ class NodeProcess:
         Raises:
             TimeoutError: It is still running after `timeout_s`.
         """
+        self.is_left_waiting = False
         self.resume()
         self._signal(signal.SIGTERM)
         async with time_limit(timeout_s, f"{self.name} to exit after SIGTERM"):

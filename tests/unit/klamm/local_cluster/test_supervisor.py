@@ -3,13 +3,15 @@
 import asyncio
 import fcntl
 import json
+import os
+import signal
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from klamm.common.errors import CommandError
+from klamm.common.errors import CommandError, StartError
 from klamm.local_cluster import lifecycle
 from klamm.local_cluster.processes import cluster_file
 from klamm.local_cluster.processes.cluster import LocalCluster
@@ -20,6 +22,7 @@ from klamm.local_cluster.supervisor import (
     Supervisor,
     send_command,
 )
+from tests.deadline import wait_until
 
 pytestmark = pytest.mark.slow  # Each test starts processes.
 
@@ -68,8 +71,9 @@ async def test_the_supervisor_executes_each_command(
     assert "controller-2" not in supervisor.cluster.nodes
 
 
+@pytest.mark.parametrize("gives_up", [False, True])
 async def test_a_start_without_a_majority_says_so_and_returns(
-    supervisor: Supervisor, directory: Path
+    supervisor: Supervisor, directory: Path, gives_up: bool
 ) -> None:
     await asked(directory, "kill", "broker-1")
     await asked(directory, "pause", "controller-1")
@@ -80,9 +84,15 @@ async def test_a_start_without_a_majority_says_so_and_returns(
     assert heard[-1].startswith("broker-1 is waiting for a majority of the controllers; ")
     assert heard[-1].endswith("controller-1 is paused.")
     assert supervisor.cluster.node("broker-1").is_left_waiting
+    broker = supervisor.cluster.node("broker-1")
+    if gives_up:
+        assert broker.pid is not None
+        os.kill(broker.pid, signal.SIGTERM)
+        await wait_until(lambda: not broker.running)
     reason.unlink()
     await asked(directory, "resume", "controller-1")
-    assert not supervisor.cluster.node("broker-1").is_left_waiting
+    assert broker.running
+    assert not broker.is_left_waiting
 
 
 async def test_the_client_gets_the_reasons_why_a_node_is_not_ready(
