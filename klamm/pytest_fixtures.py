@@ -242,10 +242,12 @@ def _borrowed(session: pytest.Session, asked: dict[str, Any]) -> Iterator["Clust
     if SHARED not in stash:
         stash[SHARED] = _start_cluster(config)
     from klamm.local_cluster.host.remote import HostEndedError
+    from klamm.local_cluster.processes.network import RelayEndedError
 
     try:
         stash[SHARED].reset()
-    except HostEndedError:  # Somebody has killed it, which need not fail all later tests.
+    except (HostEndedError, RelayEndedError):  # A killed process need not fail all later tests.
+        stash[SHARED].close()
         stash[SHARED] = _start_cluster(config)
     cluster = stash[SHARED]
     del stash[SHARED]

@@ -58,9 +58,11 @@ async def check(harness: Harness) -> None:
 
     Raises:
         NoMajorityError: They have none. The message names the controllers that are missing.
+        RelayEndedError: The simulated network has failed.
     """
     from klamm.v1.metadata_pb2 import DescribeClusterRequest
 
+    harness.local.network.check_relay()
     if not why_missing(harness):
         return
     patience_ms = round(1_000 * (PATIENCE_S + harness.extra_wait_s))

@@ -50,6 +50,7 @@ async def reset(harness: Harness) -> None:
     Raises:
         StartError: A node does not start.
     """
+    harness.local.network.check_relay()
     lasting = await applications.end_for_reset(harness)
     await faults.heal(harness)
     layout = harness.local.layout

@@ -5,7 +5,8 @@
         async with kafka.killed(await kafka.leader("orders")):
             await kafka.produce("orders", "three apples")
 
-The cluster runs in another process, so it works with any event loop, and outlives those of tests.
+The cluster runs in another process, so it works with any asyncio event loop, and outlives those of
+tests. It does not support trio.
 """
 
 import asyncio
@@ -28,7 +29,7 @@ from klamm.local_cluster import (
 )
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
 from klamm.local_cluster.host.blocks import Block
-from klamm.local_cluster.host.remote import Given, Result
+from klamm.local_cluster.host.remote import Given, Result, require_asyncio
 from klamm.testing import waiting
 from klamm.testing.application import AsyncApplication
 from klamm.testing.cluster import Addresses, Cluster, Started
@@ -91,6 +92,7 @@ class AsyncCluster(Addresses):
         self.blocking = Cluster(**asked) if cluster is None else cluster
 
     async def __aenter__(self) -> Self:
+        require_asyncio()
         await asyncio.to_thread(self.blocking.start)
         return self
 
@@ -116,6 +118,7 @@ class AsyncCluster(Addresses):
         self, /, topic: str, *values: str | bytes, key: str | bytes | None = None, **config: Any
     ) -> None:
         """See `Cluster.produce`. It runs in a thread, because confluent-kafka blocks."""
+        require_asyncio()
         await asyncio.to_thread(self.blocking.produce, topic, *values, key=key, **config)
 
     async def until(

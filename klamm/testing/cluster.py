@@ -52,6 +52,9 @@ LAG_MS = "3000"
 """A follower that is cut off leaves the ISR after this time. Kafka's default of 30 s is too long
 for tests."""
 
+_running: set["Cluster"] = set()
+"""Keeps started clusters from the garbage collector, because the host would then close them."""
+
 
 def _blocking(
     operation: Callable[Concatenate[Harness, Given], Awaitable[Result]],
@@ -130,7 +133,9 @@ class Addresses:
         For a secure cluster, it includes the paths of two PEM files, which other clients can also
         use: the administrator's certificate, and the certificate of the trusted authority.
         """
-        return dict(credentials.client_settings(self.layout.directory, self.bootstrap_servers))
+        if self.layout.secure:  # The test may have faked the file system.
+            return credentials.tls_client_settings(self.layout.directory, self.bootstrap_servers)
+        return {"bootstrap.servers": self.bootstrap_servers}
 
     @property
     def controllers(self) -> list[str]:
@@ -215,6 +220,8 @@ class Cluster(Addresses):
                 Block.enter, opened, path, is_temporary=is_temporary, **self._options
             )
             self._started = Started(harness, harness.run(clusters.start))
+            _running.add(self)
+            cleanup.callback(_running.discard, self)
             self._cleanup = cleanup.pop_all()
         return self
 

@@ -15,6 +15,8 @@ PARENT_CHECK_S = 0.25
 def main() -> None:
     """Serve calls until the test's process ends or SIGTERM arrives, and then close the clusters."""
     parent = os.getppid()
+    # If the test ignores SIGCHLD, this process would inherit that, and get no exit statuses.
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     collect_rarely()
     fork_server.prepare()  # It takes as long as the other imports, at the same time.
     asyncio.run(_serve(parent))

@@ -79,6 +79,11 @@ class _Host:
                 self._process.wait()
 
 
+def _is_mock(popen: object) -> bool:
+    """Whether `Popen` starts no real process. The classes of gevent and eventlet do start one."""
+    return not inspect.isclass(popen) or popen.__module__.startswith("pytest_subprocess")
+
+
 _lock = threading.Lock()
 _host: _Host | None = None
 
@@ -92,7 +97,7 @@ def clusters() -> "Remote[Clusters]":
     global _host
     with _lock:
         if _host is None or not _host.is_usable:
-            if not inspect.isclass(subprocess.Popen):
+            if _is_mock(subprocess.Popen):
                 raise StartError(
                     "A cluster cannot start while subprocess.Popen is replaced by a mock. Start "
                     "the cluster, or request its fixture, before the patch."

@@ -21,7 +21,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
-from functools import partial
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from klamm.common.errors import CommandError
@@ -175,7 +174,7 @@ class Remote(Generic[Target]):
         *arguments: Given.args,
         **keywords: Given.kwargs,
     ) -> Result:
-        """`run` for a coroutine in any event loop."""
+        """`run` for a coroutine in any asyncio event loop."""
         result: Result = await self._await(self._call(function, arguments, keywords))
         return result
 
@@ -186,7 +185,7 @@ class Remote(Generic[Target]):
         *arguments: Given.args,
         **keywords: Given.kwargs,
     ) -> "Remote[Result]":
-        """`keep` for a coroutine in any event loop."""
+        """`keep` for a coroutine in any asyncio event loop."""
         call = self._call(function, arguments, keywords, keeps_result=True)
         return Remote(self._link, await self._await(call))
 
@@ -208,12 +207,31 @@ class Remote(Generic[Target]):
     async def _await(self, call: Call) -> Any:
         """Wait in a thread, because the timers of the test's event loop may stand still. The thread
         is a new one, so that long calls do not use up the event loop's own threads."""
-        with self._link.connect() as connection, ThreadPoolExecutor(1, "klamm") as thread:
+        require_asyncio()
+        with self._link.connect() as connection:
+            thread = ThreadPoolExecutor(1, "klamm")
+            exchange = thread.submit(self._link.exchange, connection, call)
             try:
-                exchange = partial(self._link.exchange, connection, call)
-                return await asyncio.get_running_loop().run_in_executor(thread, exchange)
+                return await asyncio.wrap_future(exchange)
             finally:
                 _hang_up(connection)
+                thread.shutdown(wait=not exchange.done())  # It must not use a closed socket.
+
+
+def require_asyncio() -> None:
+    """Check that the calling coroutine runs under asyncio.
+
+    Raises:
+        RuntimeError: It does not.
+    """
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        raise RuntimeError(
+            "async_kafka and AsyncCluster require asyncio, and do not support trio. Under trio, "
+            "call the methods of `kafka` with `trio.to_thread.run_sync`. With AnyIO, let the "
+            'fixture `anyio_backend` return "asyncio".'
+        ) from None
 
 
 def _passing(passed: _socket.socket) -> tuple[int, int, bytes]:

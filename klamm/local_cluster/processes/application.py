@@ -34,7 +34,7 @@ OUTPUT_BYTES_MAX = 1024 * 1024
 
 NAME_CHARACTERS_MAX = 40
 
-_GUARD = ("sh", "-c", 'read _; kill -s KILL -- "-$0"')
+_GUARD = ("/bin/sh", "-c", 'read _; kill -s KILL -- "-$0"')
 """Kills a process group when its standard input ends: when this process was killed itself."""
 
 

@@ -86,6 +86,11 @@ def client_settings(directory: Path, bootstrap_servers: str) -> Mapping[str, str
     """Settings for librdkafka, with the administrator's certificate if the cluster has TLS."""
     if not authority_file(directory).exists():
         return {"bootstrap.servers": bootstrap_servers}
+    return tls_client_settings(directory, bootstrap_servers)
+
+
+def tls_client_settings(directory: Path, bootstrap_servers: str) -> dict[str, str]:
+    """`client_settings` for a cluster that has TLS. Reads no file."""
     admin = str(directory / _DIRECTORY / "admin.pem")
     return {
         "bootstrap.servers": bootstrap_servers,

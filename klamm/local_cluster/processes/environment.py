@@ -30,6 +30,14 @@ _OF_PYTHON = (
 _OF_NODES = ("KAFKA_", "KLAMM_")
 """Each of these tuples has the beginnings of names."""
 
+_TRACING_AGENTS = (
+    "/opentelemetry/instrumentation/auto_instrumentation",
+    "/ddtrace/bootstrap",
+    "/newrelic/bootstrap",
+)
+"""The ends of the directories that tracing agents add to PYTHONPATH. Each has a sitecustomize.py
+that patches gRPC."""
+
 
 def helper_environment() -> dict[str, str]:
     """This process's environment, without the variables that change Python or Klamm's libraries.
@@ -41,7 +49,10 @@ def helper_environment() -> dict[str, str]:
     }
     if paths := kept.get("PYTHONPATH"):  # The processes have other working directories.
         with suppress(FileNotFoundError):
-            kept["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, paths.split(os.pathsep)))
+            absolute = map(os.path.abspath, paths.split(os.pathsep))
+            kept["PYTHONPATH"] = os.pathsep.join(
+                path for path in absolute if not path.endswith(_TRACING_AGENTS)
+            )
     return {**kept, "GRPC_VERBOSITY": os.environ.get("GRPC_VERBOSITY", "NONE")}
 
 

@@ -30,6 +30,10 @@ CANNOT_BE_CUT = (
 Pair = tuple[str, str]
 
 
+class RelayEndedError(CommandError):
+    """The relay's process has ended, so no node reaches a controller."""
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class Cut:
     """A network partition. Ids are used again, so cuts are compared by identity."""
@@ -76,6 +80,18 @@ class Network:
         """Whether the link between a node and a controller is interrupted."""
         return not self._interrupted().by_relay.isdisjoint({(node, controller), (controller, node)})
 
+    def check_relay(self) -> None:
+        """Check that the relay is still running, if there is one.
+
+        Raises:
+            RelayEndedError: It is not.
+        """
+        if self._relay is not None and self._relay.has_ended:
+            raise RelayEndedError(
+                "The process that simulates the cluster's network has ended, so no node can reach "
+                "a controller. It was probably killed. Stop the cluster, and start it again."
+            )
+
     async def start(self) -> None:
         """Start the relay. Call it before any node starts."""
         self._relay = await Relay.start()
@@ -114,6 +130,7 @@ class Network:
         """
         if self._relay is None:
             raise CommandError(CANNOT_BE_CUT)
+        self.check_relay()
         if CLIENTS in others and all(node in controllers for node in side):
             raise ValueError(f"{side[0]} has no clients; only brokers do")
         for node in side:

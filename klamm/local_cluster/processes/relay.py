@@ -63,6 +63,10 @@ class Relay:
             raise
         return cls(process, int(port), password)
 
+    @property
+    def has_ended(self) -> bool:
+        return self._process.returncode is not None
+
     def environment(self, node: str) -> Mapping[str, str]:
         """The environment variables with which a node connects to controllers through the relay."""
         return {

@@ -228,3 +228,8 @@ def test_calls_go_on_wherever_ctrl_c_has_interrupted_one(remote: Remote[Shop]) -
         assert remote.run(Shop.echo, step) == step
     assert step > 20
     gc.collect()  # The sockets of interrupted calls.
+
+
+def test_a_call_outside_of_asyncio_names_trio(remote: Remote[Shop]) -> None:
+    with pytest.raises(RuntimeError, match="do not support trio"):
+        remote.run_async(Shop.echo, 1).send(None)
