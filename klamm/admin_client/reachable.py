@@ -71,7 +71,11 @@ def controllers_of(
         check(answer)
         return answer
 
-    answer = KafkaClient.run(bootstrap_servers, timeout_s, security, work)
+    try:
+        answer = KafkaClient.run(bootstrap_servers, timeout_s, security, work)
+    except UnreachableError:
+        asyncio.run(_check_not_controller(security, bootstrap_servers.split(",")[0].strip()))
+        raise
     listeners = [node.listeners[0] for node in answer.nodes if node.listeners]
     addresses = tuple(format_address(listener.host, listener.port) for listener in listeners)
     if all(connection_error(address) for address in addresses):
@@ -198,12 +202,21 @@ async def check_access(security: LinkSecurity, addresses: Sequence[str]) -> None
         else:
             return
     for address, refusal in refusals.items():
-        if security.tls is None and await _is_grpc_server(address):
-            raise UnreachableError(
-                f"{address} is the address of a controller. Use --controller, or the address of a "
-                "broker."
-            )
+        await _check_not_controller(security, address)
         raise UnreachableError(_mismatch(address, security, refusal)) from refusal
+
+
+async def _check_not_controller(security: LinkSecurity, address: str) -> None:
+    """Check that an address at which no broker responds is not that of a controller.
+
+    Raises:
+        UnreachableError: It is.
+    """
+    if security.tls is None and await _is_grpc_server(address):
+        raise UnreachableError(
+            f"{address} is the address of a controller. Use --controller, or the address of a "
+            "broker."
+        )
 
 
 async def _ask(security: LinkSecurity, address: str) -> None:
