@@ -24,6 +24,7 @@ Every method has a timeout, and can raise the following errors. Klamm's own erro
 - `CommandError`: No node has that name.
 - `UnreachableError`: The controllers or the brokers are not responding.
 - `TimeoutError`: A node did not complete the operation in time.
+- `TypeError`: An argument has the wrong type. The message names it.
 
 This page is generated from `klamm/testing` and `klamm/local_cluster` by `make docs`.
 """
@@ -51,7 +52,10 @@ SECTIONS = {
     "Advance time": ("advance",),
     "Leaders": ("leader", "active_controller", "coordinator"),
     "Wait": ("until", "wait_for_group", "in_sync"),
-    "Addresses": ("bootstrap_servers", "client_settings", "brokers", "controllers", "nodes"),
+    "Addresses": (
+        *("bootstrap_servers", "client_settings", "controller_addresses"),
+        *("brokers", "controllers", "nodes"),
+    ),
     "Inspect what happened": ("timeline", "state", "log"),
     "Without pytest": ("start", "close", "attach"),
 }

@@ -299,7 +299,7 @@ def _start_cluster(pytest_config: pytest.Config, **asked: Any) -> "Cluster":
             base_port=_port(pytest_config),
         ).start()
     except StartError as error:
-        _fail(str(error).replace("--base-port", "--klamm-port"))
+        _fail(str(error).replace("base_port", "--klamm-port"))
     notice_reads(cluster)
     return cluster
 

@@ -103,16 +103,19 @@ class Producer(cimpl.Producer):  # A test may have replaced `confluent_kafka.Pro
         self,
         topic: str,
         partition: int | None,
-        records: Iterable[tuple[str | bytes | None, str | bytes] | Record],
+        records: Iterable[tuple[str | bytes | None, str | bytes | None] | Record],
         timeout_s: float,
+        **shared: Any,
     ) -> Produced:
         """Send pairs of key and value, or records of a log, then wait at most `timeout_s` for their
-        acknowledgements. Stops at the first record that librdkafka refuses."""
+        acknowledgements. Stops at the first record that librdkafka refuses. `shared` has further
+        arguments of `produce` for all records."""
         produced = Produced()
         try:
             try:
                 for record in records:
-                    self.send(topic, partition, on_delivery=produced.on_delivery, **_fields(record))
+                    fields = _fields(record) | shared
+                    self.send(topic, partition, on_delivery=produced.on_delivery, **fields)
                     self.poll(0)
             finally:
                 left = self.flush(timeout_s)
@@ -128,7 +131,7 @@ class Producer(cimpl.Producer):  # A test may have replaced `confluent_kafka.Pro
         return produced
 
 
-def _fields(record: tuple[str | bytes | None, str | bytes] | Record) -> dict[str, Any]:
+def _fields(record: tuple[str | bytes | None, str | bytes | None] | Record) -> dict[str, Any]:
     """The arguments of `produce` for a record."""
     if not isinstance(record, Record):
         key, value = record

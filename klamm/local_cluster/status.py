@@ -10,6 +10,7 @@ from klamm.common.controller_client.client import TIMEOUT_MS
 from klamm.common.errors import KlammError
 from klamm.local_cluster import majority
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
+from klamm.local_cluster.host import advice
 from klamm.local_cluster.processes.cluster_file import controller_label
 from klamm.local_cluster.timeline import unused_faults
 from klamm.v1 import metadata_pb2
@@ -31,7 +32,11 @@ async def topics(harness: Harness, *names: str) -> list[metadata_pb2.Topic]:
 
 async def leader(harness: Harness, topic: str, partition: int = 0) -> str:
     """The name of the broker that leads a partition. Waits until all partitions of the topic have
-    leaders."""
+    leaders.
+
+    Raises:
+        ValueError: The topic has no such partition.
+    """
     await majority.check(harness)
     found: list[metadata_pb2.Topic] = []
 
@@ -41,6 +46,9 @@ async def leader(harness: Harness, topic: str, partition: int = 0) -> str:
         return bool(found) and all(row.leader_id >= 0 for row in found[0].partitions)
 
     await until(harness, is_led, f"leaders of {topic}")
+    last = len(found[0].partitions) - 1
+    if not 0 <= partition <= last:
+        raise ValueError(f"leader: partition must be between 0 and {last}, got {partition}")
     return f"broker-{found[0].partitions[partition].leader_id}"
 
 
@@ -78,7 +86,7 @@ async def state(harness: Harness) -> str:
             if partition.leader_id < 0 or len(partition.isr) < len(partition.replicas)
         ]
     except KlammError as error:
-        lines.append(str(error))
+        lines.append(advice.for_tests(str(error)))
     return "\n".join((*lines, *harness.groups.values(), *unused_faults(harness)))
 
 

@@ -9,9 +9,18 @@ from klamm.local_cluster import majority, status
 from klamm.local_cluster.harness import Harness
 from klamm.v1 import admin_pb2, metadata_pb2
 
+_CLIENTS_NAMES = {"num_partitions": "partitions", "replication_factor": "replicas"}
+"""The arguments of `create_topic`, by the names that they have in Kafka's Python clients."""
+
 
 async def create_topic(
-    harness: Harness, /, name: str, *, partitions: int = 1, replicas: int = -1, **config: str | int
+    harness: Harness,
+    /,
+    name: str,
+    *,
+    partitions: int = 1,
+    replicas: int = -1,
+    **config: str | float,
 ) -> None:
     """Create a topic, and wait until its partitions have leaders.
 
@@ -25,7 +34,12 @@ async def create_topic(
     Raises:
         ApiError: The controller rejects the topic. `code` is Kafka's error, such as
             TOPIC_ALREADY_EXISTS or INVALID_CONFIG.
+        ValueError: `num_partitions` or `replication_factor` is given instead of `partitions` or
+            `replicas`.
     """
+    for wrong, right in _CLIENTS_NAMES.items():
+        if wrong in config:
+            raise ValueError(f"create_topic: unknown argument {wrong}; use {right}={config[wrong]}")
     new = admin_pb2.NewTopic(
         name=name,
         num_partitions=partitions,

@@ -14,6 +14,7 @@ With pytest, the fixture `kafka` is such a cluster, and `async_kafka` the same f
     cluster      `Cluster`, whose methods run the operations of `klamm.local_cluster` in the host
     faults       the result of `Cluster.fault`
     application  the result of `Cluster.application`
+    arguments    checks the arguments of methods
     waiting      waits for a condition, by the real clock
     async_cluster  `AsyncCluster`, the same methods for coroutines
 """

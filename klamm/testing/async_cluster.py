@@ -30,10 +30,12 @@ from klamm.local_cluster import (
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
 from klamm.local_cluster.host.blocks import Block
 from klamm.local_cluster.host.remote import Given, Result, require_asyncio
-from klamm.testing import waiting
+from klamm.testing import arguments, waiting
 from klamm.testing.application import AsyncApplication
-from klamm.testing.cluster import Addresses, Cluster, Started
+from klamm.testing.cluster import Addresses, Cluster, Headers, Started
 from klamm.testing.faults import AsyncRequestFault
+
+__tracebackhide__ = True  # pytest omits this module from the traceback of a failed test.
 
 
 def _awaiting(
@@ -42,6 +44,7 @@ def _awaiting(
     """Turn an operation into a method that can be awaited in any event loop."""
 
     async def method(self: "AsyncCluster", /, *given: Given.args, **named: Given.kwargs) -> Result:
+        arguments.check(operation, *given, **named)
         return await self.remote.run_async(operation, *given, **named)
 
     return update_wrapper(method, operation)
@@ -55,6 +58,7 @@ def _injecting(
     async def method(
         self: "AsyncCluster", /, *given: Given.args, **named: Given.kwargs
     ) -> AsyncRequestFault:
+        arguments.check(operation, *given, **named)
         active = await self.remote.keep_async(operation, *given, **named)
         return AsyncRequestFault(self.remote, active)
 
@@ -111,20 +115,39 @@ class AsyncCluster(Addresses):
         cwd: str | Path | None = None,
     ) -> AsyncApplication:
         """See `Cluster.application`."""
+        arguments.check(Cluster.application, command, env=env, cwd=cwd)
         program = applications.Program.of(command, env, cwd)
         return AsyncApplication(await self.remote.keep_async(applications.start, program))
 
     async def produce(
-        self, /, topic: str, *values: str | bytes, key: str | bytes | None = None, **config: Any
+        self,
+        /,
+        topic: str,
+        *values: str | bytes | None,
+        key: str | bytes | None = None,
+        headers: Headers | None = None,
+        partition: int | None = None,
+        timestamp: int | None = None,
+        **config: Any,
     ) -> None:
         """See `Cluster.produce`. It runs in a thread, because confluent-kafka blocks."""
         require_asyncio()
-        await asyncio.to_thread(self.blocking.produce, topic, *values, key=key, **config)
+        await asyncio.to_thread(
+            self.blocking.produce,
+            topic,
+            *values,
+            key=key,
+            headers=headers,
+            partition=partition,
+            timestamp=timestamp,
+            **config,
+        )
 
     async def until(
         self, condition: Callable[[], object], what: str = "it", timeout: float = TIMEOUT_S
     ) -> None:
         """See `Cluster.until`. The condition may be a coroutine function."""
+        arguments.check(Cluster.until, condition, what, timeout)
         await waiting.until_async(self.remote, condition, what, timeout)
 
     async def wait_for_group(
@@ -136,6 +159,9 @@ class AsyncCluster(Addresses):
         timeout: float = TIMEOUT_S,
     ) -> None:
         """See `Cluster.wait_for_group`."""
+        arguments.check(
+            Cluster.wait_for_group, name, members=members, lag_max=lag_max, timeout=timeout
+        )
         wanted = groups.GroupCondition.of(members, lag_max)
 
         async def is_met() -> bool:

@@ -22,6 +22,8 @@ from functools import update_wrapper
 from pathlib import Path
 from typing import Any, Concatenate, NamedTuple, Self
 
+from confluent_kafka import KafkaException
+
 from klamm.admin_client.producer_consumer import Producer
 from klamm.common.faults.fault import TEST_PRODUCER
 from klamm.local_cluster import (
@@ -44,9 +46,13 @@ from klamm.local_cluster.host.server import Server
 from klamm.local_cluster.processes import credentials
 from klamm.local_cluster.processes.cluster import LocalCluster
 from klamm.local_cluster.processes.layout import ClusterLayout
-from klamm.testing import waiting
+from klamm.testing import arguments, waiting
 from klamm.testing.application import Application
 from klamm.testing.faults import RequestFault
+
+__tracebackhide__ = True  # pytest omits this module from the traceback of a failed test.
+
+Headers = Mapping[str, str | bytes | None] | Sequence[tuple[str, str | bytes | None]]
 
 LAG_MS = "3000"
 """A follower that is cut off leaves the ISR after this time. Kafka's default of 30 s is too long
@@ -62,6 +68,7 @@ def _blocking(
     """Turn an operation into a method that blocks until the operation returns."""
 
     def method(self: "Cluster", /, *given: Given.args, **named: Given.kwargs) -> Result:
+        arguments.check(operation, *given, **named)
         return self.remote.run(operation, *given, **named)
 
     return update_wrapper(method, operation)
@@ -73,6 +80,7 @@ def _injecting(
     """Like `_blocking`, for an operation that returns a fault."""
 
     def method(self: "Cluster", /, *given: Given.args, **named: Given.kwargs) -> RequestFault:
+        arguments.check(operation, *given, **named)
         return RequestFault(self.remote, self.remote.keep(operation, *given, **named))
 
     return update_wrapper(method, operation)
@@ -143,6 +151,11 @@ class Addresses:
         return [controller.name for controller in self.layout.controllers]
 
     @property
+    def controller_addresses(self) -> list[str]:
+        """The host:port of each controller's gRPC server, in the order of `controllers`."""
+        return [controller.address for controller in self.layout.controllers]
+
+    @property
     def brokers(self) -> list[str]:
         """The names of the brokers."""
         return [broker.name for broker in self.layout.brokers]
@@ -159,11 +172,13 @@ class Cluster(Addresses):
     All methods may raise:
         CommandError: There is no node of that name.
         TimeoutError: A node does not do in time what it was asked to do.
+        TypeError: An argument has the wrong type. The message names it.
         UnreachableError: No controller or no broker responds. Methods that [need the
             quorum](../explanation/guarantees.md#without-a-majority) raise it within seconds if the
             test has killed, paused or cut off the majority of the controllers.
     """
 
+    @arguments.checked
     def __init__(
         self,
         *,
@@ -262,6 +277,7 @@ class Cluster(Addresses):
             )
         return self._started
 
+    @arguments.checked
     def application(
         self,
         command: str | Sequence[str | Path],
@@ -292,22 +308,41 @@ class Cluster(Addresses):
         program = applications.Program.of(command, env, cwd)
         return Application(self.remote.keep(applications.start, program))
 
+    @arguments.checked
     def produce(
-        self, /, topic: str, *values: str | bytes, key: str | bytes | None = None, **config: Any
+        self,
+        /,
+        topic: str,
+        *values: str | bytes | None,
+        key: str | bytes | None = None,
+        headers: Headers | None = None,
+        partition: int | None = None,
+        timestamp: int | None = None,
+        **config: Any,
     ) -> None:
         """Produce a record for each value with acks=all, and wait for the acknowledgements.
 
         Args:
             topic: The topic's name.
-            values: The values of the records.
+            values: The values of the records. None is a tombstone.
             key: The key of all records. It maps to the same partition as in the Java producer;
                 [confluent-kafka's default partitioner
                 differs](../how-to/connect-a-client.md#send-a-key-to-the-same-partition).
+            headers: The headers of all records, as a dict or as pairs of name and value.
+            partition: The partition of all records. By default, it is chosen by the key.
+            timestamp: The timestamp of all records, in milliseconds since the Unix epoch. By
+                default, it is the current time.
             config: librdkafka's configuration keys, with `_` for `.`: `compression_type="zstd"`.
 
         Raises:
             RuntimeError: Some records were not acknowledged. The message says why.
+            ValueError: The partition or the timestamp is out of range, or `config` is invalid.
         """
+        if partition is not None and not 0 <= partition < 2**31:
+            raise ValueError(f"produce: partition must be between 0 and 2^31 - 1, got {partition}")
+        if timestamp is not None and not 0 < timestamp < 2**63:  # For librdkafka, 0 means now.
+            raise ValueError(f"produce: timestamp must be between 1 and 2^63 - 1, got {timestamp}")
+        shared = {"headers": _header_pairs(headers or ()), "timestamp": timestamp or 0}
         settings = {
             **self.client_settings,
             "client.id": TEST_PRODUCER,
@@ -316,7 +351,11 @@ class Cluster(Addresses):
             **{name.replace("_", "."): value for name, value in config.items()},
         }
         pairs = ((key, value) for value in values)
-        produced = Producer(settings).send_all(topic, None, pairs, TIMEOUT_S)
+        try:
+            producer = Producer(settings)
+        except KafkaException as invalid:
+            raise ValueError(f"produce: invalid config: {invalid.args[0].str()}") from None
+        produced = producer.send_all(topic, partition, pairs, TIMEOUT_S, **shared)
         if missing := len(values) - produced.acknowledged:
             # Clients do not tell why they have retried until the timeout.
             lack = self.remote.run(topics.lack_of_replicas, topic)
@@ -324,6 +363,7 @@ class Cluster(Addresses):
             why = f"{lack} ({error})" if lack else error
             raise RuntimeError(f"{missing} records were not acknowledged: {why}")
 
+    @arguments.checked
     def until(
         self, condition: Callable[[], object], what: str = "it", timeout: float = TIMEOUT_S
     ) -> None:
@@ -341,6 +381,7 @@ class Cluster(Addresses):
         """
         waiting.until(self.remote, condition, what, timeout)
 
+    @arguments.checked
     def wait_for_group(
         self,
         name: str,
@@ -397,6 +438,25 @@ class Cluster(Addresses):
     in_sync = _blocking(status.in_sync)
     state = _blocking(status.state)
     timeline = _blocking(timeline.timeline)
+
+
+def _header_pairs(headers: Headers) -> list[tuple[object, ...]]:
+    """The headers as confluent-kafka takes them.
+
+    Raises:
+        TypeError: A header is not a pair of a name and a value.
+    """
+    pairs: list[Any] = [*headers.items()] if isinstance(headers, Mapping) else [*headers]
+    for pair in pairs:
+        match pair:
+            case (str(), str() | bytes() | None):
+                pass
+            case _:
+                raise TypeError(
+                    "produce: each of headers must have a str as its name, and str, bytes or None "
+                    f"as its value, got {pair!r}"
+                )
+    return [tuple(pair) for pair in pairs]
 
 
 def _close(block: Remote[Block], owner_pid: int) -> None:

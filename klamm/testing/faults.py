@@ -7,7 +7,9 @@ from klamm.common.faults.fault import Fault
 from klamm.local_cluster.faults import ActiveFault
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
 from klamm.local_cluster.host.remote import Remote
-from klamm.testing import waiting
+from klamm.testing import arguments, waiting
+
+__tracebackhide__ = True  # pytest omits this module from the traceback of a failed test.
 
 
 class _FaultProperties:
@@ -35,6 +37,7 @@ class _FaultProperties:
 class RequestFault(_FaultProperties):
     """An injected fault. In a `with` statement, the fault ends with the block."""
 
+    @arguments.checked
     def wait(self, hits: int = 1, timeout: float = TIMEOUT_S) -> None:
         """Wait until the fault has affected a number of requests.
 
@@ -68,6 +71,7 @@ class AsyncRequestFault(_FaultProperties):
     """`RequestFault` for coroutines, with the same methods."""
 
     async def wait(self, hits: int = 1, timeout: float = TIMEOUT_S) -> None:
+        arguments.check(RequestFault.wait, hits, timeout)
         has_affected = partial(self._active.run_async, ActiveFault.has_affected, hits)
         await waiting.until_async(self._harness, has_affected, self._awaited(hits), timeout)
 

@@ -4,6 +4,7 @@ The host keeps the deadline and makes the pauses, because the test may have froz
 replaced `sleep`.
 """
 
+import inspect
 from collections.abc import Callable
 
 from klamm.common.errors import KlammError
@@ -11,16 +12,28 @@ from klamm.local_cluster import status
 from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.host.remote import Remote
 
+__tracebackhide__ = True  # pytest omits this module from the traceback of a failed test.
+
 
 def until(
     harness: Remote[Harness], condition: Callable[[], object], what: str, timeout_s: float
 ) -> None:
-    """See `Cluster.until`."""
+    """See `Cluster.until`.
+
+    Raises:
+        TypeError: The condition returns a coroutine, which would count as true.
+    """
     wait = harness.keep(status.begin_wait, str(what), timeout_s)
     while True:
         why = ""
         try:
-            if condition():
+            result = condition()
+            if inspect.iscoroutine(result):
+                result.close()
+                raise TypeError(
+                    "until: condition returns a coroutine; use `await async_kafka.until(…)`"
+                )
+            if result:
                 return
         except KlammError as error:
             why = str(error)

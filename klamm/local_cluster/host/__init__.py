@@ -11,6 +11,7 @@ another process, and the test's side of a call needs only a socket (decision 60)
     remote    the test's side of a call
     server    the host's side of a call
     messages  what the two sides send to each other
+    advice    rewrites error messages for the author of a test
     blocks    operations that last for a `with` block
     clusters  opens the host's clusters, and closes those that are left at its end
 """

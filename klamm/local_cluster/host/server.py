@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from itertools import count
 
 from klamm.common.errors import KlammError
-from klamm.local_cluster.host import messages
+from klamm.local_cluster.host import advice, messages
 from klamm.local_cluster.host.messages import SIZE, Call, Response
 
 CANCEL_TIMEOUT_S = 5.0
@@ -101,6 +101,8 @@ def _encode_error(error: BaseException) -> bytes:
     trace = f"In the cluster's process:\n{''.join(traceback.format_exception(error))}"
     if not isinstance(error, KlammError | TimeoutError | ValueError):
         error.add_note(trace)
+    elif len(error.args) == 1 and isinstance(error.args[0], str):
+        error.args = (advice.for_tests(error.args[0]),)
     if isinstance(error, KlammError) or type(error).__module__ == "builtins":
         with suppress(TypeError):
             return messages.encode(Response(error=error))

@@ -207,7 +207,8 @@ class NodeProcess:
         except TimeoutError:
             why = "; ".join(reasons)
             raise StartError(
-                f"{self.name} was not ready after {timeout_s:.0f} s: {why}. See {self.log_file}."
+                f"{self.name} was not ready after {timeout_s:.0f} s: {why}. Its log ends with:\n"
+                f"{last_log_lines(self.log_file)}"
             ) from None
 
     async def kill(self) -> None:

@@ -14,7 +14,8 @@ from confluent_kafka import OFFSET_END, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from klamm.admin_client.controllers import PAGE_SIZE
-from klamm.common.errors import NOT_IN_SYNC, ApiError, CommandError, StartError
+from klamm.admin_client.reachable import controllers_of
+from klamm.common.errors import NOT_IN_SYNC, ApiError, CommandError, StartError, UnreachableError
 from klamm.local_cluster.host.remote import Link
 from klamm.local_cluster.processes.health import NO_RESPONSE, not_ready
 from klamm.testing import AsyncCluster, Cluster
@@ -80,6 +81,40 @@ def test_records_have_keys_headers_places_and_bytes(kafka: Cluster) -> None:
         kafka.records("orders", "colour")
     with pytest.raises(ApiError, match="topic bills does not exist"):
         kafka.records("bills")
+
+
+async def test_produce_sets_all_fields(async_kafka: AsyncCluster) -> None:
+    await async_kafka.create_topic("orders", partitions=3, retention_ms=-1)
+    await async_kafka.produce("orders", "a plum", headers={"a": "b"}, partition=2, timestamp=5)
+    await async_kafka.produce("orders", None, headers=[("a", None)], partition=1, timestamp=6)
+    assert await async_kafka.records("orders", "value", "headers", "partition", "timestamp") == [
+        ("a plum", [("a", "b")], 2, 5),
+        (None, [("a", None)], 1, 6),
+    ]
+
+
+def test_errors_name_arguments_and_methods(kafka: Cluster) -> None:
+    kafka.create_topic("orders")
+    with pytest.raises(ValueError, match="unknown argument num_partitions; use partitions=3"):
+        kafka.create_topic("bills", num_partitions=3)
+    with pytest.raises(ValueError, match="partition must be between 0 and 0, got 1"):
+        kafka.leader("orders", 1)
+    with pytest.raises(ValueError, match=r"invalid config: .*colour"):
+        kafka.produce("orders", "a plum", colour="blue")
+    with pytest.raises(TypeError, match="condition returns a coroutine"):
+        kafka.until(AsyncCluster(kafka).in_sync)
+    with kafka.paused("broker-1"), pytest.raises(StartError, match=r'`resume\("broker-1"\)`'):
+        kafka.start_node("broker-1")
+    with pytest.raises(StartError, match=r"^brokers must be between"):
+        Cluster(brokers=0).start()
+
+
+def test_the_addresses_of_the_controllers(kafka: Cluster) -> None:
+    assert sorted(kafka.controller_addresses) == sorted(
+        controllers_of(kafka.bootstrap_servers, PROCESSES_S)
+    )
+    with pytest.raises(UnreachableError, match="is the address of a controller"):
+        controllers_of(kafka.controller_addresses[0], 1.0)
 
 
 def test_records_are_those_that_were_committed_a_moment_ago(kafka: Cluster) -> None:
