@@ -13,12 +13,16 @@ that one test uses together have the same cluster: that of the widest. With a ma
 of its own. If a test fails, the report shows what went wrong with the data, if that is certain, and
 what happened to the cluster during the test.
 
+A fault ends with the test or fixture that has set it. The hooks look at every cluster that outlives
+a test, because a test can also get one from `getfixturevalue` or from a global variable.
+
 `item.stash[CLUSTER]` is the running cluster of a test. It is set before any fixture that depends on
 the cluster is set up: by the first `pytest_runtest_setup` hook if a wider fixture holds the cluster
 already, otherwise by one of these fixtures.
 """
 
 import os
+import sys
 from collections.abc import Collection, Generator, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
@@ -29,7 +33,7 @@ from klamm.sweep.fixture_names import CLUSTER, WIDE
 
 if TYPE_CHECKING:  # The import takes half a second, which tests without `kafka` do not need.
     from klamm.local_cluster.host.remote import Remote
-    from klamm.local_cluster.visit import Visit
+    from klamm.local_cluster.visit import Setup, Visit
     from klamm.testing import AsyncCluster, Cluster
 
 PORT_MAX = 65_535
@@ -48,6 +52,9 @@ SHARED = pytest.StashKey["Cluster"]()
 """In the session's stash: a running cluster that no fixture holds."""
 HELD = pytest.StashKey[dict[str, Held]]()
 """In the config's stash: the clusters of the fixtures in `WIDE` that are set up, by name."""
+SETUPS: "pytest.StashKey[list[list[Remote[Setup]]]]" = pytest.StashKey()
+"""In the config's stash: for each wider fixture that is being set up, its `Setup` in each held
+cluster. There are several if one fixture calls `getfixturevalue`."""
 HAS_STARTED = pytest.StashKey[bool]()
 """In the config's stash, once a fixture has asked for a cluster."""
 TEST = pytest.StashKey[pytest.Item]()
@@ -77,6 +84,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.stash[HELD] = {}
+    config.stash[SETUPS] = []
+    config.pluginmanager.register(_UnenteredBlocks())
     config.addinivalue_line(
         "markers",
         "klamm(controllers=3, brokers=3, config={}, topics='', secure=False): a dedicated cluster "
@@ -139,6 +148,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
     """A test in a cluster that outlives it leaves its data there, but no faults."""
+    item.addfinalizer(lambda: _end_faults(item.config, id(item)))
     if held := _held_for(item.config, getattr(item, "fixturenames", ())):
         if _asked(item) not in ({}, held.asked):
             _fail(
@@ -150,8 +160,67 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 
         visit = item.stash[VISIT]
         visit.run(Visit.keep_applications)
-        item.addfinalizer(lambda: visit.run(Visit.end_faults))
         item.addfinalizer(lambda: visit.run(Visit.close_applications))
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, Any, None]:
+    """End a fixture's faults after its teardown. Those of a wider fixture last until then."""
+    config = request.config
+    request.addfinalizer(lambda: _end_faults(config, id(request)))
+    if request.scope == "function":
+        yield
+        return
+    setups = [setup for held in config.stash[HELD].values() for setup in _begin_setup(held)]
+    config.stash[SETUPS].append(setups)
+    yield
+    for setup in config.stash[SETUPS].pop():
+        from klamm.local_cluster.host.remote import HostEndedError
+        from klamm.local_cluster.visit import Setup
+
+        with suppress(HostEndedError):
+            setup.run(Setup.keep_faults, id(request))
+
+
+def _begin_setup(held: Held) -> "Iterator[Remote[Setup]]":
+    """A new `Setup` in a cluster, unless its host has ended."""
+    from klamm.local_cluster.host.remote import HostEndedError
+    from klamm.local_cluster.visit import begin_setup
+
+    with suppress(HostEndedError):
+        yield held.cluster.remote.keep(begin_setup)
+
+
+def _end_faults(config: pytest.Config, owner_id: int) -> None:
+    """End the faults of a test or fixture in all clusters that outlive a test."""
+    for held in config.stash[HELD].values():
+        from klamm.local_cluster.host.remote import HostEndedError
+        from klamm.local_cluster.visit import end_faults
+
+        with suppress(HostEndedError):  # The faults have ended with the host.
+            held.cluster.remote.run(end_faults, owner_id)
+    if mistakes := _take_unentered():  # Those of a fixture's teardown.
+        _fail(mistakes)
+
+
+class _UnenteredBlocks:
+    """Fails a test that has called a method such as `cut` without `with`. This is a plugin of its
+    own, because a plugin can implement each hook only once."""
+
+    @pytest.hookimpl(trylast=True)  # It runs only if the test has passed.
+    def pytest_runtest_call(self) -> None:
+        if mistakes := _take_unentered():
+            _fail(mistakes)
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_teardown(self) -> None:
+        _take_unentered()  # The test has failed or was skipped before it could enter them.
+
+
+def _take_unentered() -> str:
+    """`unentered.take`, without importing `klamm.testing` for tests that do not use it."""
+    unentered = sys.modules.get("klamm.testing.unentered")
+    return "" if unentered is None else str(unentered.take())
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
@@ -211,6 +280,8 @@ def _hold(request: pytest.FixtureRequest, held: Held) -> Iterator["Cluster"]:
     """The body of a fixture in `WIDE`."""
     name = str(request.fixturename)
     request.config.stash[HELD][name] = held
+    for setups in request.config.stash[SETUPS]:
+        setups.extend(_begin_setup(held))
     _note(request.session.stash[TEST], held.cluster)
     yield held.cluster
     del request.config.stash[HELD][name]

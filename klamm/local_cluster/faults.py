@@ -10,7 +10,7 @@ from datetime import timedelta
 
 from klamm.common.faults.added_time import ADDED_MS_MAX
 from klamm.common.faults.fault import RESPONSE_LATE, Fault, check_known
-from klamm.local_cluster import cuts, nodes, status
+from klamm.local_cluster import cuts, nodes, records, status
 from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes.fault_service import InjectedFault
 
@@ -105,7 +105,9 @@ async def inject(harness: Harness, new: Fault) -> ActiveFault:
     if new.node is not None:
         check_known("node", new.node, harness.brokers)
     if new.topic is not None and new.api != "CreateTopics":
-        partitions = {topic.name: len(topic.partitions) for topic in await status.topics(harness)}
+        # Only the list of all topics, for the error message, needs a majority of the controllers.
+        known = await records.describe(harness, new.topic) or await status.topics(harness)
+        partitions = {topic.name: len(topic.partitions) for topic in known}
         check_known("topic", new.topic, partitions)
         if new.partition is not None:
             check_known("partition", new.partition, range(partitions[new.topic]))
@@ -163,14 +165,25 @@ async def heal(harness: Harness) -> None:
     Raises:
         StartError: A node does not start.
     """
+    harness.lasting_faults.clear()
+    await heal_after_test(harness)
+
+
+async def heal_after_test(harness: Harness) -> None:
+    """Like `heal`, but keep the faults of the fixtures that outlive a test.
+
+    Raises:
+        StartError: A node does not start.
+    """
+    kept = set[object]().union(*harness.lasting_faults.values())
+    harness.outages &= kept
     for partition in harness.local.network.cuts:
-        await cuts.reconnect(harness, partition)
+        if partition not in kept:
+            await cuts.reconnect(harness, partition)
     harness.local.network.reset_ids()
-    await harness.local.faults.clear()
-    cures = {"paused": nodes.resume, "down": nodes.start_node}
-    await asyncio.gather(
-        *(cures[state](harness, name) for name, state in harness.nodes.items() if state in cures)
-    )
+    await harness.local.faults.clear(kept)
+    absent = [name for name, state in harness.nodes.items() if state != "running"]
+    await asyncio.gather(*(nodes.bring_back(harness, name) for name in absent))
 
 
 async def notice_reads(harness: Harness) -> None:

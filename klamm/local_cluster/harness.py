@@ -6,6 +6,7 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import ExitStack, asynccontextmanager
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from klamm.local_cluster.processes import credentials
@@ -29,6 +30,15 @@ ACTIONS_MAX = 10_000
 """The timeline has this many of the latest actions."""
 
 
+@dataclass(frozen=True, slots=True, eq=False)
+class Outage:
+    """A `with` block or a pytest fixture keeps a node out of service."""
+
+    node: str
+    state: str
+    """Either "down" or "paused"."""
+
+
 class Harness:
     """A local cluster, and the record of what was done to it."""
 
@@ -50,6 +60,10 @@ class Harness:
         """What was done to the cluster, with the time in seconds since the Unix epoch."""
         self.faults: list[InjectedFault] = []
         """The faults of requests that were injected since the last reset."""
+        self.outages: set[Outage] = set()
+        """A node can have several. It comes back when the last of them ends."""
+        self.lasting_faults: dict[int, set[object]] = {}
+        """The request faults, cuts and outages that outlive a test, by the id of their fixture."""
         self.applications: list[ApplicationProcess] = []
         """The applications that were started since the last reset."""
         self.extra_wait_s = 0.0

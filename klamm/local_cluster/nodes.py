@@ -1,12 +1,12 @@
 """Kills, stops, starts, pauses and resumes nodes, and notes each action in the timeline."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 
 from klamm.local_cluster import majority
-from klamm.local_cluster.harness import TIMEOUT_S, Harness
+from klamm.local_cluster.harness import TIMEOUT_S, Harness, Outage
 from klamm.local_cluster.processes.node_process import Say
 
 
@@ -96,33 +96,62 @@ ACTIONS = {
 
 
 @asynccontextmanager
-async def killed(harness: Harness, node: str) -> AsyncIterator[None]:
-    """Kill a node before the block, and start it again after the block."""
-    await kill(harness, node)
-    try:
+async def killed(harness: Harness, node: str, *others: str) -> AsyncIterator[None]:
+    """Kill one or more nodes before the block, and start them again after the block."""
+    async with _outages(harness, (node, *others), kill, "down"):
         yield
-    finally:
-        await start_node(harness, node)
 
 
 @asynccontextmanager
-async def stopped(harness: Harness, node: str) -> AsyncIterator[None]:
-    """Stop a node before the block, and start it again after the block."""
-    await stop(harness, node)
-    try:
+async def stopped(harness: Harness, node: str, *others: str) -> AsyncIterator[None]:
+    """Stop one or more nodes before the block, and start them again after the block."""
+    async with _outages(harness, (node, *others), stop, "down"):
         yield
-    finally:
-        await start_node(harness, node)
 
 
 @asynccontextmanager
-async def paused(harness: Harness, node: str) -> AsyncIterator[None]:
-    """Pause a node before the block, and resume it after the block."""
-    await pause(harness, node)
+async def paused(harness: Harness, node: str, *others: str) -> AsyncIterator[None]:
+    """Pause one or more nodes before the block, and resume them after the block."""
+    async with _outages(harness, (node, *others), pause, "paused"):
+        yield
+
+
+@asynccontextmanager
+async def _outages(
+    harness: Harness,
+    names: Sequence[str],
+    begin: Callable[[Harness, str], Awaitable[None]],
+    state: str,
+) -> AsyncIterator[None]:
+    """Put nodes into a state with `begin`, for a block."""
+    outages = set[Outage]()
     try:
+        for name in dict.fromkeys(names):
+            await begin(harness, name)
+            outages.add(outage := Outage(name, state))
+            harness.outages.add(outage)
         yield
     finally:
+        harness.outages -= outages
+        # The end of a pause does not start a node that was killed meanwhile.
+        ended = [it.node for it in outages if state in ("down", harness.nodes[it.node])]
+        await asyncio.gather(*(bring_back(harness, name) for name in ended))
+
+
+async def bring_back(harness: Harness, node: str) -> None:
+    """Start or resume a node, as far as its remaining outages allow.
+
+    Raises:
+        StartError: The node does not start.
+    """
+    wanted = {outage.state for outage in harness.outages if outage.node == node}
+    state = harness.nodes[node]
+    if state == "paused" and "paused" not in wanted:
         await resume(harness, node)
+    elif state == "down" and "down" not in wanted:
+        await start_node(harness, node)
+        if "paused" in wanted:
+            await pause(harness, node)
 
 
 async def log(harness: Harness, node: str) -> str:

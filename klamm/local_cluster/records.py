@@ -107,7 +107,7 @@ async def _stored_records(harness: Harness, topic: str) -> list[StoredRecord]:
     async def read() -> bool:
         nonlocal stored, failure
         try:
-            described = await _describe(harness, topic)
+            described = await describe(harness, topic)
         except NoMajorityError as error:
             failure = error
             return True
@@ -131,7 +131,7 @@ async def _stored_records(harness: Harness, topic: str) -> list[StoredRecord]:
     return stored
 
 
-async def _describe(harness: Harness, topic: str) -> list[metadata_pb2.Topic]:
+async def describe(harness: Harness, topic: str) -> list[metadata_pb2.Topic]:
     """The topic with its current leaders; empty if it does not exist.
 
     Raises:

@@ -63,10 +63,11 @@ async def active_controller(harness: Harness) -> str:
 
 async def in_sync(harness: Harness, *names: str) -> bool:
     """Whether all replicas of the topics with these names are in sync. By default, all topics are
-    checked."""
-    return all(
+    checked. A topic that does not exist is not in sync."""
+    found = await topics(harness, *names)
+    return {topic.name for topic in found}.issuperset(names) and all(
         set(partition.isr) == set(partition.replicas)
-        for topic in await topics(harness, *names)
+        for topic in found
         for partition in topic.partitions
     )
 

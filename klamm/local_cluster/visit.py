@@ -1,9 +1,9 @@
-"""What the pytest fixtures do for one test, in a cluster that other tests use, too."""
+"""What the pytest fixtures do for one test or fixture, in a cluster that others use, too."""
 
 import time
 
 from klamm.local_cluster import applications, faults
-from klamm.local_cluster.harness import Harness
+from klamm.local_cluster.harness import Harness, Outage
 from klamm.local_cluster.processes.application import ApplicationProcess
 from klamm.local_cluster.timeline import timeline
 
@@ -27,16 +27,6 @@ class Visit:
         """Kill the test's own applications."""
         await applications.close_all_but(self._harness, self._of_fixtures)
 
-    async def end_faults(self) -> None:
-        """Heal the cluster, and forget the faults, or the report of a later test would name them.
-
-        Raises:
-            StartError: A node does not start.
-        """
-        harness = self._harness
-        await faults.heal(harness)
-        harness.faults = [fault for fault in harness.faults if fault.outlives_clear]
-
     async def report(self) -> list[tuple[str, str]]:
         """The title and text of each section that the report of a failed test has: the output of
         each application, and the timeline."""
@@ -51,3 +41,43 @@ class Visit:
 async def begin_visit(harness: Harness) -> Visit:
     """Begin a test's `Visit`."""
     return Visit(harness)
+
+
+class Setup:
+    """The setup of a fixture that outlives a test. The faults that it sets belong to it."""
+
+    def __init__(self, harness: Harness) -> None:
+        self._harness = harness
+        self._faults_before = _faults(harness)
+        self._states_before = harness.nodes
+
+    async def keep_faults(self, fixture_id: int) -> None:
+        """Keep the faults that were set since the setup began, until the fixture ends."""
+        harness = self._harness
+        in_blocks = {(outage.node, outage.state) for outage in harness.outages}
+        changed = harness.nodes.items() - self._states_before.items() - in_blocks
+        harness.outages |= {Outage(node, state) for node, state in changed if state != "running"}
+        kept = harness.lasting_faults.setdefault(fixture_id, set())
+        kept.update(_faults(harness) - self._faults_before)
+
+
+def _faults(harness: Harness) -> set[object]:
+    return {*harness.faults, *harness.local.network.cuts, *harness.outages}
+
+
+async def begin_setup(harness: Harness) -> Setup:
+    """Begin a fixture's `Setup`."""
+    return Setup(harness)
+
+
+async def end_faults(harness: Harness, owner_id: int) -> None:
+    """End the faults of a test or fixture that has ended: all that no other fixture keeps. Also
+    forget them, or the report of a later test would name them.
+
+    Raises:
+        StartError: A node does not start.
+    """
+    harness.lasting_faults.pop(owner_id, None)
+    await faults.heal_after_test(harness)
+    kept = set[object]().union(*harness.lasting_faults.values())
+    harness.faults = [fault for fault in harness.faults if fault.outlives_clear or fault in kept]

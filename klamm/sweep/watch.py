@@ -215,7 +215,7 @@ class Leftovers:
         """Delete new topics with their committed offsets, and the records of partitions that were
         empty. Records after older ones cannot be deleted."""
         harness = self._harness
-        await faults.heal(harness)
+        await faults.heal_after_test(harness)
         names = await _topic_names(harness) - self._topics
         with suppress(KlammError):  # The test's own clean-up may be under way.
             if new := [name for name in names if not name.startswith("__")]:

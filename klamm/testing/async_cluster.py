@@ -30,7 +30,7 @@ from klamm.local_cluster import (
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
 from klamm.local_cluster.host.blocks import Block
 from klamm.local_cluster.host.remote import Given, Result, require_asyncio
-from klamm.testing import arguments, waiting
+from klamm.testing import arguments, unentered, waiting
 from klamm.testing.application import AsyncApplication
 from klamm.testing.cluster import Addresses, Cluster, Headers, Started
 from klamm.testing.faults import AsyncRequestFault
@@ -70,16 +70,23 @@ def _entering(
 ) -> Callable[Concatenate["AsyncCluster", Given], AbstractAsyncContextManager[None]]:
     """Like `_awaiting`, for an operation that is a context manager."""
 
-    @asynccontextmanager
-    async def method(
+    def method(
         self: "AsyncCluster", /, *given: Given.args, **named: Given.kwargs
-    ) -> AsyncIterator[None]:
-        block = await self.remote.keep_async(Block.of)
-        try:
-            await block.run_async(Block.enter, operation, *given, **named)
-            yield
-        finally:
-            await block.run_async(Block.leave)
+    ) -> AbstractAsyncContextManager[None]:
+        arguments.check(operation, *given, **named)
+        on_enter = unentered.add(self.blocking, operation.__name__, "async with")
+
+        @asynccontextmanager
+        async def during_block() -> AsyncIterator[None]:
+            on_enter()
+            block = await self.remote.keep_async(Block.of)
+            try:
+                await block.run_async(Block.enter, operation, *given, **named)
+                yield
+            finally:
+                await block.run_async(Block.leave)
+
+        return during_block()
 
     return update_wrapper(method, operation)
 
@@ -100,8 +107,8 @@ class AsyncCluster(Addresses):
         await asyncio.to_thread(self.blocking.start)
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await asyncio.to_thread(self.blocking.close)
+    async def __aexit__(self, *error: object) -> None:
+        await asyncio.to_thread(self.blocking.__exit__, *error)
 
     @property
     def started(self) -> Started:

@@ -46,7 +46,7 @@ from klamm.local_cluster.host.server import Server
 from klamm.local_cluster.processes import credentials
 from klamm.local_cluster.processes.cluster import LocalCluster
 from klamm.local_cluster.processes.layout import ClusterLayout
-from klamm.testing import arguments, waiting
+from klamm.testing import arguments, unentered, waiting
 from klamm.testing.application import Application
 from klamm.testing.faults import RequestFault
 
@@ -91,14 +91,23 @@ def _entering(
 ) -> Callable[Concatenate["Cluster", Given], AbstractContextManager[None]]:
     """Like `_blocking`, for an operation that is a context manager."""
 
-    @contextmanager
-    def method(self: "Cluster", /, *given: Given.args, **named: Given.kwargs) -> Iterator[None]:
-        block = self.remote.keep(Block.of)
-        try:
-            block.run(Block.enter, operation, *given, **named)
-            yield
-        finally:
-            block.run(Block.leave)
+    def method(
+        self: "Cluster", /, *given: Given.args, **named: Given.kwargs
+    ) -> AbstractContextManager[None]:
+        arguments.check(operation, *given, **named)
+        on_enter = unentered.add(self, operation.__name__, "with")
+
+        @contextmanager
+        def during_block() -> Iterator[None]:
+            on_enter()
+            block = self.remote.keep(Block.of)
+            try:
+                block.run(Block.enter, operation, *given, **named)
+                yield
+            finally:
+                block.run(Block.leave)
+
+        return during_block()
 
     return update_wrapper(method, operation)
 
@@ -241,9 +250,15 @@ class Cluster(Addresses):
         return self
 
     def close(self) -> None:
-        """Stop all nodes. Does nothing if the cluster was not started, or is already closed."""
+        """Stop all nodes. Does nothing if the cluster was not started, or is already closed.
+
+        Raises:
+            RuntimeError: A method such as `cut` was called without `with`, so it had no effect.
+        """
         self._started = None
         self._cleanup.close()
+        if mistakes := unentered.take(self):
+            raise RuntimeError(mistakes)
 
     @classmethod
     def attach(cls, cluster: LocalCluster, loop: asyncio.AbstractEventLoop) -> Self:
@@ -266,7 +281,9 @@ class Cluster(Addresses):
     def __enter__(self) -> Self:
         return self.start()
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, error_type: object = None, *_: object) -> None:
+        if error_type is not None:
+            unentered.take(self)  # The error may be why a block was not entered.
         self.close()
 
     @property

@@ -8,7 +8,7 @@ socket; `klamm.common.faults.messages` has the messages.
 import asyncio
 import signal
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -211,15 +211,17 @@ class FaultService:
         self._cut.get(broker, set()).discard(caller)
         await self._apply()
 
-    async def clear(self) -> None:
-        """End all cuts, and all faults except the faults added with `outlives_clear`.
+    async def clear(self, kept: Collection[object] = ()) -> None:
+        """End all faults except those in `kept` or added with `outlives_clear`. If nothing is
+        kept, also end all cuts.
 
         Raises:
             TimeoutError: A broker does not confirm the change in time.
         """
-        ended = [fault for fault in self._faults.values() if not fault.outlives_clear]
+        ended = [it for it in self._faults.values() if not it.outlives_clear and it not in kept]
         if ended or any(self._cut.values()):
-            self._cut.clear()
+            if not kept:
+                self._cut.clear()
             await self.remove(*ended)
 
     async def start_recording(self) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from klamm.local_cluster.processes.layout import HOST
-from klamm.local_cluster.visit import Visit
+from klamm.local_cluster.visit import end_faults
 from klamm.pytest_fixtures import _port
 
 HEAD = """
@@ -31,11 +31,11 @@ class FakeCluster:
         self.is_running = True
         self.has_fault = False
         self.topics: set[str] = set()
-        visit = SimpleNamespace(run=self._run_in_visit)
-        self.remote = SimpleNamespace(keep=lambda _: visit)
+        visit = SimpleNamespace(run=self._run)
+        self.remote = SimpleNamespace(keep=lambda _: visit, run=self._run)
 
-    def _run_in_visit(self, method: object) -> None:
-        if method is Visit.end_faults:
+    def _run(self, method: object, *_: object) -> None:
+        if method is end_faults:
             self.has_fault = False
 
     def reset(self) -> None:
@@ -163,6 +163,30 @@ def test_plain_again(kafka): pass
     told = run(tests, options="-o klamm_port=9092")
     assert " 3 passed, 1 error in" in told
     assert "Only one cluster can use port 9092, and kafka_session is using it." in told
+
+
+def test_a_block_that_is_never_entered_fails_its_test(run: Pytest) -> None:
+    tests = """
+from klamm.testing import AsyncCluster, Cluster
+
+def test_cut(): Cluster().cut("broker-1")
+
+def test_slow(): AsyncCluster().slow(ms=1)
+
+def test_skipped():
+    block = Cluster().killed("broker-1")
+    pytest.skip()
+
+def test_close():
+    kafka = Cluster()
+    kafka.paused("broker-1")
+    with pytest.raises(RuntimeError, match="never entered"):
+        kafka.close()
+"""
+    output = run(tests)
+    assert " 2 failed, 1 passed, 1 skipped in" in output
+    assert "_0.py:11: cut() had no effect" in output
+    assert "`async with kafka.slow(" in output
 
 
 @pytest.mark.slow
