@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from contextlib import closing
 
 from klamm.admin_client.kafka_client import DESCRIBE_QUORUM, KafkaClient, check
+from klamm.common.config.client import bootstrap_addresses
 from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import NO_MAJORITY, CommandError, ErrorCode, KlammError, UnreachableError
@@ -74,7 +75,8 @@ def controllers_of(
     try:
         answer = KafkaClient.run(bootstrap_servers, timeout_s, security, work)
     except UnreachableError:
-        asyncio.run(_check_not_controller(security, bootstrap_servers.split(",")[0].strip()))
+        first = format_address(*bootstrap_addresses(bootstrap_servers)[0])
+        asyncio.run(_check_not_controller(security, first))
         raise
     listeners = [node.listeners[0] for node in answer.nodes if node.listeners]
     addresses = tuple(format_address(listener.host, listener.port) for listener in listeners)

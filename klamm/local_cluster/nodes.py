@@ -132,6 +132,7 @@ async def _outages(
             harness.outages.add(outage)
         yield
     finally:
+        outages &= harness.outages  # After `heal`, the node may be down for another test.
         harness.outages -= outages
         # The end of a pause does not start a node that was killed meanwhile.
         ended = [it.node for it in outages if state in ("down", harness.nodes[it.node])]

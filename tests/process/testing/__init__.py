@@ -2,6 +2,7 @@
 
 test_testing.py          `klamm.testing` and its pytest plugin
 test_surroundings.py     the same beside freezegun, gevent, unusual variables, …
+test_lifetimes.py        how long faults and clusters last
 test_application.py      the code under test as a process
 test_advance.py          `kafka.advance`
 test_reset.py            `Cluster.reset`

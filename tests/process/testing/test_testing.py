@@ -1,12 +1,10 @@
 """`klamm.testing` and its pytest plugin, as other projects use them."""
 
 import asyncio
-import gc
 import os
 import subprocess
 import sys
 import time
-import weakref
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
@@ -444,85 +442,6 @@ def test_a_failed_test_shows_the_clusters_events(tmp_path: Path) -> None:
     assert "a client created orders" in told
     assert "broker-1 stopped" in told
     assert "fault was not triggered: JoinGroup, group shop: request lost" in told
-
-
-SHARING = """
-import os, signal
-import pytest
-
-def is_refused(kafka):
-    try:
-        kafka.produce("orders", "a plum")
-    except RuntimeError:
-        return True
-    return False
-
-def test_the_host_starts_in_odd_surroundings(request, monkeypatch, tmp_path):
-    agent = tmp_path / "opentelemetry/instrumentation/auto_instrumentation"
-    agent.mkdir(parents=True)
-    (agent / "sitecustomize.py").write_text("import os; os._exit(1)")
-    monkeypatch.setenv("PYTHONPATH", str(agent), prepend=os.pathsep)
-    monkeypatch.setenv("PATH", "/nowhere")
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    kafka = request.getfixturevalue("kafka")
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    application = kafka.application(["/bin/sh", "-c", "echo once"])
-    kafka.until(lambda: not application.is_running)
-    assert application.output.split() == ["once"]
-
-@pytest.fixture(scope="class")
-def refusing(request):
-    kafka = request.getfixturevalue("kafka_session")
-    kafka.create_topic("orders")
-    kafka.produce("orders", "a pear")
-    kafka.fault("Produce", then="INVALID_RECORD", times=None)
-    kafka.kill("controller-1")
-    return kafka
-
-class TestTheFaultsOfAFixtureLast:
-    @pytest.mark.parametrize("run", [1, 2])
-    def test_it(self, refusing, run):
-        with refusing.killed("controller-1"):
-            pass
-        assert refusing.nodes == {"controller-1": "down", "broker-1": "running"}
-        assert is_refused(refusing)
-        refusing.pause("broker-1")
-
-@pytest.fixture
-def broken(kafka_session):
-    assert set(kafka_session.nodes.values()) == {"running"} and not is_refused(kafka_session)
-    kafka_session.refuse("Produce", "INVALID_RECORD")
-    pytest.skip()
-
-def test_that_never_runs(broken):
-    pass
-
-def test_no_fault_is_left(kafka_session):
-    assert not is_refused(kafka_session)
-"""
-
-
-def test_a_fault_ends_with_its_test_or_fixture(tmp_path: Path) -> None:
-    (tmp_path / "pytest.ini").write_text("[pytest]\nklamm_controllers = 1\nklamm_brokers = 1\n")
-    (tmp_path / "test_it.py").write_text(SHARING)
-    done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "klamm.pytest_plugin", "--basetemp", "temporary"],
-        cwd=tmp_path,
-        env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
-        capture_output=True,
-        text=True,
-        timeout=PROCESSES_S,
-        check=False,
-    )
-    assert " 4 passed, 1 skipped in" in done.stdout, done.stdout + done.stderr
-
-
-def test_a_started_cluster_is_kept_until_it_is_closed() -> None:
-    reference = weakref.ref(Cluster().start())
-    gc.collect()
-    kafka = reference()
-    assert kafka is not None
-    kafka.close()
 
 
 def test_a_cluster_takes_its_directory_as_text_and_numbers_in_its_config(tmp_path: Path) -> None:
