@@ -10,6 +10,7 @@ from klamm.common.ids import Offset
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
     from klamm.v1 import admin_pb2 as admin
     from klamm.v1 import metadata_pb2 as metadata
+    from klamm.v1 import quorum_pb2 as quorum
 
 PAGE_SIZE = 1_000
 """The most items that controllers put in one response."""
@@ -35,6 +36,10 @@ class Controllers(Protocol):
     async def describe_quorum(
         self, timeout_ms: int
     ) -> "metadata.MetadataServiceDescribeQuorumResponse": ...
+
+    async def describe_controllers(
+        self, timeout_ms: int
+    ) -> "dict[str, quorum.DescribeQuorumResponse]": ...
 
     async def list_brokers(
         self, request: "metadata.ListBrokersRequest", timeout_ms: int

@@ -1,8 +1,9 @@
 """The `klamm` command.
 
-    app ── cluster    up, down, status
+    app ── cluster    up, down
         ├─ nodes      kill, stop, pause, resume, start, restart, cut, logs
         ├─ quorum     describe, transfer, add, …   ╮
+        ├─ status     leaders, nodes and problems  │
         ├─ brokers    list                         │
         ├─ topics     create, list, describe, …    ├─▶ connection (options) ─▶ target ─▶ gRPC
         ├─ metadata   dump, backup, restore        │

@@ -28,7 +28,7 @@ SECTIONS = {
     "Local cluster": {
         "up": (_CLUSTER, "Start a cluster and keep it running until Ctrl-C."),
         "down": (_CLUSTER, "Shut down the cluster gracefully."),
-        "status": (_CLUSTER, "Show leaders, nodes and problems."),
+        "status": ("klamm.cli.status", "Show leaders, nodes and problems."),
         "events": (_HISTORY, "Show what happened, and who or what caused it."),
         "why": (_HISTORY, "Explain how a topic got its leaders, replicas and configs."),
         "console": ("klamm.cli.console", "Serve the web console."),

@@ -2,7 +2,7 @@
 
 import inspect
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property, wraps
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -26,6 +26,9 @@ if TYPE_CHECKING:
     from klamm.admin_client.kafka_client import KafkaClient
 
 Answer = TypeVar("Answer")
+
+DISPLAY_TIMEOUT_S = 4.0
+"""Longer than an election. People who ask for the state want to know if there is no leader."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -60,6 +63,13 @@ class Connection:
         return target.find(
             self.directory, self.controller, self.bootstrap_server, self.command_config
         )
+
+    def for_display(self) -> "Connection":
+        """This connection with DISPLAY_TIMEOUT_S, unless the user has chosen a timeout, or the
+        controllers are found through a broker, which limits its wait for a leader itself."""
+        if self.without_majority is WithoutMajority.WAIT or not self.target.controllers:
+            return self
+        return replace(self, timeout_s=DISPLAY_TIMEOUT_S)
 
     def ask(
         self,

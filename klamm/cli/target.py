@@ -60,7 +60,7 @@ class Target:
 
     def controller_id(self, option: str, text: str) -> int:
         """The node.id of a controller, from its id, or from its name in `klamm status`: as a whole,
-        or only its number, if no controller has that id.
+        or only its number, if no controller has that id. `controller-ID` is accepted, too.
 
         Raises:
             typer.BadParameter: It is neither. The message has the controllers of a local cluster.
@@ -73,7 +73,9 @@ class Target:
             text = f"controller-{text}" if f"controller-{text}" in known else text
         if text in known:
             return known[text]
-        number = text if known else text.removeprefix("controller-")
+        number = text.removeprefix("controller-")
+        if known and number not in map(str, known.values()):
+            number = text
         if NODE_ID.fullmatch(number) and int(number) < 2**31:
             return int(number)
         there = ", ".join(f"{name} ({node_id})" for name, node_id in known.items())

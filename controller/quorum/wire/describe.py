@@ -8,7 +8,7 @@ from controller.raft import membership
 from controller.raft.events import Moment
 from controller.raft.state import Leader, Learner, Progress, RaftState
 from klamm.common.clock import Clock
-from klamm.common.ids import NodeId
+from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.metadata.codec import features_to_proto
 from klamm.common.metadata.features import supported
 from klamm.v1 import quorum_pb2 as pb
@@ -53,6 +53,7 @@ def describe(
         ],
         responder_id=state.config.me,
         responder_role=state.role_name,
+        responder_voted_id=NO_NODE if state.voted_for is None else state.voted_for.node_id,
         responder_log_end_offset=state.log.end_offset,
         responder_recovering="" if state.recovering is None else state.recovering.reason,
         responder_features=features_to_proto(supported()),

@@ -1,7 +1,7 @@
-"""`klamm quorum describe` and `transfer`. The output has the fields of `kafka-metadata-quorum`."""
+"""`klamm quorum describe` and `transfer`."""
 
 import json
-from collections.abc import Iterable
+from dataclasses import asdict
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -9,21 +9,20 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from klamm.admin_client import controller_states
+from klamm.admin_client.controller_states import Responses, leading_replica
 from klamm.admin_client.controllers import Controllers
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
+from klamm.cli.target import FOREVER_S
 from klamm.common.config.listeners import format_address
 from klamm.common.errors import UnreachableError
 from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
     from klamm.v1 import admin_pb2 as admin
-    from klamm.v1 import metadata_pb2 as metadata
     from klamm.v1 import quorum_pb2 as quorum
-
-FETCH_AGE_MS_MAX = 3_000
-"""Somewhat more than Kafka's controller.quorum.fetch.timeout.ms."""
 
 app = typer.Typer(
     no_args_is_help=True, rich_markup_mode=None, help="Describe and change the controller quorum."
@@ -50,47 +49,110 @@ def _quorum() -> None:
 def describe(
     connection: Connection,
     status: Annotated[
-        bool, typer.Option("--status", help="Show only the leader, the epoch and the voters.")
+        bool, typer.Option("--status", help="Show the leader, the epoch and the voters.")
     ] = False,
     replication: Annotated[
-        bool, typer.Option("--replication", help="Show only the replicas and their lag.")
+        bool, typer.Option("--replication", help="Show the replicas and their lag.")
     ] = False,
     human_readable: Annotated[
-        bool, typer.Option("--human-readable", help="Print times in a human-readable format.")
+        bool, typer.Option("--human-readable", help="Like --replication, with readable times.")
     ] = False,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Describe the quorum's leader and replicas, as Kafka's tool does.
+    """Show each controller's own role, epoch, vote and log end, even without a majority.
+
+    A controller that does not respond is shown as unknown. --status and --replication show the
+    leader's view instead, as Kafka's tool does. If no leader is found within a few seconds, the
+    exit status is 3.
 
     \b
+    klamm quorum describe
     klamm quorum describe --status
     klamm quorum describe --replication --human-readable
     klamm quorum describe -o json | jq .leader_id
     """
-
-    async def question(
-        controllers: Controllers,
-    ) -> "metadata.MetadataServiceDescribeQuorumResponse":
-        return await controllers.describe_quorum(timeout_ms=connection.timeout_ms)
-
-    response = connection.ask(question)
-    answer = response.quorum
+    responses, answer, problem = _ask(connection.for_display())
     replicas = replicas_json(answer)
     directory = connection.target.directory
     if directory is not None:
         replicas = _with_names(replicas, directory)
-    described = {**status_json(answer), "replicas": replicas}
+    controllers = _controllers_json(responses, directory)
+    described = {**status_json(answer), "replicas": replicas, "controllers": controllers}
     if format_ is Output.JSON:
         output.write_json(described)
-    else:
-        if status or not replication:
+    elif status or replication or human_readable:
+        if status:
             typer.echo(status_text(described))
-        if not status and not replication:
-            typer.echo()
         if replication or not status:
-            typer.echo(replication_text(described["replicas"], human_readable=human_readable))
-    if answer.leader_id < 0:
-        raise UnreachableError(f"The quorum has no leader: {response.no_leader_reason}.")
+            typer.echo(replication_text(replicas, human_readable=human_readable))
+    elif controllers:
+        _write_controllers(controllers, directory)
+    if problem is not None:
+        raise problem
+
+
+def _ask(
+    connection: Connection,
+) -> tuple[Responses, "quorum.DescribeQuorumResponse", UnreachableError | None]:
+    """Each controller's own view, the best view of the whole quorum, and the error if no leader
+    was found. Raises the errors of `Connection.ask` if no controller's address can be used."""
+    from klamm.v1.quorum_pb2 import DescribeQuorumResponse
+
+    async def ask_each(controllers: Controllers) -> Responses:
+        return await controllers.describe_controllers(controller_states.RESPONSE_TIMEOUT_MS)
+
+    responses = connection.ask(ask_each, at_most_s=FOREVER_S, needs_majority=False)
+    if leader := controller_states.of_confirmed_leader(responses):
+        return responses, leader, None
+    # An election may be under way, or the leader can be reached only through another controller.
+    described = DescribeQuorumResponse(leader_id=-1, leader_epoch=-1, high_watermark=-1)
+    problem = None
+    try:
+        response = connection.ask(lambda client: client.describe_quorum(connection.timeout_ms))
+        described = response.quorum
+        if described.responder_id != described.leader_id:
+            reason = response.no_leader_reason or "its last leader does not respond"
+            problem = UnreachableError(f"The quorum has no leader: {reason}.")
+    except UnreachableError as error:
+        problem = error
+    if responses or problem is None:  # The roles may have changed during the wait.
+        responses = connection.ask(ask_each, at_most_s=FOREVER_S, needs_majority=False)
+    if leader := controller_states.of_confirmed_leader(responses):
+        return responses, leader, None
+    if problem is not None and responses:
+        described.CopyFrom(controller_states.latest(responses))
+        described.leader_id = -1
+    return responses, described, problem
+
+
+def _controllers_json(responses: Responses, directory: Path | None) -> list[dict[str, Any]]:
+    """Each controller's name and `ControllerState`."""
+    states = controller_states.combine(responses, cluster_file.controller_addresses(directory))
+    label = cluster_file.controller_labels(directory)
+    return [{"name": label(state.id), **asdict(state)} for state in states]
+
+
+def _write_controllers(controllers: list[dict[str, Any]], directory: Path | None) -> None:
+    def name(node_id: int | None) -> str | None:
+        if node_id is None:
+            return None
+        return "none" if node_id < 0 else cluster_file.controller_label(node_id, directory)
+
+    rows = [
+        (
+            controller["name"],
+            controller["id"],
+            controller["role"] or "unknown",
+            controller["epoch"],
+            name(controller["voted_for"]),
+            name(controller["leader_id"]),
+            controller["log_end_offset"],
+            controller["address"],
+        )
+        for controller in controllers
+    ]
+    columns = ("NODE", "ID", "ROLE", "EPOCH", "VOTE", "LEADER", "LOG-END", "ADDRESS")
+    output.write_table(columns, rows)
 
 
 @app.command("transfer")
@@ -154,7 +216,7 @@ def status_json(answer: "quorum.DescribeQuorumResponse") -> dict[str, Any]:
 
 def replicas_json(answer: "quorum.DescribeQuorumResponse") -> list[dict[str, Any]]:
     """The rows of Kafka's `describe --replication`: the leader, then followers, then observers."""
-    leader = _leader(answer)
+    leader = leading_replica(answer)
     leader_end = leader.log_end_offset if leader is not None else answer.high_watermark
     followers = [voter for voter in answer.current_voters if voter.node_id != answer.leader_id]
     rows = [("Leader", leader)] if leader is not None else []
@@ -254,41 +316,9 @@ def _kafka_spelling(node: dict[str, Any]) -> dict[str, Any]:
     return {("directoryId" if key == "directory_id" else key): v for key, v in node.items()}
 
 
-def offline_voters(answer: "quorum.DescribeQuorumResponse") -> set[int]:
-    """The ids of voters from which the leader has no recent fetch."""
-    leader = _leader(answer)
-    if leader is None:
-        return set()
-    oldest_ms = leader.last_fetch_timestamp_ms - FETCH_AGE_MS_MAX
-    voters = answer.current_voters
-    return {voter.node_id for voter in voters if voter.last_fetch_timestamp_ms < oldest_ms}
-
-
-def records_behind(
-    response: "quorum.DescribeQuorumResponse", replicas: "Iterable[quorum.ReplicaState]"
-) -> dict[int, int]:
-    """For each of `replicas` that has not recently caught up with the leader, the number of
-    committed records that it lacks, by node id. One that has never fetched is left out."""
-    leader = _leader(response)
-    if leader is None:
-        return {}
-    oldest_ms = leader.last_fetch_timestamp_ms - FETCH_AGE_MS_MAX
-    return {
-        replica.node_id: response.high_watermark - replica.log_end_offset
-        for replica in replicas
-        if 0 <= replica.log_end_offset < response.high_watermark
-        and replica.last_caught_up_timestamp_ms < oldest_ms
-    }
-
-
-def _leader(answer: "quorum.DescribeQuorumResponse") -> "quorum.ReplicaState | None":
-    voters = answer.current_voters
-    return next((voter for voter in voters if voter.node_id == answer.leader_id), None)
-
-
 def _max_follower_lag(answer: "quorum.DescribeQuorumResponse") -> tuple[int, int]:
     """The largest lag of a voter in records and in ms; -1 if it is unknown."""
-    leader = _leader(answer)
+    leader = leading_replica(answer)
     if leader is None:
         return -1, -1
     last = min(answer.current_voters, key=lambda voter: voter.log_end_offset)

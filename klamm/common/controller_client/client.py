@@ -26,6 +26,7 @@ from google.protobuf.message import Message
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_random
 
 from klamm.common.clock import Clock, SystemClock
+from klamm.common.config.listeners import format_address
 from klamm.common.controller_client.controllers import Controllers, Leader
 from klamm.common.controller_client.node_channel import Node
 from klamm.common.errors import (
@@ -46,7 +47,7 @@ from klamm.common.rpc.transport import Transport
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import controller_pb2 as control
 from klamm.v1 import metadata_pb2 as metadata
-from klamm.v1.quorum_pb2 import DescribeQuorumResponse
+from klamm.v1.quorum_pb2 import DescribeQuorumRequest, DescribeQuorumResponse
 
 Response = TypeVar("Response")
 Watched = TypeVar("Watched", metadata.WatchResponse, metadata.WatchPartitionsResponse)
@@ -412,6 +413,41 @@ class ControllerClient:
             raise UnreachableError(f"no leader described the quorum within {timeout_ms} ms")
 
         return await self._query(call, timeout_ms)
+
+    async def describe_controllers(
+        self, timeout_ms: int = READ_ATTEMPT_MS_MAX
+    ) -> dict[str, DescribeQuorumResponse]:
+        """Each controller's own view of the quorum, by its address. This needs no majority.
+
+        The known addresses are asked first, and then the advertised addresses of the voters that
+        are still missing. Each gets `timeout_ms`. A controller that fails or refuses is left out.
+        """
+        responses: dict[str, DescribeQuorumResponse] = {}
+
+        async def ask(node: Node, cluster_id: str = "") -> None:
+            with suppress(grpc.aio.AioRpcError):
+                request = DescribeQuorumRequest()
+                response = await node.quorum.DescribeQuorum(request, timeout=timeout_ms / 1_000)
+                if cluster_id in ("", response.cluster_id):
+                    responses[node.address] = response
+
+        async def ask_advertised(address: str, cluster_id: str) -> None:
+            # The address is not kept: outside a container network, it would only delay queries.
+            async with self.controllers.transport.open_channel(address) as channel:
+                await ask(Node(address, channel), cluster_id)
+
+        known = self.controllers.addresses
+        await asyncio.gather(*(ask(self.controllers.node(address)) for address in known))
+        responders = {response.responder_id for response in responses.values()}
+        missing = {
+            format_address(voter.endpoint.host, voter.endpoint.port): response.cluster_id
+            for response in responses.values()
+            for voter in response.voters
+            if voter.voter_id not in responders and voter.HasField("endpoint")
+        }
+        unasked = [address for address in missing if address not in known]
+        await asyncio.gather(*(ask_advertised(address, missing[address]) for address in unasked))
+        return responses
 
     # Each of these returns one page; `paging.pages` iterates over all.
 

@@ -167,6 +167,16 @@ def controller_names(directory: Path | None) -> list[str]:
     return [] if directory is None else [node.name for node in read(directory).controllers]
 
 
+def controller_addresses(directory: Path | None) -> dict[int, str]:
+    """The addresses of a local cluster's controllers by id; nothing without a directory.
+
+    Raises:
+        CommandError: The local cluster does not exist any more.
+    """
+    controllers = () if directory is None else read(directory).controllers
+    return {controller.node_id: controller.address for controller in controllers}
+
+
 def node_events(directory: Path | None) -> tuple[NodeEvent, ...]:
     """What has happened to the nodes of a local cluster; nothing without a directory.
 

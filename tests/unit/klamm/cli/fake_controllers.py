@@ -30,6 +30,8 @@ class FakeControllers:
     quorum: DescribeQuorumResponse = field(default_factory=DescribeQuorumResponse)
     responder_id: int = HEADER.responder_id
     """The controller that responds to DescribeQuorum. `quorum` may be the leader's state."""
+    own_views: dict[str, DescribeQuorumResponse] = field(default_factory=dict)
+    """What the controllers say about themselves, by address, even if the quorum is `down`."""
     watch_ends: Exception = field(
         default_factory=lambda: AssertionError("a dump ends where the log ended as it began")
     )
@@ -97,6 +99,9 @@ class FakeControllers:
         self._hear("describe quorum")
         header = metadata.ResponseHeader(responder_id=self.responder_id)
         return metadata.MetadataServiceDescribeQuorumResponse(header=header, quorum=self.quorum)
+
+    async def describe_controllers(self, timeout_ms: int) -> dict[str, DescribeQuorumResponse]:
+        return self.own_views
 
     async def list_brokers(
         self, request: metadata.ListBrokersRequest, timeout_ms: int

@@ -249,6 +249,7 @@ def the_quorum() -> quorum.DescribeQuorumResponse:
     return quorum.DescribeQuorumResponse(
         cluster_id="the-cluster",
         leader_id=2,
+        responder_id=2,
         leader_epoch=3,
         high_watermark=99,
         current_voters=[replica(1, 100, 1_000), replica(2, 100, 1_000), replica(3, 90, 400)],
@@ -345,6 +346,7 @@ def test_quorum_as_json(controllers: FakeControllers, capsys: pytest.CaptureFixt
     assert list(told) == [
         "cluster_id", "leader_id", "leader_epoch", "high_watermark", "max_follower_lag",
         "max_follower_lag_time_ms", "current_voters", "current_observers", "replicas",
+        "controllers",
     ]  # fmt: skip
     assert told["leader_id"] == 2
     assert told["replicas"][0]["status"] == "Leader"
@@ -355,7 +357,7 @@ def test_a_quorum_without_a_leader_exits_with_3(
 ) -> None:
     controllers.quorum = the_quorum()
     controllers.quorum.leader_id = -1
-    assert run(["quorum", "describe", *HERE], controllers.network()) == 3
+    assert run(["quorum", "describe", "--status", *HERE], controllers.network()) == 3
     assert "MaxFollowerLag:         -1" in capsys.readouterr().out
 
 

@@ -186,9 +186,10 @@ def test_status_shows_the_processes_without_a_leader(
     out, err = capsys.readouterr()
     assert "The quorum has no leader" in err
     rows = [line.split() for line in out.splitlines()]
-    assert rows[0] == ["NODE", "PROCESS", "ADDRESS", "PID"]
-    assert ["controller-1", "down"] in [row[:2] for row in rows]
-    assert ["controller-2", "running"] in [row[:2] for row in rows]
+    states = {row[0]: row[1:3] for row in rows}
+    assert states["controller-1"] == ["101", "down"]
+    assert states["controller-2"] == ["102", "unreachable"]
+    assert states["broker-1"] == ["1", "unknown"]
 
 
 def test_the_shell_completes_names_of_nodes(

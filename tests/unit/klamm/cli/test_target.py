@@ -20,7 +20,7 @@ def target(tmp_path: Path) -> Target:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("text", ["controller-2", "2", "102"])
+@pytest.mark.parametrize("text", ["controller-2", "2", "102", "controller-102"])
 def test_controllers_are_found_by_name_number_or_id(target: Target, text: str) -> None:
     assert target.controller_id("--to", text) == 102
 
