@@ -1,9 +1,10 @@
 """The interface of the controllers' gRPC services for commands and tests."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from copy import copy
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
+from klamm.common.config.listeners import format_address
 from klamm.common.controller_client.paging import Response, pages
 from klamm.common.ids import Offset
 
@@ -59,6 +60,17 @@ class Controllers(Protocol):
     ) -> AsyncIterator["metadata.WatchResponse"]: ...
 
     def backup(self, timeout_ms: int) -> AsyncIterator["metadata.BackupResponse"]: ...
+
+
+def bootstrap_servers_of(brokers: "Iterable[metadata.Broker]", security_protocol: str) -> str:
+    """host:port,… of all listeners of these brokers that have this security protocol."""
+    # Containers have a listener for their network, and another one for the host.
+    return ",".join(
+        format_address(endpoint.host, endpoint.port)
+        for broker in brokers
+        for endpoint in broker.endpoints
+        if endpoint.security_protocol in ("", security_protocol)
+    )
 
 
 async def all_pages(

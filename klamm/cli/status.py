@@ -12,7 +12,7 @@ from klamm.admin_client.controller_states import offline_voters, records_behind
 from klamm.admin_client.controllers import Controllers, all_pages
 from klamm.cli import output
 from klamm.cli.brokers import broker_json
-from klamm.cli.connection import Connection, pass_connection
+from klamm.cli.connection import DISPLAY_TIMEOUT_S, Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
 from klamm.cli.target import FOREVER_S
 from klamm.common.errors import KlammError, UnreachableError
@@ -43,12 +43,13 @@ def status(
     try:
         cluster = connection.ask(partial(_status, timeout_ms=connection.timeout_ms))
     except UnreachableError:
-        if connection.target.controllers:  # Without a leader, brokers do not name them.
-            question = partial(_status_without_leader, directory=directory)
-            with suppress(UnreachableError):
-                known = connection.ask(question, at_most_s=FOREVER_S, needs_majority=False)
-                _write(known, directory, format_)
-        raise
+        if not connection.target.controllers:  # Without a leader, brokers do not name them.
+            raise
+        question = partial(_status_from_each, directory=directory)
+        cluster = connection.ask(question, at_most_s=FOREVER_S, needs_majority=False)
+        if cluster["leader_id"] is None:
+            _write(cluster, directory, format_)
+            raise
     _write(cluster, directory, format_)
 
 
@@ -104,14 +105,14 @@ async def _status(controllers: Controllers, timeout_ms: int) -> dict[str, Any]:
     }
 
 
-async def _status_without_leader(
-    controllers: Controllers, directory: Path | None
-) -> dict[str, Any]:
+async def _status_from_each(controllers: Controllers, directory: Path | None) -> dict[str, Any]:
     """The fields of `_status`, from the controllers that respond and a local cluster's file."""
     from klamm.v1 import metadata_pb2 as pb
 
     timeout_ms = controller_states.RESPONSE_TIMEOUT_MS
     responses = await controllers.describe_controllers(timeout_ms)
+    if controller_states.of_confirmed_leader(responses):  # The user has named one that is cut off.
+        return await _status(controllers, round(DISPLAY_TIMEOUT_S * 1_000))
     brokers: dict[int, dict[str, Any]] = {}
     if responses:
         request = pb.ListBrokersRequest(
@@ -149,7 +150,7 @@ async def _status_without_leader(
 
 def _with_processes(cluster: dict[str, Any], directory: Path) -> dict[str, Any]:
     """Add the name, pid and process of each local node: running, paused or down. The pid is null if
-    the node is down. Nodes of other machines have none of these."""
+    the node is down. Brokers also get their address. Nodes of other machines have none of these."""
     nodes = cluster_file.read(directory)
     for kind, rows in (("controllers", nodes.controllers), ("brokers", nodes.brokers)):
         known = {row.node_id: row for row in rows}
@@ -157,7 +158,9 @@ def _with_processes(cluster: dict[str, Any], directory: Path) -> dict[str, Any]:
             if node["id"] in known:
                 row = known[node["id"]]
                 node |= {"name": row.name, "pid": row.pid, "process": row.state}
-                if kind == "controllers" and row.state != "running":  # The leader notices it later.
+                if kind == "brokers":
+                    node["address"] = row.address
+                elif row.state != "running":  # The leader notices it later.
                     node |= {"state": "offline", "active": False, "offline": True}
     return {
         **cluster,
@@ -202,7 +205,7 @@ def _write_nodes(cluster: dict[str, Any]) -> None:
         for controller in cluster["controllers"]
     ]
     for broker in cluster["brokers"]:
-        address = ",".join(broker["listeners"].values()) or "-"
+        address = ",".join(broker["listeners"].values()) or broker.get("address", "-")
         is_known = broker["leaders"] is not None
         leads = f"{broker['leaders']} of {broker['replicas']}" if is_known else None
         rows.append(_status_row(broker, "broker", address, leads, local))

@@ -20,7 +20,7 @@ from typing import TypeVar
 
 import typer
 
-from klamm.admin_client.controllers import Controllers
+from klamm.admin_client.controllers import Controllers, bootstrap_servers_of
 from klamm.cli import diagnosis
 from klamm.cli.network import Network
 from klamm.common.config.listeners import format_address, parse_bootstrap_servers
@@ -190,6 +190,7 @@ def ask(
     *,
     at_most_s: float | None = None,
     without_majority: WithoutMajority = WithoutMajority.WAIT,
+    runner: asyncio.Runner | None = None,
 ) -> Answer:
     """Send requests to the cluster's controllers.
 
@@ -200,6 +201,7 @@ def ask(
         timeout_s: The timeout of a single request.
         at_most_s: The timeout for everything; by default `timeout_s`.
         without_majority: What to do if the quorum has no majority.
+        runner: The event loop; by default a new one.
 
     Raises:
         UnreachableError: No controller responds in time.
@@ -225,7 +227,7 @@ def ask(
         finally:
             await controllers.close()
 
-    return asyncio.run(conversation())
+    return asyncio.run(conversation()) if runner is None else runner.run(conversation())
 
 
 def check_majority(
@@ -276,8 +278,11 @@ async def _check_brokers(network: Network, target: Target) -> None:
         await network.check_access(servers)
 
 
-def bootstrap_servers(network: Network, target: Target, timeout_s: float) -> str:
-    """host:port,… of the cluster's brokers. If necessary, any controller is asked.
+def bootstrap_servers(
+    network: Network, target: Target, timeout_s: float, *, may_be_empty: bool = False
+) -> str:
+    """host:port,… of the cluster's brokers. If necessary, any controller is asked. With
+    `may_be_empty`, it is no error if that controller knows no brokers.
 
     Raises:
         UnreachableError: The cluster is down, or the security protocol is wrong.
@@ -291,16 +296,12 @@ def bootstrap_servers(network: Network, target: Target, timeout_s: float) -> str
 
     async def question(request: pb.ListBrokersRequest, controllers: Controllers) -> str:
         answer = await controllers.list_brokers(request, timeout_ms=round(timeout_s * 1_000))
-        # Containers have a listener for their network, and another one for the host.
-        endpoints = (endpoint for broker in answer.brokers for endpoint in broker.endpoints)
-        return ",".join(
-            format_address(endpoint.host, endpoint.port)
-            for endpoint in endpoints
-            if endpoint.security_protocol in ("", target.security.protocol)
-        )
+        return bootstrap_servers_of(answer.brokers, target.security.protocol)
 
     local = pb.ListBrokersRequest(consistency=pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL))
     servers = ask(network, target, partial(question, local), timeout_s)
+    if may_be_empty:
+        return servers
     if not servers:  # A controller that has just started knows no brokers until it has a leader.
         servers = ask(network, target, partial(question, pb.ListBrokersRequest()), timeout_s)
     if not servers:

@@ -86,7 +86,7 @@ def describe(
         if replication or not status:
             typer.echo(replication_text(replicas, human_readable=human_readable))
     elif controllers:
-        _write_controllers(controllers, directory)
+        _write_controllers(controllers, answer.leader_id, directory)
     if problem is not None:
         raise problem
 
@@ -101,6 +101,12 @@ def _ask(
     async def ask_each(controllers: Controllers) -> Responses:
         return await controllers.describe_controllers(controller_states.RESPONSE_TIMEOUT_MS)
 
+    async def ask_leader(controllers: Controllers) -> DescribeQuorumResponse:
+        view = (await controllers.describe_quorum(timeout_ms=connection.timeout_ms)).quorum
+        if view.responder_id != view.leader_id:
+            raise UnreachableError("no leader responded")  # `Connection.ask` finds out why.
+        return view
+
     responses = connection.ask(ask_each, at_most_s=FOREVER_S, needs_majority=False)
     if leader := controller_states.of_confirmed_leader(responses):
         return responses, leader, None
@@ -108,11 +114,7 @@ def _ask(
     described = DescribeQuorumResponse(leader_id=-1, leader_epoch=-1, high_watermark=-1)
     problem = None
     try:
-        response = connection.ask(lambda client: client.describe_quorum(connection.timeout_ms))
-        described = response.quorum
-        if described.responder_id != described.leader_id:
-            reason = response.no_leader_reason or "its last leader does not respond"
-            problem = UnreachableError(f"The quorum has no leader: {reason}.")
+        described = connection.ask(ask_leader)
     except UnreachableError as error:
         problem = error
     if responses or problem is None:  # The roles may have changed during the wait.
@@ -132,7 +134,14 @@ def _controllers_json(responses: Responses, directory: Path | None) -> list[dict
     return [{"name": label(state.id), **asdict(state)} for state in states]
 
 
-def _write_controllers(controllers: list[dict[str, Any]], directory: Path | None) -> None:
+def _write_controllers(
+    controllers: list[dict[str, Any]], leader_id: int, directory: Path | None
+) -> None:
+    def role(controller: dict[str, Any]) -> str:
+        if controller["role"] == "leader" and controller["id"] != leader_id:
+            return "leader (unconfirmed)"  # It has not noticed yet that it has no majority.
+        return str(controller["role"] or "unknown")
+
     def name(node_id: int | None) -> str | None:
         if node_id is None:
             return None
@@ -142,7 +151,7 @@ def _write_controllers(controllers: list[dict[str, Any]], directory: Path | None
         (
             controller["name"],
             controller["id"],
-            controller["role"] or "unknown",
+            role(controller),
             controller["epoch"],
             name(controller["voted_for"]),
             name(controller["leader_id"]),
@@ -220,7 +229,9 @@ def replicas_json(answer: "quorum.DescribeQuorumResponse") -> list[dict[str, Any
     leader_end = leader.log_end_offset if leader is not None else answer.high_watermark
     followers = [voter for voter in answer.current_voters if voter.node_id != answer.leader_id]
     rows = [("Leader", leader)] if leader is not None else []
-    rows += [("Follower", follower) for follower in followers]
+    rows += [
+        ("Follower" if answer.leader_id >= 0 else "Unknown", follower) for follower in followers
+    ]
     rows += [("Observer", observer) for observer in answer.observers]
     return [
         {
@@ -243,7 +254,7 @@ def _with_names(replicas: list[dict[str, Any]], directory: Path) -> list[dict[st
     controllers = {controller.node_id: controller.name for controller in cluster.controllers}
     # In older clusters a broker may have the id of a controller; only these vote.
     observers = controllers | {broker.node_id: broker.name for broker in cluster.brokers}
-    known = {"Leader": controllers, "Follower": controllers, "Observer": observers}
+    known = dict.fromkeys(("Leader", "Follower", "Unknown"), controllers) | {"Observer": observers}
     return [
         {**replica, "name": known[replica["status"]].get(replica["node_id"])}
         for replica in replicas

@@ -432,9 +432,11 @@ class ControllerClient:
                     responses[node.address] = response
 
         async def ask_advertised(address: str, cluster_id: str) -> None:
-            # The address is not kept: outside a container network, it would only delay queries.
             async with self.controllers.transport.open_channel(address) as channel:
                 await ask(Node(address, channel), cluster_id)
+            # An address that works only inside a container network would delay later queries.
+            if address in responses:
+                self.controllers.add(address, NodeId(responses[address].responder_id))
 
         known = self.controllers.addresses
         await asyncio.gather(*(ask(self.controllers.node(address)) for address in known))

@@ -177,7 +177,7 @@ class Controllers:
         """`leader` has said that it is not the leader. Follow its hint if there is one."""
         address = error.address if isinstance(error, HintedNotControllerError) else ""
         if error.leader != NO_NODE and error.epoch >= self._latest_epoch and address:
-            self._add(address, error.leader)
+            self.add(address, error.leader)
             self.leader = Leader(error.leader, error.epoch, address)
         else:
             self.leader_lost(leader)
@@ -314,7 +314,7 @@ class Controllers:
             return
         is_ours = self.transport.cluster_id in ("", response.header.cluster_id)
         for controller in response.controllers if is_ours else ():
-            self._add(controller.grpc, NodeId(controller.node_id))
+            self.add(controller.grpc, NodeId(controller.node_id))
 
     async def close(self) -> None:
         for check in (*self._checks, *self._following.values(), *filter(None, [self._search])):
@@ -404,7 +404,7 @@ class Controllers:
         if header.leader_id == NO_NODE or header.epoch <= after:
             return None
         for controller in response.controllers:
-            self._add(controller.grpc, NodeId(controller.node_id))
+            self.add(controller.grpc, NodeId(controller.node_id))
         if header.responder_id == header.leader_id:
             return Leader(NodeId(header.leader_id), Epoch(header.epoch), node.address)
         for controller in response.controllers:
@@ -412,7 +412,8 @@ class Controllers:
                 return Leader(NodeId(header.leader_id), Epoch(header.epoch), controller.grpc)
         return None
 
-    def _add(self, address: str, node_id: NodeId) -> None:
+    def add(self, address: str, node_id: NodeId) -> None:
+        """Remember the address of a controller."""
         self._by_id[node_id] = address
         if address in self._nodes:
             return

@@ -92,7 +92,7 @@ async def test_the_number_of_known_addresses_is_limited(world: World) -> None:
     quorum.elect(2)
     await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
     for port in range(1, 3 * NODES_MAX):
-        client.controllers._add(f"127.0.0.1:{port}", NodeId(4))
+        client.controllers.add(f"127.0.0.1:{port}", NodeId(4))
     addresses = client.controllers.addresses
     assert len(addresses) == NODES_MAX
     assert {controller.address for controller in controllers.values()} <= set(addresses)

@@ -106,7 +106,7 @@ async def test_a_call_outlives_its_connection_without_being_cancelled(fate: str)
         else:
             client.controllers.leader = None
             for port in range(1, NODES_MAX + 1):
-                client.controllers._add(f"127.0.0.1:{port}", NodeId(100 + port))
+                client.controllers.add(f"127.0.0.1:{port}", NodeId(100 + port))
             assert leader.address not in client.controllers.addresses
         leader.hang.set()
         assert (await change).committed_offset == 7
