@@ -45,7 +45,8 @@ def console(
     """Serve the web console, a live view of the cluster, until Ctrl-C.
 
     In the console, you can kill, pause and start the nodes of a local cluster. `klamm up --http`
-    serves the same console, together with the HTTP API for fault injection.
+    serves the same console, together with the HTTP API for fault injection. Only such a cluster
+    can be cut.
 
     \b
     klamm console
@@ -54,7 +55,7 @@ def console(
     from klamm.http import listening
 
     where = target.find(directory, controller, None)
-    servers = target.bootstrap_servers(network_of(context), where, timeout)
+    servers = target.bootstrap_servers(network_of(context), where, timeout, may_be_empty=True)
     listener = listening.listen(host, port, may_only_show=where.directory is None)
 
     async def show(controllers: Controllers) -> None:
@@ -65,7 +66,14 @@ def console(
         typer.echo(f"The web console is at {listener.url}")
         await server.serve(view, _routes(where.directory), listener)
 
-    target.ask(network_of(context), where, show, timeout, at_most_s=target.FOREVER_S)
+    target.ask(
+        network_of(context),
+        where,
+        show,
+        timeout,
+        at_most_s=target.FOREVER_S,
+        without_majority=target.WithoutMajority.GO_ON,
+    )
 
 
 def _routes(directory: "Path | None") -> "APIRouter":

@@ -58,7 +58,7 @@ def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAP
     app.add_middleware(OnlyAllowed, token=listener.token, only_shows=listener.only_shows)
     app.include_router(rest.routes)
     app.include_router(docs.routes)
-    app.state.brokers = view.brokers
+    app.state.brokers = lambda: view.brokers
     app.mount("/static", StaticFiles(packages=[("klamm.http", "static")]))
     page = resources.files("klamm.http").joinpath("static/index.html").read_text()
     open_pages = set[object]()

@@ -9,19 +9,18 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from klamm.admin_client import history
-from klamm.admin_client.controllers import Controllers
+from klamm.admin_client import controller_states, history
+from klamm.admin_client.controllers import Controllers, bootstrap_servers_of
 from klamm.common.config.security import LinkSecurity
 from klamm.common.errors import ApiError, KlammError
 from klamm.common.faults.fault import OBSERVER
-from klamm.http import failovers, grid
+from klamm.http import failovers, grid, overview
 from klamm.http.rest.cluster import Brokers
 from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
     from klamm.admin_client.groups import Group
     from klamm.admin_client.kafka_client import KafkaClient
-    from klamm.v1 import metadata_pb2 as pb
 
 TIMEOUT_MS = 2_000
 """The timeout of requests. After it, the page shows a problem."""
@@ -68,6 +67,11 @@ class View:
         self._known_since_ms = round(1_000 * time.time())
         """From then on, all decisions are known. The log may have been compacted before."""
         self._groups: list[Json] = []
+        self._are_groups_current = False
+        self._report: overview.Report | None = None
+        self._problem: str | None = self.now["problem"]
+        """Why the latest request for a report has failed."""
+        self._states: list[controller_states.ControllerState] = []
         self._has_changes = asyncio.Event()
         self._changed = asyncio.Condition()
         self._version = 0
@@ -83,59 +87,69 @@ class View:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._follow())
             tasks.create_task(self._update())
+            tasks.create_task(self._update_controllers())
             tasks.create_task(self._update_groups())
 
     async def _update(self) -> None:
         while True:
             self._has_changes.clear()
             try:
-                found = {**await self._cluster(), "problem": None}
+                self._report = await self._ask_leader()
+                self._problem = None
             except KlammError as error:
-                found = {**self.now, "problem": str(error)}
-            found |= self._processes_and_failovers()
-            found["groups"] = self._groups
-            found["decisions"] = list(self._decisions)
-            if found != self.now:
-                async with self._changed:
-                    self.now = found
-                    self._version = self._version + 1
-                    self._changed.notify_all()
+                self._problem = str(error)
+            await self._publish()
             await asyncio.sleep(UPDATE_PAUSE_S)
             with suppress(TimeoutError):
                 async with asyncio.timeout(UPDATE_INTERVAL_S):
                     await self._has_changes.wait()
 
-    async def _cluster(self) -> Json:
+    async def _update_controllers(self) -> None:
+        """Has its own loop, so that a paused controller does not delay the rest of the page."""
+        while True:
+            timeout_ms = controller_states.RESPONSE_TIMEOUT_MS
+            responses = await self.controllers.describe_controllers(timeout_ms)
+            expected = {} if responses else {state.id: state.address for state in self._states}
+            with suppress(KlammError):  # The local cluster may have been deleted.
+                expected |= cluster_file.controller_addresses(self.directory)
+            self._states = controller_states.combine(responses, expected)
+            await self._publish()
+            await asyncio.sleep(UPDATE_INTERVAL_S)
+
+    async def _publish(self) -> None:
+        """Put together `now`, and tell the open pages if it has changed."""
+        found = self._processes_and_failovers()
+        found |= overview.describe(
+            self._report,
+            self._states,
+            found["processes"] or {},
+            self._controller,
+            has_failed=self._problem is not None,
+        )
+        found["problem"] = self._problem
+        found["groups"] = self._groups
+        found["are_groups_current"] = self._are_groups_current
+        found["decisions"] = list(self._decisions)
+        if found != self.now:
+            async with self._changed:
+                self.now = found
+                self._version = self._version + 1
+                self._changed.notify_all()
+
+    async def _ask_leader(self) -> overview.Report:
         from klamm.v1 import metadata_pb2 as pb
 
         ask = self.controllers
         cluster = await ask.describe_cluster(pb.DescribeClusterRequest(), timeout_ms=TIMEOUT_MS)
-        quorum = (await ask.describe_quorum(timeout_ms=TIMEOUT_MS)).quorum
+        quorum = await controller_states.describe_by(ask, cluster.header.leader_id, TIMEOUT_MS)
         topics = await ask.describe_topics(
             pb.DescribeTopicsRequest(page_size=TOPICS_MAX), timeout_ms=TIMEOUT_MS
         )
-        ends = {voter.node_id: voter.log_end_offset for voter in quorum.current_voters}
-        end = max(ends.values(), default=0)
-        return {
-            "cluster_id": cluster.header.cluster_id,
-            "leader": self._controller(cluster.header.leader_id),
-            "epoch": cluster.header.epoch,
-            "topic_count": cluster.topic_count,
-            "offline": cluster.offline_partition_count,
-            "under_replicated": cluster.under_replicated_partition_count,
-            "controllers": [
-                {
-                    "name": self._controller(controller.node_id),
-                    "active": controller.active,
-                    "behind": end - ends[controller.node_id]
-                    if ends.get(controller.node_id, -1) >= 0
-                    else None,
-                }
-                for controller in cluster.controllers
-            ],
-            "brokers": [_broker(broker) for broker in cluster.brokers],
-            "topics": grid.of_topics(topics.topics, cluster.brokers),
-        }
+        if self.directory is None:  # At the start, the controllers may have known no brokers.
+            security = self.brokers.security
+            servers = bootstrap_servers_of(cluster.brokers, security.protocol)
+            self.brokers = Brokers(servers, security)
+        return overview.Report(cluster, quorum, grid.of_topics(topics.topics, cluster.brokers))
 
     def _processes_and_failovers(self) -> Json:
         """Needs no controller, so that the page also shows the failure that costs the majority.
@@ -156,7 +170,9 @@ class View:
         return {"processes": processes, "failovers": [asdict(failover) for failover in found]}
 
     def _controller(self, node_id: int) -> str:
-        return cluster_file.controller_label(node_id, self.directory)
+        with suppress(KlammError):  # The local cluster may have been deleted.
+            return cluster_file.controller_label(node_id, self.directory)
+        return cluster_file.controller_label(node_id, None)
 
     async def _follow(self) -> None:
         """Collect decisions and their marks. If the cluster was replaced, begin again."""
@@ -186,7 +202,7 @@ class View:
         from klamm.admin_client.kafka_client import KafkaClient
 
         while True:
-            with suppress(KlammError):
+            try:
                 self._groups = await KafkaClient.call(
                     self.brokers.servers,
                     GROUPS_TIMEOUT_S,
@@ -194,6 +210,9 @@ class View:
                     _lags,
                     client_id=OBSERVER,
                 )
+                self._are_groups_current = True
+            except KlammError:
+                self._are_groups_current = False
             await asyncio.sleep(GROUPS_INTERVAL_S)
 
 
@@ -225,18 +244,4 @@ def _group(group: "Group", kind: str, lag: int) -> Json:
         "state": groups.snake_case(group.state),
         "members": len(group.members),
         "lag": lag,
-    }
-
-
-def _broker(broker: "pb.Broker") -> Json:
-    from klamm.v1 import metadata_pb2 as pb
-
-    state = (
-        pb.BrokerState.Name(broker.state).removeprefix("BROKER_STATE_").lower().replace("_", " ")
-    )
-    return {
-        "id": broker.broker_id,
-        "state": state,
-        "leads": broker.leader_count,
-        "replicas": broker.replica_count,
     }

@@ -92,7 +92,7 @@ def test_the_console_shows_the_cluster(cluster: None) -> None:
     def told() -> bool:
         try:
             with urllib.request.urlopen("http://localhost:19099/events", timeout=5) as events:
-                return '"leader"' in events.readline().decode()
+                return '"leader": "controller-' in events.readline().decode()
         except OSError:
             return False
 

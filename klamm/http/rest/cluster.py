@@ -140,15 +140,27 @@ class Cluster:
 
 
 class Brokers(NamedTuple):
-    """How to reach the cluster. `app.state.brokers` has it."""
+    """How to reach the cluster. `app.state.brokers()` returns it."""
 
     servers: str
-    """host:port,…"""
+    """host:port,…; empty while no broker is known."""
     security: LinkSecurity
 
 
+def brokers_of(request: Request) -> Brokers:
+    """How to reach the cluster of a request.
+
+    Raises:
+        UnreachableError: No broker is known yet.
+    """
+    brokers: Brokers = request.app.state.brokers()
+    if not brokers.servers:
+        raise UnreachableError("no broker is known yet; run `klamm status` to see why")
+    return brokers
+
+
 async def _connect(request: Request, cluster_id: str = THIS) -> AsyncIterator[Cluster]:
-    brokers: Brokers = request.app.state.brokers
+    brokers = brokers_of(request)
     client = KafkaClient(brokers.servers, TIMEOUT_S, brokers.security, client_id=OBSERVER)
     try:
         answer = await client.any(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest())

@@ -29,6 +29,7 @@ from klamm.http.rest.cluster import (
     Here,
     Json,
     RestRoute,
+    brokers_of,
     problems,
     status_of,
 )
@@ -142,7 +143,7 @@ async def produce_records(cluster: Here, topic: str, request: Request) -> Respon
     body = await read_body(request)
 
     def answers() -> str:
-        results = send(request.app.state.brokers, topic, _objects(body))
+        results = send(brokers_of(request), topic, _objects(body))
         rows = (
             _receipt(cluster, topic, *result) if isinstance(result, tuple) else _refusal(result)
             for result in results

@@ -16,7 +16,16 @@ from pydantic import Field, ValidationError
 from klamm.admin_client import topics
 from klamm.common.errors import ApiError, ErrorCode, IndefiniteError, UnreachableError
 from klamm.http.rest import records
-from klamm.http.rest.cluster import Body, Cluster, Json, RestRoute, This, problems, status_of
+from klamm.http.rest.cluster import (
+    Body,
+    Cluster,
+    Json,
+    RestRoute,
+    This,
+    brokers_of,
+    problems,
+    status_of,
+)
 from klamm.http.rest.records import INT32_MAX, Data, NewRecord, Result
 
 CONTENT_TYPE = "application/vnd.kafka.v2+json"
@@ -81,7 +90,7 @@ async def _produce(
         return _not_found(NO_TOPIC, "Topic not found.")
     if any(row.partition_id not in (None, *known) for row in rows):
         return _not_found(NO_PARTITION, "Partition not found.")
-    results = await asyncio.to_thread(records.send, request.app.state.brokers, topic, rows)
+    results = await asyncio.to_thread(records.send, brokers_of(request), topic, rows)
     answer = {"offsets": [*map(_offset, results)], "key_schema_id": None, "value_schema_id": None}
     return JSONResponse(answer, media_type=CONTENT_TYPE)
 

@@ -1,5 +1,6 @@
 // Nodes, failovers, topics, groups and decisions, as `/events` sends them.
 
+import {isolate, showNetwork} from "./cuts.js";
 import {ask, button, by, element, fill, row, tell} from "./dom.js";
 import {showFailovers} from "./failovers.js";
 import {showGrid} from "./grid.js";
@@ -11,12 +12,30 @@ function buttons(name, process) {
   const verbs = {running: ["kill", "pause"], paused: ["resume", "kill"], down: ["start"]}[process] || [];
   for (const verb of verbs)
     box.append(button(verb, `${verb} ${name}`, () => ask(`/api/nodes/${name}/${verb}`, {method: "POST"})));
+  if (process === "running") box.append(button("isolate", `isolate ${name}`, () => isolate(name)));
   return box;
 }
 
-function state(process, word, kind) {
-  if (process === "down" || process === "paused") return element("span", process, process === "down" ? "bad" : "warn");
-  return element("span", word, kind);
+const TONES = {active: "good", standby: "", unknown: "quiet", leaderless: "warn", "not a voter": "warn", paused: "warn"};
+
+function state(process, word) {
+  const shown = process === "down" || process === "paused" ? process : word;
+  return element("span", shown, TONES[shown] ?? "bad");
+}
+
+function summary(view) {
+  if (!view.leader) return "No active controller is known";
+  return `${view.leader} leads epoch ${view.epoch} · ${view.topic_count} ${view.topic_count === 1 ? "topic" : "topics"} · ` +
+    (view.offline ? `${view.offline} partitions offline · ` : "") +
+    (view.under_replicated ? `${view.under_replicated} under-replicated` : "all replicas in sync");
+}
+
+// Says in the heading of a section that its content may be out of date, and takes away its colours.
+function markLastKnown(id, isLastKnown) {
+  const title = by(`h-${id}`);
+  title.closest("section").classList.toggle("last-known", isLastKnown);
+  title.querySelector("small")?.remove();
+  if (isLastKnown) title.append(element("small", " last known state"));
 }
 
 function show(view) {
@@ -25,28 +44,35 @@ function show(view) {
   const processes = view.processes;
   for (const head of document.querySelectorAll("th.acts")) head.hidden = !processes;
   const actions = name => processes ? [buttons(name, processes[name])] : [];
-  by("summary").textContent = `${view.leader} leads epoch ${view.epoch} · ${view.topic_count} ${view.topic_count === 1 ? "topic" : "topics"} · ` +
-    (view.offline ? `${view.offline} partitions offline · ` : "") +
-    (view.under_replicated ? `${view.under_replicated} under-replicated` : "all replicas in sync");
-  fill(by("controllers"), view.controllers.map(({name, active, behind}) => {
-    const process = processes && processes[name];
-    return row(name, state(process, active ? "active" : "standby", active ? "good" : ""),
-      behind === null || process === "down" ? "–" : behind, ...actions(name));
+  by("summary").textContent = summary(view);
+  markLastKnown("controllers", false);
+  markLastKnown("brokers", false);
+  markLastKnown("topics", !view.leader && view.topics !== null);
+  markLastKnown("groups", !view.are_groups_current && view.groups.length > 0);
+  fill(by("controllers"), view.controllers.map(controller => {
+    const {name, id} = controller, process = processes?.[name] ?? "running";
+    const own = process === "running" ? controller : {};   // Its last response may be a second old.
+    return row(name, id, state(process, controller.state), own.role ?? element("span", "unknown", "quiet"), own.epoch ?? "–",
+      own.voted_for < 0 ? "none" : own.voted_for ?? "–", own.log_end_offset ?? "–", ...actions(name));
   }));
-  fill(by("brokers"), view.brokers.map(broker => {
+  fill(by("brokers"), view.brokers.length ? view.brokers.map(broker => {
     const name = `broker-${broker.id}`;
-    return row(name, state(processes && processes[name], broker.state, broker.state === "active" ? "good" : "bad"),
-      `${broker.leads} of ${broker.replicas}`, ...actions(name));
-  }));
+    return row(name, state(processes?.[name], broker.state), broker.leads === null ? "–" : `${broker.leads} of ${broker.replicas}`, ...actions(name));
+  }) : [row(view.leader ? "none yet" : "unknown", "", "")]);
+  showNetwork(processes && Object.keys(processes));
   const nodes = [...view.controllers.map(({name}) => name), ...view.brokers.map(({id}) => `broker-${id}`)];
   showFailovers(view.failovers, nodes, Boolean(processes));
   showGrid(view.topics, view.brokers, view.topic_count);
   fill(by("groups"), view.groups.length ? view.groups.map(({group, kind, state, members, lag}) =>
     row(button(group, `members and lag of ${kind === "share-groups" ? "share group " : ""}${group}`, () => { showGroup(group, kind) }, "link"), state, members,
-      element("span", lag, lag ? "warn" : ""))) : [row("none yet", "", "", "")]);
+      element("span", lag, lag ? "warn" : ""))) : [row(view.are_groups_current ? "none yet" : "unknown", "", "", "")]);
   fill(by("decisions"), view.decisions.map(decision => described("li", decision)));
 }
 
 const events = new EventSource("/events");
 events.onmessage = event => show(JSON.parse(event.data));
-events.onerror = () => tell("The connection to the web console was lost. Reconnecting…");
+events.onerror = () => {
+  tell("The connection to the web console was lost. Reconnecting…");
+  by("summary").textContent = "The state of the cluster is unknown";
+  for (const id of ["controllers", "brokers", "topics", "groups"]) markLastKnown(id, true);
+};

@@ -7,6 +7,7 @@ import {showWhy} from "./why.js";
 const COLUMNS_MAX = 12;   // More partitions continue in another table, so that a topic wraps.
 
 export function showGrid(topics, brokers, topicCount) {
+  if (!topics) return fill(by("topics"), [element("p", "unknown")]);
   const made = topics.map(topic => ofTopic(topic, brokers.map(({id}) => id)));
   if (!topics.length) made.push(element("p", "none yet"));
   if (topicCount > topics.length) made.push(element("p", `… and ${topicCount - topics.length} more topics`, "quiet"));

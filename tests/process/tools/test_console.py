@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import httpx
@@ -95,8 +95,15 @@ def text(page: webdriver.Chrome, name: str) -> str:
 
 def press(page: webdriver.Chrome, label: str) -> None:
     """Press a button with the keyboard."""
-    (button,) = page.find_elements(By.CSS_SELECTOR, f"[aria-label='{label}']")
-    button.send_keys(Keys.ENTER)
+
+    def is_pressed() -> bool:
+        buttons = page.find_elements(By.CSS_SELECTOR, f"[aria-label='{label}']")
+        if buttons:
+            (button,) = buttons
+            button.send_keys(Keys.ENTER)
+        return bool(buttons)
+
+    until(is_pressed, f"the button {label}")
 
 
 def cells(page: webdriver.Chrome, table: str, node: str) -> list[str]:
@@ -117,13 +124,42 @@ def replicas(page: webdriver.Chrome, broker: str) -> set[str]:
     return set(cells(page, "[aria-label='shown, partitions 0 to 5']", broker))
 
 
+def leader(page: webdriver.Chrome, other_than: str = "") -> str:
+    """Wait until the heading names an active controller that has a row, and return its name."""
+    name = ""
+
+    def is_named() -> bool:
+        nonlocal name
+        name = text(page, "summary").split()[0]
+        return name != other_than and name in text(page, "controllers").split()
+
+    until(is_named, "an active controller")
+    return name
+
+
+def shows(page: webdriver.Chrome, name: str, pattern: str) -> None:
+    """Wait until the text of the element with this id has a match of a regular expression."""
+    until(lambda: re.search(pattern, text(page, name)), f"{pattern} in {name}")
+
+
+@contextmanager
+def other_console(*options: str) -> Iterator[str]:
+    """The address of `klamm console OPTIONS`, which runs during the block."""
+    command = [sys.executable, "-m", "klamm.cli", "console", "--port", "0", *options]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as other:
+        try:
+            assert other.stdout is not None
+            yield other.stdout.readline().split()[-1]
+        finally:
+            other.terminate()
+
+
 def test_failovers_are_shown(page: webdriver.Chrome) -> None:
     until(lambda: replicas(page, "broker-1") == {"leader", "in sync"}, "the topic")
-    active = text(page, "summary").split()[0]
+    active = leader(page)
     press(page, f"kill {active}")
     until(lambda: f"{active} replaced after" in text(page, "lanes"), "the election")
-    until(lambda: not text(page, "summary").startswith(active), "the new active controller")
-    elected = text(page, "summary").split()[0]
+    elected = leader(page, other_than=active)
     assert max(lane(page, active)) < max(lane(page, elected))
     assert [*lane(page, active).values()][-1] == "killed"
     assert [*lane(page, elected).values()][-1] == f"elected in place of {active}"
@@ -164,18 +200,15 @@ def test_of_another_cluster_only_the_metadata_log_is_shown(
     page: webdriver.Chrome, console: str, directory: str
 ) -> None:
     addresses = ",".join(node.address for node in cluster_file.read(Path(directory)).controllers)
-    command = [sys.executable, "-m", "klamm.cli", "console", "--controller", addresses]
-    with subprocess.Popen([*command, "--port", "0"], stdout=subprocess.PIPE, text=True) as other:
+    with other_console("--controller", addresses) as other:
         try:
-            assert other.stdout is not None
-            page.get(other.stdout.readline().split()[-1])
+            page.get(other)
             httpx.post(f"{console}api/nodes/broker-2/kill", timeout=30).raise_for_status()
             until(lambda: replicas(page, "broker-2") == {"offline"}, "the replicas to be offline")
             until(lambda: "fenced: connection lost" in lane(page, "broker-2").values(), "fencing")
             assert not re.search("killed|after", text(page, "lanes"))
             assert "does not say when a node failed" in text(page, "only-log")
         finally:
-            other.terminate()
             httpx.post(f"{console}api/nodes/broker-2/start", timeout=PROCESSES_S)
 
 
@@ -282,3 +315,64 @@ def test_the_page_says_why_a_partition_has_its_leader(page: webdriver.Chrome) ->
     assert "created shown" in text(page, "reasons")
     assert "shown-4" in text(page, "h-why")
     assert type_key(Keys.ESCAPE) == "shown-4"
+
+
+def test_the_network_is_cut_and_healed(page: webdriver.Chrome, directory: str) -> None:
+    former = leader(page)
+    press(page, f"isolate {former}")
+    shows(page, "cuts", f"{former} cut off from all")
+    shows(page, "controllers", rf"{former} 10\d offline (prospective|unattached) \d+ ")
+    shows(page, "controllers", r"(10\d) active leader \d+ \1 \d+")
+
+    # A command that is given only the isolated controller finds the other side, too.
+    address = cluster_file.read(Path(directory)).node(former).address
+    until(lambda: " leader " in klamm("quorum", "describe", "--controller", address)[1], "roles")
+    until(lambda: " active " in klamm("status", "--controller", address)[1], "the status")
+
+    press(page, "heal cut 1")
+    shows(page, "controllers", rf"{former} 10\d (standby follower|active leader)")
+
+    separate = page.find_element(By.CSS_SELECTOR, "#new-cut button")
+    separate.send_keys(Keys.ENTER)
+    shows(page, "cut-problem", "Select the nodes of one side")
+    for node in (former, "broker-3"):
+        page.find_element(By.CSS_SELECTOR, f"#side [value={node}]").send_keys(Keys.SPACE)
+    separate.send_keys(Keys.ENTER)
+    shows(
+        page, "cuts", rf"{former}, broker-3 cut off from (controller-\d, ){{2}}broker-1, broker-2"
+    )
+    press(page, "heal cut 2")
+    shows(page, "cuts", "No node is cut off")
+
+
+def test_the_loss_of_the_majority_is_shown(page: webdriver.Chrome, directory: str) -> None:
+    """By a console that cannot see the processes, and by one that starts during the outage."""
+    controllers = cluster_file.read(Path(directory)).controllers
+    active = leader(page)
+    killed, paused = (node for node in controllers if node.name != active)
+    with other_console("--controller", ",".join(node.address for node in controllers)) as other:
+        page.get(other)
+        shows(page, "cannot-cut", "klamm up --http")
+        leader(page)
+        try:
+            assert klamm("kill", killed.name, "--dir", directory)[0] == 0
+            shows(page, "controllers", f"{killed.node_id} offline unknown")
+            assert klamm("pause", paused.name, "--dir", directory)[0] == 0
+            shows(page, "controllers", f"{paused.node_id} unreachable unknown")
+            shows(page, "controllers", r"leaderless (prospective|unattached) \d+")
+            assert text(page, "summary") == "No active controller is known"
+            assert "active" not in text(page, "controllers") + text(page, "brokers")
+            assert "last known state" in text(page, "h-topics")
+
+            with other_console("--dir", directory) as late:
+                page.get(late)
+                shows(page, "controllers", f"{killed.name} {killed.node_id} down unknown")
+                shows(page, "brokers", "broker-1 unknown")
+                assert text(page, "topics") == "unknown"
+                press(page, f"resume {paused.name}")
+                leader(page)
+                shows(page, "topics", "orders")
+            shows(page, "summary", "The state of the cluster is unknown")
+        finally:
+            klamm("resume", paused.name, "--dir", directory)
+            klamm("start", killed.name, "--dir", directory)
