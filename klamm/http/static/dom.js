@@ -56,11 +56,12 @@ export function button(text, label, act, kind) {
   return made;
 }
 
-// Rows are replaced only when they change, so that whoever has the keyboard on a button keeps it.
+// Only what has changed is replaced, and in tables only the cells, so that a button keeps the focus and loses no click.
 export function fill(body, rows) {
   rows.forEach((made, at) => {
     const known = body.children[at];
     if (!known) body.append(made);
+    else if (made.nodeName === "TR" && known.cloneNode().isEqualNode(made.cloneNode())) fill(known, [...made.children]);
     else if (!known.isEqualNode(made)) {
       const focused = known.contains(document.activeElement) && document.activeElement.textContent;
       known.replaceWith(made);

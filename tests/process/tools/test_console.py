@@ -319,7 +319,10 @@ def test_the_page_says_why_a_partition_has_its_leader(page: webdriver.Chrome) ->
 
 def test_the_network_is_cut_and_healed(page: webdriver.Chrome, directory: str) -> None:
     former = leader(page)
-    press(page, f"isolate {former}")
+    isolate = page.find_element(By.CSS_SELECTOR, f"[aria-label='isolate {former}']")
+    before = text(page, "controllers")
+    until(lambda: text(page, "controllers") != before, "the logs to grow")
+    isolate.click()  # This fails if the button was replaced along with the log end.
     shows(page, "cuts", f"{former} cut off from all")
     shows(page, "controllers", rf"{former} 10\d offline (prospective|unattached) \d+ ")
     shows(page, "controllers", r"(10\d) active leader \d+ \1 \d+")
