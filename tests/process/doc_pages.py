@@ -182,13 +182,16 @@ def script(text: str) -> str:
 
 def missing(shown: str, output: str) -> list[str]:
     """The lines that a page shows, but a command did not print. Ids and numbers may differ, but not
-    counts: `600 acknowledged`. The line `…` stands for any others."""
+    counts: `600 acknowledged`. The line `…` stands for any others, and ` …` for the rest of a
+    line."""
     printed = {_without_variables(line) for line in output.splitlines()}
-    return [
-        line
-        for line in shown.splitlines()
-        if line != "…" and _without_variables(line) not in printed
-    ]
+
+    def is_printed(line: str) -> bool:
+        if line.endswith(" …"):
+            return any(other.startswith(_without_variables(line[:-2])) for other in printed)
+        return line == "…" or _without_variables(line) in printed
+
+    return [line for line in shown.splitlines() if not is_printed(line)]
 
 
 def _without_variables(line: str) -> str:
