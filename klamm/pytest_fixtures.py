@@ -204,8 +204,9 @@ def _end_faults(config: pytest.Config, owner_id: int) -> None:
 
 
 class _UnenteredBlocks:
-    """Fails a test that has called a method such as `cut` without `with`. This is a plugin of its
-    own, because a plugin can implement each hook only once."""
+    """Fails a test that has called a method such as `cut` without `with`, or a fault's coroutine
+    without `await`. This is a plugin of its own, because a plugin can implement each hook only
+    once."""
 
     @pytest.hookimpl(trylast=True)  # It runs only if the test has passed.
     def pytest_runtest_call(self) -> None:

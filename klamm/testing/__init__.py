@@ -15,7 +15,7 @@ With pytest, the fixture `kafka` is such a cluster, and `async_kafka` the same f
     faults       the result of `Cluster.fault`
     application  the result of `Cluster.application`
     arguments    checks the arguments of methods
-    unentered    finds faults whose `with` block was never entered
+    unentered    finds faults that never began, because a `with` or an `await` is missing
     waiting      waits for a condition, by the real clock
     async_cluster  `AsyncCluster`, the same methods for coroutines
 """

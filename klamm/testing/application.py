@@ -5,6 +5,7 @@ from typing import Self
 
 from klamm.local_cluster.host.remote import Remote
 from klamm.local_cluster.processes.application import ApplicationProcess
+from klamm.testing import unentered
 
 
 class _ApplicationProperties:
@@ -59,9 +60,11 @@ class Application(_ApplicationProperties):
 class AsyncApplication(_ApplicationProperties):
     """`Application` for coroutines, with the same methods."""
 
+    @unentered.must_be_awaited
     async def kill(self) -> None:
         await self._process.run_async(ApplicationProcess.end, signal.SIGKILL)
 
+    @unentered.must_be_awaited
     async def stop(self) -> None:
         await self._process.run_async(ApplicationProcess.end, signal.SIGTERM)
 

@@ -7,7 +7,7 @@ from klamm.common.faults.fault import Fault
 from klamm.local_cluster.faults import ActiveFault
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
 from klamm.local_cluster.host.remote import Remote
-from klamm.testing import arguments, waiting
+from klamm.testing import arguments, unentered, waiting
 
 __tracebackhide__ = True  # pytest omits this module from the traceback of a failed test.
 
@@ -70,6 +70,7 @@ class RequestFault(_FaultProperties):
 class AsyncRequestFault(_FaultProperties):
     """`RequestFault` for coroutines, with the same methods."""
 
+    @unentered.must_be_awaited
     async def wait(self, hits: int = 1, timeout: float = TIMEOUT_S) -> None:
         arguments.check(RequestFault.wait, hits, timeout)
         has_affected = partial(self._active.run_async, ActiveFault.has_affected, hits)

@@ -1,14 +1,29 @@
-"""Remembers the faults for a `with` block that were created, but not entered.
+"""Remembers the faults that never began, because the test lacks a `with` or an `await`.
 
-`kafka.cut(node)` as a statement looks like `kafka.kill(node)`, but has no effect. The pytest plugin
-and `Cluster.close` report it, so that the test does not pass without its fault.
+`kafka.cut(node)` as a statement looks like `kafka.kill(node)`, but has no effect; nor has
+`async_kafka.kill(node)`. The pytest plugin and `Cluster.close` report it, so that the test does not
+pass without its fault.
 """
 
+import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from typing import Any, NamedTuple
 
-_blocks: dict[object, tuple[object, str]] = {}
-"""The cluster and the error message of each such block."""
+from klamm.local_cluster.host.remote import Given, Result
+
+
+class _Call(NamedTuple):
+    """A call whose fault may never begin."""
+
+    cluster: object
+    message: str
+    coroutine: Coroutine[Any, Any, object] | None = None
+    """None for a block."""
+
+
+_calls: dict[object, _Call] = {}
 
 
 def add(cluster: object, method: str, statement: str) -> Callable[[], object]:
@@ -19,17 +34,49 @@ def add(cluster: object, method: str, statement: str) -> Callable[[], object]:
         method: The name of the method that calls this function.
         statement: "with" or "async with".
     """
-    test = sys._getframe(2)  # noqa: SLF001 - documented, and reads no source file
     message = (
-        f"{test.f_code.co_filename}:{test.f_lineno}: {method}() had no effect, because its block "
-        f"was never entered. Write `{statement} kafka.{method}(…):`."
+        f"{_caller(depth=2)}: {method}() had no effect, because its block was never entered. "
+        f"Write `{statement} kafka.{method}(…):`."
     )
     key = object()
-    _blocks[key] = (cluster, message)
-    return lambda: _blocks.pop(key, None)
+    _calls[key] = _Call(cluster, message)
+    return lambda: _calls.pop(key, None)
+
+
+def must_be_awaited(
+    method: Callable[Given, Coroutine[Any, Any, Result]],
+) -> Callable[Given, Coroutine[Any, Any, Result]]:
+    """Remember the coroutines of a method. Python only warns if one is never awaited."""
+
+    @wraps(method)
+    def remembering(*given: Given.args, **named: Given.kwargs) -> Coroutine[Any, Any, Result]:
+        coroutine = method(*given, **named)
+        message = (
+            f"{_caller(depth=1)}: {method.__name__}() had no effect, because it was never awaited. "
+            "Write `await` before it."
+        )
+        cluster = getattr(given[0], "blocking", None)  # Only `AsyncCluster` knows its cluster.
+        _calls[coroutine] = _Call(cluster, message, coroutine)
+        return coroutine
+
+    return remembering
 
 
 def take(cluster: object = None) -> str:
-    """Forget the blocks of a cluster, or of all clusters. Returns a line about each of them."""
-    keys = [key for key, (owner, _) in _blocks.copy().items() if cluster in (None, owner)]
-    return "\n".join(_blocks.pop(key)[1] for key in keys)
+    """Forget the calls of a cluster, or of all clusters. Returns a line about each call whose fault
+    has not begun."""
+    keys = [key for key, call in _calls.copy().items() if cluster in (None, call.cluster)]
+    lines = []
+    for call in [_calls.pop(key) for key in keys]:
+        if call.coroutine is None:
+            lines.append(call.message)
+        elif inspect.getcoroutinestate(call.coroutine) == inspect.CORO_CREATED:
+            call.coroutine.close()
+            lines.append(call.message)
+    return "\n".join(lines)
+
+
+def _caller(depth: int) -> str:
+    """The file and line of the frame that is `depth` calls above the calling function."""
+    frame = sys._getframe(depth + 1)  # noqa: SLF001 - documented, and reads no source file
+    return f"{frame.f_code.co_filename}:{frame.f_lineno}"

@@ -173,6 +173,10 @@ def test_cut(): Cluster().cut("broker-1")
 
 def test_slow(): AsyncCluster().slow(ms=1)
 
+def test_kill(): AsyncCluster().kill("broker-1")
+
+def test_cancelled(): AsyncCluster().kill("broker-1").close()
+
 def test_skipped():
     block = Cluster().killed("broker-1")
     pytest.skip()
@@ -184,7 +188,8 @@ def test_close():
         kafka.close()
 """
     output = run(tests)
-    assert " 2 failed, 1 passed, 1 skipped in" in output
+    assert " 3 failed, 2 passed, 1 skipped in" in output
+    assert "_0.py:15: kill() had no effect, because it was never awaited" in output
     assert "_0.py:11: cut() had no effect" in output
     assert "`async with kafka.slow(" in output
 
