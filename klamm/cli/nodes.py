@@ -151,8 +151,15 @@ def cut(
 
 
 def _split(lists: list[str]) -> list[str]:
-    """The names in lists that are separated by commas."""
-    return [name.strip() for names in lists for name in names.split(",")]
+    """The names in lists that are separated by commas.
+
+    Raises:
+        typer.BadParameter: A name is empty.
+    """
+    names = [name.strip() for text in lists for name in text.split(",")]
+    if "" in names:
+        raise typer.BadParameter(f"a node's name is empty in {' '.join(lists)!r}")
+    return names
 
 
 def logs(

@@ -141,7 +141,7 @@ class Network:
         async with self._changing:
             if len(self._cuts) >= CUTS_MAX:
                 raise CommandError(f"A cluster can have at most {CUTS_MAX} cuts. Heal some first.")
-            cut = Cut(next(self._ids), tuple(side), tuple(others))
+            cut = Cut(next(self._ids), tuple(dict.fromkeys(side)), tuple(dict.fromkeys(others)))
             self._cuts[cut] = links
             self._on_events(_events(CUT_OFF, cut, links))
             for broker, caller in sorted(links.at_brokers):

@@ -304,7 +304,7 @@ def test_two_sides_are_separated_and_healed(tmp_path: Path) -> None:
 
         leader_id = terminal.json("status")["leader_id"]
         side = [CONTROLLERS[leader_id], "broker-1"]
-        assert terminal.json("cut", *side) == [{"id": 1, "side": side, "others": []}]
+        assert terminal.json("cut", *side, *side) == [{"id": 1, "side": side, "others": []}]
         until(lambda: fenced() == [1], "the other side to fence broker 1")
         assert terminal.json("status")["leader_id"] != leader_id
         listed = json.loads(ask_page(f"http://{address}/api/cuts")[1])
