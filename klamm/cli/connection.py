@@ -99,7 +99,7 @@ class Connection:
         )
 
     def check_majority(self) -> None:
-        """Call this before a `request` that changes metadata; see `target.check_majority`."""
+        """Call this before a change that does not use `ask`; see `target.check_majority`."""
         target.check_majority(self.network, self.target, self.without_majority, self.timeout_s)
 
     def request(self, work: "Callable[[KafkaClient], Awaitable[Answer]]") -> Answer:

@@ -12,6 +12,7 @@ import asyncio
 import os
 import re
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from functools import partial
@@ -233,17 +234,18 @@ def ask(
 def check_majority(
     network: Network, target: Target, without_majority: WithoutMajority, timeout_s: float
 ) -> None:
-    """Check the quorum before a change is sent through a broker. After it is sent, the command
-    would have to wait for its timeout, and could not tell whether the change was made.
+    """Check the quorum before a change is sent. Afterwards, the command would have to wait for its
+    timeout, and could not tell whether the change was made.
 
     Raises:
         UnreachableError: The quorum has no majority.
     """
     network = network.to(target.security)
     if target.controllers:
-        asyncio.run(
-            _check_controllers(network, target, target.controllers, without_majority, timeout_s)
-        )
+        with suppress(HandshakeError):  # The user's settings may be valid only for brokers.
+            asyncio.run(
+                _check_controllers(network, target, target.controllers, without_majority, timeout_s)
+            )
     elif without_majority is WithoutMajority.FAIL and network.check_quorum is not None:
         asyncio.run(network.check_quorum(target.bootstrap_servers))
 

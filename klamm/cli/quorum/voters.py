@@ -86,6 +86,7 @@ def add(
             raise typer.BadParameter(
                 "--id is required, except when adding a new controller to a local cluster"
             )
+        connection.check_majority()
         local_controllers.add(
             connection.network,
             where.directory,
@@ -121,6 +122,7 @@ def remove(
         and local_controllers.is_local_process(where.directory, node_id)
     ):
         write = _writer(format_, where.directory)
+        connection.check_majority()
         local_controllers.remove(connection.network, where, node_id, connection.timeout_s, write)
         return
     _run(connection, format_, _request("remove", node_id, dry_run))
@@ -200,6 +202,7 @@ def endpoint_of(address: str) -> Any:
 
 
 def _run(connection: Connection, format_: Output, asked: "admin.ChangeVotersRequest") -> None:
+    connection.check_majority()
     answer = ask(connection.network, connection.target, asked, connection.timeout_s)
     _writer(format_, connection.target.directory, dry_run=asked.dry_run)(answer)
 

@@ -5,6 +5,7 @@ import os
 import socket
 from collections.abc import Sequence
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,7 @@ from klamm.admin_client.reachable import check_access, check_controllers, check_
 from klamm.cli.app import run
 from klamm.cli.network import Network
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity, Login
-from klamm.common.errors import UnreachableError
+from klamm.common.errors import NO_MAJORITY, HandshakeError, UnreachableError
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.metadata import MetadataResponse
 from klamm.local_cluster.processes import cluster_file
@@ -266,3 +267,29 @@ async def test_the_addresses_of_brokers_and_controllers_are_distinguished() -> N
     async with listening({ApiKey.METADATA: lambda *_: MetadataResponse()}) as broker:
         with pytest.raises(UnreachableError, match="is the address of a broker"):
             await check_controllers([f"127.0.0.1:{broker.ports['PLAINTEXT']}"])
+
+
+@pytest.mark.parametrize("change", ["add", "remove --id 102", "replace --id 102"])
+def test_a_change_of_the_voters_does_not_wait_for_a_missing_majority(
+    change: str, directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def why_no_leader(_addresses: Sequence[str], _wait_s: float) -> str:
+        return NO_MAJORITY
+
+    cut = replace(network(up=3), why_no_leader=why_no_leader)
+    assert run(["quorum", *change.split(), "--dir", str(directory)], cut) == 3
+    assert "The quorum has no majority." in capsys.readouterr().err
+
+
+def test_a_user_whom_controllers_refuse_gets_to_the_brokers(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def why_no_leader(_addresses: Sequence[str], _wait_s: float) -> str:
+        raise HandshakeError("the controllers require a certificate")
+
+    async def at_brokers(_addresses: Sequence[str]) -> None:
+        raise UnreachableError("the brokers were asked")
+
+    refusing = replace(network(up=3), why_no_leader=why_no_leader, check_access=at_brokers)
+    status = run(["topics", "create", "orders", "--dir", str(directory)], refusing)
+    assert (status, capsys.readouterr().err) == (3, "klamm: the brokers were asked\n")
