@@ -225,7 +225,10 @@ class Nodes:
         return any(replica["node_id"] == node and replica["lag"] == 0 for replica in replicas)
 
     def broker_states(self) -> dict[int, str]:
-        listed = json.loads(self.ask("brokers", "list", "-o", "json"))
+        """The state of each broker. Waits for controllers that are still starting."""
+        listed = json.loads(
+            self.ask("brokers", "list", "-o", "json", "--timeout", str(PROCESSES_S))
+        )
         return {row["id"]: row["state"] for row in listed}
 
 
