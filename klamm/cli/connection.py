@@ -1,6 +1,5 @@
 """The options that select a cluster, and the requests of a command to it."""
 
-import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
@@ -65,14 +64,6 @@ class Connection:
             self.directory, self.controller, self.bootstrap_server, self.command_config
         )
 
-    @cached_property
-    def _runner(self) -> asyncio.Runner:
-        """One event loop for all calls of `ask`. gRPC prints a traceback if a cancelled call
-        completes after its event loop was closed."""
-        runner = asyncio.Runner()
-        self.context.call_on_close(runner.close)
-        return runner
-
     def for_display(self) -> "Connection":
         """This connection with DISPLAY_TIMEOUT_S, unless the user has chosen a timeout, or the
         controllers are found through a broker, which limits its wait for a leader itself."""
@@ -95,7 +86,6 @@ class Connection:
             self.timeout_s,
             at_most_s=at_most_s,
             without_majority=self.without_majority if needs_majority else WithoutMajority.GO_ON,
-            runner=self._runner,
         )
 
     def check_majority(self) -> None:

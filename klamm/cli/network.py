@@ -4,10 +4,11 @@ Commands call `network_of(context)`. It returns the real implementation, or the 
 `context.obj`.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import typer
 
@@ -17,6 +18,8 @@ from klamm.common.errors import HandshakeError, UnreachableError
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
     from klamm.common.config.security import LinkSecurity
     from klamm.common.controller_client.client import ControllerClient
+
+Result = TypeVar("Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +43,13 @@ class Network:
     secured: "Callable[[LinkSecurity], Network] | None" = None
     """Creates the same interface with other security settings; None in tests, where they have no
     effect."""
+    runner: asyncio.Runner | None = None
+    """The command's event loop. gRPC prints a traceback if a cancelled call completes after its
+    event loop was closed, so all calls share one. None in tests."""
+
+    def run(self, work: Coroutine[Any, Any, Result]) -> Result:
+        """Run a coroutine that uses gRPC, and return its result."""
+        return asyncio.run(work) if self.runner is None else self.runner.run(work)
 
     def to(self, security: "LinkSecurity") -> "Network":
         """The same interface with other security settings."""
@@ -52,10 +62,14 @@ def network_of(context: typer.Context) -> Network:
         return context.obj
     from klamm.common.config.security import PLAIN_TEXT
 
-    return _real(PLAIN_TEXT)
+    runner = asyncio.Runner()
+    context.call_on_close(runner.close)
+    network = _real(runner, PLAIN_TEXT)
+    context.obj = network
+    return network
 
 
-def _real(security: "LinkSecurity") -> Network:
+def _real(runner: asyncio.Runner, security: "LinkSecurity") -> Network:
     return Network(
         connect=partial(_connect, security),
         find_controllers=partial(_find_controllers, security),
@@ -64,7 +78,8 @@ def _real(security: "LinkSecurity") -> Network:
         check_access=partial(_check_access, security),
         check_quorum=partial(_check_quorum, security),
         why_no_leader=partial(_why_no_leader, security),
-        secured=_real,
+        secured=partial(_real, runner),
+        runner=runner,
     )
 
 

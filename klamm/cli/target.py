@@ -191,7 +191,6 @@ def ask(
     *,
     at_most_s: float | None = None,
     without_majority: WithoutMajority = WithoutMajority.WAIT,
-    runner: asyncio.Runner | None = None,
 ) -> Answer:
     """Send requests to the cluster's controllers.
 
@@ -202,7 +201,6 @@ def ask(
         timeout_s: The timeout of a single request.
         at_most_s: The timeout for everything; by default `timeout_s`.
         without_majority: What to do if the quorum has no majority.
-        runner: The event loop; by default a new one.
 
     Raises:
         UnreachableError: No controller responds in time.
@@ -228,7 +226,7 @@ def ask(
         finally:
             await controllers.close()
 
-    return asyncio.run(conversation()) if runner is None else runner.run(conversation())
+    return network.run(conversation())
 
 
 def check_majority(
@@ -243,7 +241,7 @@ def check_majority(
     network = network.to(target.security)
     if target.controllers:
         with suppress(HandshakeError):  # The user's settings may be valid only for brokers.
-            asyncio.run(
+            network.run(
                 _check_controllers(network, target, target.controllers, without_majority, timeout_s)
             )
     elif without_majority is WithoutMajority.FAIL and network.check_quorum is not None:
