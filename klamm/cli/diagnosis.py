@@ -43,7 +43,9 @@ async def explain(
     """
     answers = await _ask_all(network, addresses)
     if not answers:
-        why = f"No controller responded within {timeout_s:g} s; tried {', '.join(addresses)}."
+        # Some commands give up early if they know that local controllers are down or paused.
+        within = f" within {timeout_s:g} s" if directory is None else ""
+        why = f"No controller responded{within}; tried {', '.join(addresses)}."
         return UnreachableError(f"{why} {_advice(directory)}")
     latest = max(answers, key=lambda answer: answer.quorum.leader_epoch)
     leader = cluster_file.controller_label(latest.quorum.leader_id, directory)

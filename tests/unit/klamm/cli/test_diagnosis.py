@@ -120,6 +120,7 @@ def test_no_controller_responds(directory: Path, capsys: pytest.CaptureFixture[s
     told = said(capsys, network(up=0), "brokers", "list", "--controller", "a:1,b:2")
     assert "No controller responded within 0.2 s; tried a:1, b:2. Check that these are" in told
     told = said(capsys, network(up=0), "brokers", "list", "--dir", str(directory))
+    assert "No controller responded; tried 127.0.0.1:" in told
     assert "`klamm start controller-1" in told
 
 
