@@ -6,6 +6,7 @@ from typing import Any
 
 from klamm.admin_client import controller_states
 from klamm.admin_client.controller_states import ControllerState
+from klamm.common.errors import NO_MAJORITY, KlammError
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 
@@ -20,6 +21,17 @@ class Report:
     quorum: DescribeQuorumResponse
     topics: list[Json]
     """See `grid.of_topics`."""
+
+
+def problem(error: KlammError) -> str:
+    """The banner for a failed request, without the console's own timeout or gRPC's status."""
+    text = str(error)
+    if NO_MAJORITY in text:
+        reason = text[text.index(NO_MAJORITY) :]
+        return f"{reason[0].upper()}{reason[1:]}."
+    if text.startswith(("no controller responded", "UNAVAILABLE: failed to connect")):
+        return "No controller responds. Start or resume the controllers, or check their addresses."
+    return text
 
 
 def describe(

@@ -97,7 +97,7 @@ class View:
                 self._report = await self._ask_leader()
                 self._problem = None
             except KlammError as error:
-                self._problem = str(error)
+                self._problem = overview.problem(error)
             await self._publish()
             await asyncio.sleep(UPDATE_PAUSE_S)
             with suppress(TimeoutError):

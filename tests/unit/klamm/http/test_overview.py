@@ -3,6 +3,7 @@
 import pytest
 
 from klamm.admin_client.controller_states import ControllerState
+from klamm.common.errors import NO_MAJORITY, UnreachableError
 from klamm.http import overview
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse, ReplicaState
@@ -36,3 +37,19 @@ def test_the_leader_is_shown_only_while_it_leads(
     assert shown["leader"] == ("c1" if is_active else None)
     assert shown["controllers"][0]["active"] == is_active
     assert shown["brokers"][0]["state"] == ("active" if is_active else "unknown")
+
+
+@pytest.mark.parametrize(
+    ("error", "banner"),
+    [
+        (
+            f"no active controller within 2000 ms: {NO_MAJORITY}: 2 of 3 voters are needed",
+            "The quorum has no majority: 2 of 3 voters are needed.",
+        ),
+        ("no controller responded within 2000 ms: DEADLINE_EXCEEDED", "No controller responds. "),
+        ("UNAVAILABLE: failed to connect to all addresses", "No controller responds. "),
+        ("the certificate has expired", "the certificate has expired"),
+    ],
+)
+def test_the_banner_begins_with_the_cause(error: str, banner: str) -> None:
+    assert overview.problem(UnreachableError(error)).startswith(banner)
