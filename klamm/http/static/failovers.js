@@ -14,7 +14,7 @@ export function showFailovers(failovers, nodes, isLocal) {
   const titles = element("tr"), times = element("tr");
   titles.append(element("td", undefined, "node"), ...failovers.map(title));
   times.append(element("td", undefined, "node"), ...steps.map(({after_ms, isFirst}) =>
-    heading("col", after_ms ? `+${after_ms} ms` : "0 ms", isFirst ? "first" : "")));
+    heading("col", after_ms ? `+${duration(after_ms)}` : "0 ms", isFirst ? "first" : "")));
   fill(box.querySelector("thead"), [titles, times]);
   fill(box.querySelector("tbody"), [...names].map(name => {
     const lane = element("tr");
@@ -24,13 +24,18 @@ export function showFailovers(failovers, nodes, isLocal) {
   if (wasAtEnd) box.scrollLeft = box.scrollWidth;   // A reader of an earlier failover keeps the place.
 }
 
+// Milliseconds for the steps of a failover, and seconds for those of a long outage.
+function duration(ms) {
+  return ms < 10_000 ? `${ms} ms` : `${(ms / 1_000).toFixed(1)} s`;
+}
+
 function title({at_ms, steps, replaced_ms, outage}) {
   const words = element("span", undefined, "title"), made = heading("col", words, "first");
   words.append(element("time", clock(at_ms)));
   made.colSpan = steps.length;
   if (outage) words.append(" ", element("strong", `quorum outage: ${outage}`, "bad"));
   for (const [node, ms] of Object.entries(replaced_ms))
-    words.append(" ", element("strong", `${node} ${node.startsWith("broker") ? "fenced" : "replaced"} after ${ms} ms`));
+    words.append(" ", element("strong", `${node} ${node.startsWith("broker") ? "fenced" : "replaced"} after ${duration(ms)}`));
   return made;
 }
 

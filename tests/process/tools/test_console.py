@@ -171,8 +171,8 @@ def test_failovers_are_shown(page: webdriver.Chrome) -> None:
     assert failure == "paused"
     assert fencing.startswith("fenced")
     assert any("takes over" in lane(page, f"broker-{n}").get(column, "") for n in (2, 3))
-    after_ms = re.findall(r"broker-1 fenced after (\d+) ms", text(page, "lanes"))[-1]
-    assert f"+{after_ms} ms" in text(page, "lanes")
+    delay = re.findall(r"broker-1 fenced after ([\d.]+ m?s)", text(page, "lanes"))[-1]
+    assert f"+{delay}" in text(page, "lanes")
     assert "leader 1 -> " in text(page, "decisions")
     assert not page.find_element(By.ID, "only-log").is_displayed()
     if PICTURE:
