@@ -297,8 +297,12 @@ class Quorum:
     @property
     def unreachable(self) -> tuple[Peer, ...]:
         """The `peers` to which this controller has no connection now."""
-        silent = self._peers.unreachable()
-        return tuple(peer for peer in self.peers if peer.node_id in silent)
+        return tuple(peer for peer in self.peers if peer.node_id in self._peers.unreachable())
+
+    @property
+    def silent(self) -> tuple[Peer, ...]:
+        """The `peers` that have stopped responding, even if their connections are still open."""
+        return tuple(peer for peer in self.peers if peer.node_id in self._peers.silent())
 
     @property
     def earlier_leader(self) -> tuple[NodeId, Epoch] | None:
@@ -314,8 +318,7 @@ class Quorum:
         if self.leader != NO_NODE:
             return ""
         has_log = self.log_end.offset > 0
-        missing_ids = {*self._peers.unreachable(), *self._peers.silent()}
-        missing = [peer for peer in self.peers if peer.node_id in missing_ids]
+        missing = [peer for peer in self.peers if peer in (*self.unreachable, *self.silent)]
         return explain_no_leader(
             self.node_id, self.peers, missing, self.earlier_leader, has_log=has_log
         )

@@ -50,6 +50,7 @@ class FakeQuorum(Quorum):
     voters = VoterSet(tuple(Voter(node_id=peer.node_id) for peer in PEERS))
     no_vote_reason = ""
     unreachable: tuple[Peer, ...] = ()
+    silent: tuple[Peer, ...] = ()
     earlier_leader: tuple[NodeId, Epoch] | None = None
 
     def __init__(self) -> None:

@@ -77,6 +77,8 @@ async def test_without_a_majority_the_missing_voters_are_named() -> None:
     assert why in str(serving.not_ready())
     quorum.unreachable = quorum.peers[2:]
     assert "has not elected a leader yet" in str(serving.not_ready())
+    quorum.silent = quorum.peers[1:2]
+    assert why in str(serving.not_ready())
     quorum.elect(3)  # With a leader, missing voters are no reason any more.
     assert "are needed" not in str(serving.not_ready())
 
