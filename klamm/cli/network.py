@@ -6,7 +6,7 @@ Commands call `network_of(context)`. It returns the real implementation, or the 
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -45,7 +45,7 @@ class Network:
     effect."""
     runner: asyncio.Runner | None = None
     """The command's event loop. gRPC prints a traceback if a cancelled call completes after its
-    event loop was closed, so all calls share one. None in tests."""
+    event loop was closed, so all calls share one. `network_of` sets it."""
 
     def run(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine that uses gRPC, and return its result."""
@@ -53,23 +53,23 @@ class Network:
 
     def to(self, security: "LinkSecurity") -> "Network":
         """The same interface with other security settings."""
-        return self if self.secured is None else self.secured(security)
+        return self if self.secured is None else replace(self.secured(security), runner=self.runner)
 
 
 def network_of(context: typer.Context) -> Network:
     """The interface for this invocation."""
-    if isinstance(context.obj, Network):
-        return context.obj
     from klamm.common.config.security import PLAIN_TEXT
 
-    runner = asyncio.Runner()
-    context.call_on_close(runner.close)
-    network = _real(runner, PLAIN_TEXT)
-    context.obj = network
+    network = context.obj if isinstance(context.obj, Network) else _real(PLAIN_TEXT)
+    if network.runner is None:
+        runner = asyncio.Runner()
+        context.call_on_close(runner.close)
+        network = replace(network, runner=runner)
+        context.obj = network
     return network
 
 
-def _real(runner: asyncio.Runner, security: "LinkSecurity") -> Network:
+def _real(security: "LinkSecurity") -> Network:
     return Network(
         connect=partial(_connect, security),
         find_controllers=partial(_find_controllers, security),
@@ -78,8 +78,7 @@ def _real(runner: asyncio.Runner, security: "LinkSecurity") -> Network:
         check_access=partial(_check_access, security),
         check_quorum=partial(_check_quorum, security),
         why_no_leader=partial(_why_no_leader, security),
-        secured=partial(_real, runner),
-        runner=runner,
+        secured=_real,
     )
 
 
