@@ -7,6 +7,7 @@ import grpc.aio
 
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.controller_client.paging import pages
+from klamm.common.errors import NO_MAJORITY
 from klamm.common.rpc.standard import message_class
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
@@ -41,13 +42,15 @@ class OwnController:
         return found.header.leader_id if health.status == _Health.SERVING else None
 
     async def has_lost_leader(self) -> bool:
-        """Whether this controller responds and has metadata, but knows no leader."""
+        """Whether this controller responds, and has lost its leader or reaches no majority."""
         request = metadata.FindControllerRequest(after_epoch=-1)
         try:
             found = await self._node.metadata.FindController(request, timeout=TIMEOUT_MS / 1_000)
         except grpc.aio.AioRpcError:
             return False
-        return found.header.leader_id < 0 < found.header.offset
+        has_had_leader = found.header.offset > 0
+        is_in_minority = found.no_leader_reason.startswith(NO_MAJORITY)
+        return found.header.leader_id < 0 and (has_had_leader or is_in_minority)
 
     async def brokers(self) -> list[int]:
         """The ids of all registered brokers."""
