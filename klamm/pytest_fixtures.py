@@ -208,14 +208,36 @@ class _UnenteredBlocks:
     without `await`. This is a plugin of its own, because a plugin can implement each hook only
     once."""
 
+    def __init__(self) -> None:
+        self._of_fixtures: dict[str, str] = {}
+        """The mistakes of wider fixtures, by name. They fail every test that uses the fixture."""
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator[None, Any, None]:
+        before = _unentered_blocks()
+        yield
+        if request.scope != "function" and (mistakes := _unentered_blocks() - before):
+            name = str(request.fixturename)
+            self._of_fixtures[name] = "\n".join(sorted(mistakes))
+            request.addfinalizer(lambda: self._of_fixtures.pop(name, None))
+
     @pytest.hookimpl(trylast=True)  # It runs only if the test has passed.
-    def pytest_runtest_call(self) -> None:
+    def pytest_runtest_call(self, item: pytest.Item) -> None:
         if mistakes := _take_unentered():
             _fail(mistakes)
+        for name in getattr(item, "fixturenames", ()):
+            if name in self._of_fixtures:
+                _fail(self._of_fixtures[name])
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_teardown(self) -> None:
         _take_unentered()  # The test has failed or was skipped before it could enter them.
+
+
+def _unentered_blocks() -> set[str]:
+    """`unentered.blocks`, without importing `klamm.testing` for tests that do not use it."""
+    unentered = sys.modules.get("klamm.testing.unentered")
+    return set() if unentered is None else set(unentered.blocks())
 
 
 def _take_unentered() -> str:

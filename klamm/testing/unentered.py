@@ -62,6 +62,11 @@ def must_be_awaited(
     return remembering
 
 
+def blocks() -> list[str]:
+    """A line about each block that has not been entered yet."""
+    return [call.message for call in _calls.copy().values() if call.coroutine is None]
+
+
 def take(cluster: object = None) -> str:
     """Forget the calls of a cluster, or of all clusters. Returns a line about each call whose fault
     has not begun."""

@@ -78,6 +78,16 @@ def broken(kafka_session):
 def test_that_never_runs(broken):
     pass
 
+@pytest.fixture(scope="class")
+def never_cut(kafka_session):
+    kafka_session.cut("broker-1")
+
+class TestAMistakeOfAFixtureFailsEachTest:
+    @pytest.mark.xfail(strict=True)  # Both runs must fail.
+    @pytest.mark.parametrize("run", [1, 2])
+    def test_it(self, never_cut, run):
+        pass
+
 def test_no_fault_is_left(kafka_session):
     assert not is_refused(kafka_session)
 """
