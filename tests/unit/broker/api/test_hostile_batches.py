@@ -190,6 +190,7 @@ MALFORMED: dict[str, Callable[[], memoryview]] = {
 """Like Kafka, the broker accepts wrong offsets of records in a topic that is not compacted."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MALFORMED)
 @pytest.mark.parametrize(
     ("is_exact", "configs"),

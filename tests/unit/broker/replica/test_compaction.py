@@ -117,6 +117,7 @@ async def test_a_compacted_partition_is_smaller_and_has_the_same_values(tmp_path
     assert cleaned.offset == world.partition.log.closed_segments(cleaned.offset)[-1].end_offset
 
 
+@pytest.mark.slow
 async def test_with_little_memory_for_keys_there_are_several_passes(tmp_path: Path) -> None:
     world = CompactedPartition(tmp_path)
     world.replicas.config.dynamic.update({"log.cleaner.dedupe.buffer.size": "320"})

@@ -95,6 +95,7 @@ async def test_without_a_readable_history_id_nothing_is_deleted(
     assert kept(again) == [STRAY]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failure", ["none", "rename", "sync_directory", "remove"])
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_stray_survives_disk_errors_and_a_power_failure(failure: str, seed: int) -> None:

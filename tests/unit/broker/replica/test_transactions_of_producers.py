@@ -193,6 +193,7 @@ def facts(memory: ProducerStateManager) -> tuple[object, ...]:
     return memory.table, memory.aborted, memory.first_unstable
 
 
+@pytest.mark.slow
 @given(STEPS, st.integers(1, 4))
 def test_open_and_aborted_transactions_are_those_in_the_log(
     steps: list[tuple[str, int]], spacing: int

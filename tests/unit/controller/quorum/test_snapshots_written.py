@@ -106,6 +106,7 @@ async def test_after_a_restart_the_state_comes_from_the_snapshot(tmp_path: Path)
         await it.write(20)
 
 
+@pytest.mark.slow
 async def test_commits_continue_while_a_snapshot_is_written(tmp_path: Path) -> None:
     async with world(tmp_path) as it:
         await it.write(60)

@@ -189,6 +189,7 @@ def test_a_node_reports_its_advertised_listener_or_its_configured_voter_address(
     assert endpoint.host == host
 
 
+@pytest.mark.slow
 async def test_a_follower_that_restarts_at_another_address_is_found(tmp_path: Path) -> None:
     """With real connections. Only the follower's own configuration has the new address."""
     group = Group(tmp_path)

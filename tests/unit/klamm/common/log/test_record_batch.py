@@ -69,6 +69,7 @@ def placed(news: list[NewRecord]) -> list[Record]:
     ]
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(records, st.sampled_from(CODECS))
 def test_kafka_python_reads_ours(news: list[NewRecord], codec: Compression) -> None:
