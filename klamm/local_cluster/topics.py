@@ -40,6 +40,9 @@ async def create_topic(
     for wrong, right in _CLIENTS_NAMES.items():
         if wrong in config:
             raise ValueError(f"create_topic: unknown argument {wrong}; use {right}={config[wrong]}")
+    for argument, count in (("partitions", partitions), ("replicas", replicas)):
+        if not -(2**31) <= count < 2**31:
+            raise ValueError(f"create_topic: {argument} must be a 32-bit integer, got {count}")
     new = admin_pb2.NewTopic(
         name=name,
         num_partitions=partitions,
