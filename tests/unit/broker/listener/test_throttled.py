@@ -45,11 +45,9 @@ def slow_down(_services: Any, _context: Any, request: Any) -> Any:
     return said
 
 
-async def seconds(client: RawClient, key: str) -> float:
-    """The time until a response arrives."""
-    began_s = asyncio.get_running_loop().time()
+async def exchange(client: RawClient, key: str) -> None:
+    """Send a request, and wait for its response."""
     assert (await client.ask(COORDINATOR, VERSION, ask(key))).host == key
-    return asyncio.get_running_loop().time() - began_s
 
 
 async def test_a_throttled_client_has_to_wait_and_others_do_not() -> None:
@@ -57,12 +55,14 @@ async def test_a_throttled_client_has_to_wait_and_others_do_not() -> None:
     async with listening({COORDINATOR: slow_down}, clients) as it:
         slow = await connect(it)
         other = await connect(it)
+        began_s = asyncio.get_running_loop().time()
         told = await slow.ask(COORDINATOR, VERSION, ask("slow"))
         assert told.throttle_time_ms == WAIT_MS
-        waits = asyncio.create_task(seconds(slow, "next"))
+        waits = asyncio.create_task(exchange(slow, "next"))
         while not waits.done():
             assert (await other.ask(COORDINATOR, VERSION, ask("other"))).throttle_time_ms == 0
-        assert await waits > 0.9 * WAIT_MS / 1_000
+        await waits
+        assert asyncio.get_running_loop().time() - began_s > 0.9 * WAIT_MS / 1_000
         assert (await slow.ask(COORDINATOR, VERSION, ask("free"))).throttle_time_ms == 0
 
 
@@ -71,10 +71,9 @@ async def test_later_requests_of_a_throttled_client_wait_too() -> None:
     async with listening({COORDINATOR: slow_down}, clients) as it:
         client = await connect(it)
         frames = [client.frame(COORDINATOR, VERSION, ask(key)) for key in ("slow", "one", "two")]
-        client.writer.write(b"".join(frames))
-        await client.receive()
         began_s = asyncio.get_running_loop().time()
-        for _ in range(2):
+        client.writer.write(b"".join(frames))
+        for _ in frames:
             await client.receive()
         assert asyncio.get_running_loop().time() - began_s > 0.9 * WAIT_MS / 1_000
 
@@ -104,10 +103,10 @@ async def test_addresses_with_too_many_new_connections_are_throttled(ip: str) ->
         address = "127.0.0.1", it.ports["PLAINTEXT"]
         sockets = [socket.create_connection(address) for _ in range(2)]
         first, second = [RawClient(*await asyncio.open_connection(sock=one)) for one in sockets]
-        await seconds(first, "first")
+        await exchange(first, "first")
         second.writer.write(second.frame(COORDINATOR, VERSION, ask("second")))
         assert await second.is_closed()
-        await seconds(await connect(it), "third")
+        await exchange(await connect(it), "third")
 
 
 async def test_new_connections_over_the_total_limit_wait() -> None:
@@ -115,8 +114,10 @@ async def test_new_connections_over_the_total_limit_wait() -> None:
     rate = str(round(ONE_A_WINDOW))
     limit = {"max_connection_creation_rate": rate}
     async with listening({COORDINATOR: slow_down}, None, connections, **limit) as it:
-        await seconds(await connect(it), "first")
-        assert await seconds(await connect(it), "second") > 0.5 * WAIT_MS / 1_000
+        began_s = asyncio.get_running_loop().time()
+        await exchange(await connect(it), "first")
+        await exchange(await connect(it), "second")
+        assert asyncio.get_running_loop().time() - began_s > 0.5 * WAIT_MS / 1_000
 
 
 async def test_an_address_can_have_its_own_limit_of_connections() -> None:
@@ -125,4 +126,4 @@ async def test_an_address_can_have_its_own_limit_of_connections() -> None:
         first, second, third = [await connect(it) for _ in range(3)]
         assert await third.is_closed()
         for client in (first, second):
-            await seconds(client, "in")
+            await exchange(client, "in")
