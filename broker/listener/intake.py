@@ -37,6 +37,8 @@ class Pause(Enum):
     request has to wait for a change."""
     BEHIND = 6
     """Requests wait for their turn."""
+    INVALID = 7
+    """An invalid frame has arrived. The requests before it are still being handled."""
 
 
 class Intake:

@@ -94,7 +94,11 @@ async def test_invalid_requests_close_the_connection_and_log_the_reason(
         await good.close()
 
 
-async def test_requests_before_an_invalid_one_are_answered() -> None:
+@pytest.mark.parametrize("turn_s", [60.0, 1e-9], ids=["in one turn", "in several turns"])
+async def test_requests_before_an_invalid_one_are_answered(
+    turn_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("broker.listener.connection.TURN_S_MAX", turn_s)
     handler = DelayedHandler()
     async with listening({COORDINATOR: handler.handle}) as it:
         client = await connect(it)
