@@ -25,6 +25,7 @@ from klamm.common.errors import (
     NotControllerError,
     OverloadedError,
     UnreachableError,
+    WrongClusterError,
 )
 from klamm.common.rpc.status import BadRequestError, CompactedError
 from klamm.common.rpc.transport import Transport
@@ -44,6 +45,7 @@ __all__ = [
     "OverloadedError",
     "RefusedItemsError",
     "UnreachableError",
+    "WrongClusterError",
     "check_items",
     "connect",
     "pages",
@@ -53,9 +55,13 @@ __all__ = [
 def connect(controllers: str, command_config: str | Path | None = None) -> ControllerClient:
     """A client for the running event loop. It connects at its first call, and must be closed.
 
+    The client stays with the cluster that it finds at these addresses, even if an advertised
+    address leads to another one. If one of these addresses later shows a new cluster, the calls
+    under way raise WrongClusterError, and later calls go to the new cluster.
+
     Args:
         controllers: `host:port` of the controllers, separated by commas. Name all of them, so that
-            queries and watches go on if one fails.
+            queries and watches go on if one fails; or name a load balancer in front of them.
         command_config: For TLS: a file with `security.protocol` and the ssl.* keys, as for Kafka's
             commands.
 

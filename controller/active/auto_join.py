@@ -96,7 +96,9 @@ class AutoJoin:
                 return f"voter {raft.me} has a different disk, which may still be in use"
             request.replace.CopyFrom(me)
         addresses = [voter.address for voter in self._quorum.peers if voter.node_id != raft.me]
-        client = ControllerClient([*addresses, *self._config.bootstrap], transport=self._transport)
+        client = ControllerClient(
+            [*addresses, *self._config.bootstrap], transport=self._transport, is_node=True
+        )
         try:
             await client.change_voters(request, CHANGE_TIMEOUT_MS + RESPONSE_MARGIN_MS)
         finally:

@@ -14,6 +14,7 @@
     standard_services   health checks and reflection
     interceptor         runs before every call: authorization, invalid requests
     call_authorizer     authenticates callers, and checks ACLs
+    own_identity        the identity of the cluster; refuses calls that name another one
     startup_acls        the ACLs until the controller has caught up for the first time
     voter_rights        refuses ACLs that would lock the quorum out
     validation          checks requests against limits

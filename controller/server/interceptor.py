@@ -3,6 +3,7 @@
     call ─▶ first request ─▶ check ─▶ handler
                  │             ├ UNAVAILABLE: the caller is a broker of another cluster, or the
                  │             │   controller has not loaded its ACLs
+                 │             ├ FAILED_PRECONDITION: a client names another cluster
                  │             ├ PERMISSION_DENIED
                  │             └ UNAUTHENTICATED
                  └ INVALID_ARGUMENT
@@ -22,7 +23,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError
 
-from klamm.common.errors import ApiError, ErrorCode, KlammError, UnreachableError
+from klamm.common.errors import ApiError, ErrorCode, KlammError, UnreachableError, WrongClusterError
 from klamm.common.rpc.status import BadRequestError, abort
 
 if TYPE_CHECKING:
@@ -46,7 +47,8 @@ class Permit(NamedTuple):
 
 Check = Callable[[str, "Context", Any], Awaitable[Permit | None]]
 """Checks method, context and first request of a call. Returns None if it is allowed for ever.
-Raises ApiError if it is not allowed, and UnreachableError if another server should get it."""
+Raises ApiError if it is not allowed, and UnreachableError or WrongClusterError if another server
+should get it."""
 
 
 async def _allow_all(_method: str, _context: "Context", _request: Any) -> None:
@@ -95,7 +97,7 @@ def _check(
     async def authorize(context: "Context", request: Any) -> Permit:
         try:
             return await check(context, await _valid(context, request)) or Permit()
-        except (ApiError, UnreachableError) as error:
+        except (ApiError, UnreachableError, WrongClusterError) as error:
             await abort(context, error)
 
     async def respond(request: Any, context: "Context") -> Any:

@@ -2,7 +2,7 @@
 
 A page token has the offset of that state, so any controller can send the next page:
 
-    offset : checksum of the query : key of the last item : checksum
+    offset : checksum of the query [@ incarnation id] : key of the last item : checksum
 """
 
 import re
@@ -10,14 +10,18 @@ import zlib
 from typing import NamedTuple, Protocol
 from urllib.parse import quote, unquote
 
-from controller.quorum.quorum import Quorum
 from controller.server.freshness import Freshness, check_consistency
+from controller.server.own_identity import OwnIdentity, check_issuer
+from klamm.common.identity import Identity
 from klamm.common.ids import Offset
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.rpc.status import BadRequestError
 from klamm.v1 import metadata_pb2 as pb
 
-_TOKEN_BODY = re.compile(r"(?P<offset>\d{1,18}):(?P<query>[0-9a-f]{8}):(?P<after>[^:]+)", re.ASCII)
+_TOKEN_BODY = re.compile(
+    r"(?P<offset>\d{1,18}):(?P<query>[0-9a-f]{8})(@(?P<incarnation_id>[\w-]+))?:(?P<after>[^:]+)",
+    re.ASCII,
+)
 
 
 class PagedRequest(Protocol):
@@ -43,8 +47,8 @@ class Page(NamedTuple):
 class Pages:
     """Converts between page tokens and the images that they stand for."""
 
-    def __init__(self, quorum: Quorum, freshness: Freshness) -> None:
-        self._quorum = quorum
+    def __init__(self, identity: OwnIdentity, freshness: Freshness) -> None:
+        self._identity = identity
         self._freshness = freshness
 
     async def begin(self, request: PagedRequest, *filters: object) -> Page:
@@ -55,28 +59,33 @@ class Pages:
 
         Raises:
             BadRequestError: The consistency is invalid, or the token is damaged or belongs to
-                another query.
+                another query or cluster.
             UnreachableError, CompactedError: As `Freshness.image`.
         """
         consistency = request.consistency
         is_exact = consistency.level == pb.CONSISTENCY_LEVEL_EXACT
-        query = _checksum(repr((self._quorum.cluster_id, type(request).__name__, filters)))
+        cluster_id = self._identity.current.cluster_id
+        query = _checksum(repr((cluster_id, type(request).__name__, filters)))
         if not request.page_token:
             image = await self._freshness.image(consistency)
             offset = Offset(consistency.offset) if is_exact else image.provenance.offset
             return Page(image, "", offset, query)
 
         check_consistency(consistency)
-        offset, after = _parse(request.page_token, query)
+        offset, after, issuer = _parse(request.page_token, query)
+        check_issuer("page_token", issuer, self._identity.current)
         if (is_exact and offset != consistency.offset) or offset < consistency.min_offset:
             raise _invalid(f"belongs to a list at offset {offset}, which `consistency` excludes")
         exact = pb.Consistency(
             level=pb.CONSISTENCY_LEVEL_EXACT, offset=offset, timeout_ms=consistency.timeout_ms
         )
         try:
-            return Page(await self._freshness.image(exact), after, offset, query)
+            image = await self._freshness.image(exact)
         except BadRequestError:
             raise _invalid(f"belongs to offset {offset}, beyond the end of the log") from None
+        # A controller that had an empty log has learned the incarnation id only now.
+        check_issuer("page_token", issuer, self._identity.current)
+        return Page(image, after, offset, query)
 
     def next_token(self, page: Page, last: str) -> str:
         """The token of the page that follows the item with the key `last`. Empty if `last` is,
@@ -84,12 +93,14 @@ class Pages:
         if not last:
             return ""
         self._freshness.past.keep(page.offset, page.image)
-        body = f"{page.offset}:{page.query}:{quote(last)}"
+        incarnation_id = self._identity.current.incarnation_id
+        issuer = f"@{incarnation_id}" if incarnation_id else ""
+        body = f"{page.offset}:{page.query}{issuer}:{quote(last)}"
         return f"{body}:{_checksum(body)}"
 
 
-def _parse(token: str, query: str) -> tuple[Offset, str]:
-    """The offset and the key in a token.
+def _parse(token: str, query: str) -> tuple[Offset, str, Identity]:
+    """The offset, the key and the issuer in a token.
 
     Raises:
         BadRequestError: It is not one of this query.
@@ -102,7 +113,8 @@ def _parse(token: str, query: str) -> tuple[Offset, str]:
         raise _invalid(
             "belongs to another query or cluster; only page_size may change between pages"
         )
-    return Offset(int(parts["offset"])), unquote(parts["after"])
+    issuer = Identity(incarnation_id=parts["incarnation_id"] or "")
+    return Offset(int(parts["offset"])), unquote(parts["after"]), issuer
 
 
 def _invalid(reason: str) -> BadRequestError:

@@ -1,22 +1,24 @@
 """How far a WatchPartitions call has got, and the token with which a caller resumes there.
 
-    cluster id : offset : phase : topic : sent : checksum of the watched topics : checksum
+    cluster id : offset : phase : topic : sent : topics' checksum [@ incarnation id] : checksum
 
 All controllers make the same events in the same order, so a token is valid at any of them.
 """
 
 import re
 import zlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from enum import IntEnum
 from typing import NamedTuple
 
+from controller.server.own_identity import check_issuer
+from klamm.common.identity import Identity
 from klamm.common.ids import Offset
 from klamm.common.rpc.status import BadRequestError
 
 _TOKEN_BODY = re.compile(
     r"(?P<cluster_id>.*):(?P<offset>\d{1,18}):(?P<phase>[012]):(?P<topic>[\w.-]*)"
-    r":(?P<sent>\d{1,9}):(?P<topics>[0-9a-f]{8})",
+    r":(?P<sent>\d{1,9}):(?P<topics>[0-9a-f]{8})(@(?P<incarnation_id>[\w-]+))?",
     re.ASCII,
 )
 
@@ -51,17 +53,30 @@ NEW = Position(Offset(0), Phase.PRESENT)
 class Tokens:
     """Converts between positions and the tokens of one query."""
 
-    def __init__(self, cluster_id: str, topics: Iterable[str]) -> None:
+    def __init__(self, identity: Callable[[], Identity], topics: Iterable[str]) -> None:
         """
         Args:
+            identity: Returns the cluster's identity. A controller with an empty log learns the
+                incarnation id only after the watch has begun.
             topics: The names of the watched topics, in any order.
         """
-        self._cluster_id = cluster_id
+        self._identity = identity
+        self._issuer = Identity()
+        """The cluster that has issued the token with which the watch began."""
         self._topics = _checksum("\n".join(sorted(set(topics))))
 
     def token(self, position: Position) -> str:
+        """The token for the response that ends at `position`.
+
+        Raises:
+            BadRequestError: The token with which the watch began belongs to another cluster.
+        """
+        check_issuer("resume_token", self._issuer, self._identity())
+        cluster_id, incarnation_id = self._identity().completed_by(self._issuer)
         offset, phase, topic, sent = position
-        body = f"{self._cluster_id}:{offset}:{phase.value}:{topic}:{sent}:{self._topics}"
+        body = f"{cluster_id}:{offset}:{phase.value}:{topic}:{sent}:{self._topics}"
+        if incarnation_id:
+            body += f"@{incarnation_id}"
         return f"{body}:{_checksum(body)}"
 
     def position(self, token: str) -> Position:
@@ -76,16 +91,16 @@ class Tokens:
         parts = _TOKEN_BODY.fullmatch(body)
         if parts is None or checksum != _checksum(body):
             reason = "is damaged or was not returned by WatchPartitions"
-        elif parts["cluster_id"] != self._cluster_id:
-            reason = f"belongs to another cluster; this is cluster {self._cluster_id}"
-        elif parts["topics"] != self._topics:
+            raise BadRequestError({"resume_token": reason})
+        self._issuer = Identity(parts["cluster_id"], parts["incarnation_id"] or "")
+        check_issuer("resume_token", self._issuer, self._identity())
+        if parts["topics"] != self._topics:
             reason = (
                 "belongs to a watch on different topics; pass the same topics, or omit the token"
             )
-        else:
-            offset = Offset(int(parts["offset"]))
-            return Position(offset, Phase(int(parts["phase"])), parts["topic"], int(parts["sent"]))
-        raise BadRequestError({"resume_token": reason})
+            raise BadRequestError({"resume_token": reason})
+        offset = Offset(int(parts["offset"]))
+        return Position(offset, Phase(int(parts["phase"])), parts["topic"], int(parts["sent"]))
 
 
 def _checksum(text: str) -> str:

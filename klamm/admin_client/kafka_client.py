@@ -35,6 +35,7 @@ from klamm.common.errors import (
     ErrorCode,
     KlammError,
     UnreachableError,
+    WrongClusterError,
 )
 from klamm.common.metadata.topic_names import METADATA_TOPIC
 from klamm.common.net.kafka_link import KafkaLink
@@ -78,6 +79,9 @@ Place = tuple[str, int]
 
 Topics = dict[str, list[int]]
 """Topics with some of their partitions."""
+
+BrokerCheck = Callable[[Address], Awaitable[None]]
+"""Raises WrongClusterError if the broker at an address belongs to another cluster."""
 
 Answer = TypeVar("Answer")
 
@@ -145,9 +149,14 @@ class KafkaClient:
         work: Callable[[Self], Awaitable[Answer]],
         *,
         on_refusal: Callable[[str], None] | None = None,
+        check_broker: BrokerCheck | None = None,
     ) -> Answer:
         """As `call`, without a running event loop."""
-        return asyncio.run(cls.call(servers, timeout_s, security, work, on_refusal=on_refusal))
+        return asyncio.run(
+            cls.call(
+                servers, timeout_s, security, work, on_refusal=on_refusal, check_broker=check_broker
+            )
+        )
 
     @classmethod
     async def call(
@@ -159,6 +168,7 @@ class KafkaClient:
         *,
         client_id: str = CLIENT_ID,
         on_refusal: Callable[[str], None] | None = None,
+        check_broker: BrokerCheck | None = None,
     ) -> Answer:
         """Call `work` with a client of these brokers.
 
@@ -170,6 +180,7 @@ class KafkaClient:
             client_id: What the brokers see.
             on_refusal: Wait for the brokers if none of them can be reached, and call this once with
                 the reason. Without it, fail.
+            check_broker: Is awaited before the first request on each connection.
 
         Raises:
             StartError: `servers` is invalid.
@@ -177,15 +188,23 @@ class KafkaClient:
             CommitUnknownError: The same, but a change was sent; or a broker does not know whether
                 a change was made.
             ApiError: A request was refused.
+            WrongClusterError: A broker that is needed has failed `check_broker`.
         """
-        client = cls(servers, timeout_s, security, client_id=client_id, on_refusal=on_refusal)
+        client = cls(
+            servers,
+            timeout_s,
+            security,
+            client_id=client_id,
+            on_refusal=on_refusal,
+            check_broker=check_broker,
+        )
         try:
             async with asyncio.timeout(timeout_s):
                 return await work(client)
         except TimeoutError as error:
             why = await client._explained(str(client._timed_out()))
             raise client.outcome(UnreachableError(why)) from error
-        except UnreachableError as error:
+        except (UnreachableError, WrongClusterError) as error:
             raise client.outcome(error) from error.__cause__
         finally:
             client.close()
@@ -198,6 +217,7 @@ class KafkaClient:
         *,
         client_id: str = CLIENT_ID,
         on_refusal: Callable[[str], None] | None = None,
+        check_broker: BrokerCheck | None = None,
     ) -> None:
         self._servers = bootstrap_addresses(servers)
         self._timeout_s = timeout_s
@@ -205,6 +225,7 @@ class KafkaClient:
         self._security = security
         self._client_id = client_id
         self._on_refusal = on_refusal
+        self._check_broker = check_broker
         self.obstacle = ""
         """Why the last request has to be repeated."""
         self._coordinators: dict[tuple[CoordinatorType, str], Coordinator] = {}
@@ -219,7 +240,7 @@ class KafkaClient:
         for link in self._links.values():
             link.close()
 
-    def outcome(self, error: UnreachableError) -> UnreachableError | CommitUnknownError:
+    def outcome(self, error: UnreachableError | WrongClusterError) -> KlammError:
         """The error to report if no broker responds. UnreachableError says that nothing has
         changed, so it becomes CommitUnknownError once this client has sent any change."""
         return CommitUnknownError(str(error)) if self._has_sent_change else error
@@ -280,16 +301,20 @@ class KafkaClient:
         is asked first. Raises the errors of `ask`."""
         began_s = time.monotonic()
         while True:
-            refusals = []
+            refusals: list[KlammError] = []
             for address in sorted(self._servers, key=lambda server: server not in self._links):
                 try:
                     return await self.ask(address, key, request, replaceable=True)
-                except UnreachableError as error:
+                except (UnreachableError, WrongClusterError) as error:
                     refusals.append(error)
+            self.obstacle = "; ".join(str(error).removesuffix(_SEE_STATUS) for error in refusals)
             if not any(isinstance(error, _SlowBrokerError) for error in refusals):
+                for refusal in refusals:
+                    if isinstance(refusal, WrongClusterError):
+                        raise refusal
                 cause = refusals[-1].__cause__
                 if self._on_refusal is None or isinstance(cause, ssl.SSLCertVerificationError):
-                    raise refusals[-1]
+                    raise UnreachableError(self.obstacle + _SEE_STATUS) from cause
                 if not self._links:
                     self._on_refusal(str(refusals[-1]))
                 self._on_refusal = _ignore
@@ -522,6 +547,12 @@ class KafkaClient:
             if isinstance(error, ConnectionResetError) and self._security.tls is None:
                 why += "; if it requires TLS, pass --command-config FILE"
             raise UnreachableError(why + _SEE_STATUS) from error
+        try:
+            if self._check_broker is not None:
+                await self._check_broker(address)
+        except BaseException:
+            link.close()
+            raise
         self._links[address] = link
         self._versions[address] = {row.api_key: row.max_version for row in answer.api_keys}
         return link

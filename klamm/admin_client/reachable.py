@@ -9,8 +9,10 @@ import ssl
 import time
 from collections.abc import Sequence
 from contextlib import closing
+from itertools import takewhile
 
 from klamm.admin_client.kafka_client import DESCRIBE_QUORUM, KafkaClient, check
+from klamm.admin_client.same_cluster import Traits, voters_in
 from klamm.common.config.client import bootstrap_addresses
 from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
@@ -57,8 +59,8 @@ def connection_error(address: str) -> str | None:
 
 def controllers_of(
     bootstrap_servers: str, timeout_s: float, security: LinkSecurity = PLAIN_TEXT
-) -> tuple[str, ...]:
-    """host:port of the controllers to which these brokers belong.
+) -> tuple[tuple[str, ...], Traits]:
+    """The advertised host:port of these brokers' controllers, and the traits of their cluster.
 
     Raises:
         UnreachableError: No broker responds, the quorum has no leader, or none of the controllers
@@ -66,26 +68,28 @@ def controllers_of(
         ApiError: The brokers refuse the user, or have no controllers.
     """
 
-    async def work(client: KafkaClient) -> DescribeQuorumResponse:
+    async def work(client: KafkaClient) -> tuple[DescribeQuorumResponse, str]:
         answer: DescribeQuorumResponse = await client.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)
         _check_has_leader(answer)
         check(answer)
-        return answer
+        return answer, (await client.metadata([])).cluster_id or ""
 
     try:
-        answer = KafkaClient.run(bootstrap_servers, timeout_s, security, work)
+        answer, cluster_id = KafkaClient.run(bootstrap_servers, timeout_s, security, work)
     except UnreachableError:
         first = format_address(*bootstrap_addresses(bootstrap_servers)[0])
         asyncio.run(_check_not_controller(security, first))
         raise
     listeners = [node.listeners[0] for node in answer.nodes if node.listeners]
     addresses = tuple(format_address(listener.host, listener.port) for listener in listeners)
-    if all(connection_error(address) for address in addresses):
+    errors = list(takewhile(bool, map(connection_error, addresses)))
+    if len(errors) == len(addresses):
+        seen = ", ".join(map("{} ({})".format, addresses, errors))
         raise UnreachableError(
-            f"Cannot reach the controllers of these brokers: {', '.join(addresses)}. If they run "
+            f"Cannot reach the controllers of these brokers: {seen}. If they run "
             "in containers, set --controller HOST:PORT,… with their published ports."
         )
-    return addresses
+    return addresses, Traits(cluster_id, voters=voters_in(answer))
 
 
 async def check_quorum(security: LinkSecurity, bootstrap_servers: str) -> None:

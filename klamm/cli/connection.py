@@ -1,5 +1,6 @@
 """The options that select a cluster, and the requests of a command to it."""
 
+import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
@@ -93,18 +94,21 @@ class Connection:
         target.check_majority(self.network, self.target, self.without_majority, self.timeout_s)
 
     def request(self, work: "Callable[[KafkaClient], Awaitable[Answer]]") -> Answer:
-        """Send requests of Kafka's protocol. Raises the errors of `kafka` and `KafkaClient.run`."""
-        settings = self.kafka()
+        """Send requests of Kafka's protocol. Raises the errors of `target.brokers` and
+        `KafkaClient.run`."""
+        brokers = target.brokers(self.network, self.target, self.timeout_s)
 
         from klamm.admin_client.kafka_client import KafkaClient
 
-        return KafkaClient.run(*settings, work)
+        return KafkaClient.run(
+            brokers.servers, self.timeout_s, brokers.security, work, check_broker=brokers.check
+        )
 
-    def kafka(self) -> tuple[str, float, LinkSecurity]:
-        """What a Kafka client needs: the bootstrap servers, the timeout in seconds, and the
-        security settings. Raises the errors of `target.bootstrap_servers`."""
-        servers = target.bootstrap_servers(self.network, self.target, self.timeout_s)
-        return servers, self.timeout_s, self.target.security
+    def for_librdkafka(self, topic: str) -> tuple[str, LinkSecurity]:
+        """The bootstrap servers and the security settings for a producer or consumer of `topic`.
+        Raises the errors of `target.brokers` and `Brokers.for_librdkafka`."""
+        brokers = target.brokers(self.network, self.target, self.timeout_s)
+        return asyncio.run(brokers.for_librdkafka(topic)), brokers.security
 
 
 def pass_connection(command: Callable[..., None]) -> Callable[..., None]:

@@ -55,14 +55,14 @@ def console(
     from klamm.http import listening
 
     where = target.find(directory, controller, None)
-    servers = target.bootstrap_servers(network_of(context), where, timeout, may_be_empty=True)
+    brokers = target.brokers(network_of(context), where, timeout, may_be_empty=True)
     listener = listening.listen(host, port, may_only_show=where.directory is None)
 
     async def show(controllers: Controllers) -> None:
         from klamm.http import server
         from klamm.http.view import View
 
-        view = View(controllers, servers, where.directory, where.security)
+        view = View(controllers, brokers, where.directory)
         typer.echo(f"The web console is at {listener.url}")
         await server.serve(view, _routes(where.directory), listener)
 

@@ -7,6 +7,7 @@ message can name the controllers that are left.
 import asyncio
 import time
 from collections.abc import Sequence
+from itertools import combinations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -17,7 +18,9 @@ from klamm.common.errors import (
     KlammError,
     NoMajorityError,
     UnreachableError,
+    WrongClusterError,
 )
+from klamm.common.identity import Identity
 from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
@@ -40,18 +43,21 @@ async def explain(
         addresses: The controllers that the command has tried.
         directory: Of a local cluster; else None.
         timeout_s: The timeout.
+
+    Raises:
+        WrongClusterError: The addresses lead to different clusters.
     """
-    answers = await _ask_all(network, addresses)
+    answers, failures = await _ask_all(network, addresses)
     if not answers:
         # Some commands give up early if they know that local controllers are down or paused.
         within = f" within {timeout_s:g} s" if directory is None else ""
-        why = f"No controller responded{within}; tried {', '.join(addresses)}."
+        why = f"No controller responded{within}: {'; '.join(failures)}."
         return UnreachableError(f"{why} {_advice(directory)}")
     latest = max(answers, key=lambda answer: answer.quorum.leader_epoch)
     leader = cluster_file.controller_label(latest.quorum.leader_id, directory)
     unasked = len(latest.quorum.voters) - len(addresses)
     if latest.quorum.leader_id < 0:
-        return _no_leader(answers, directory)
+        return _no_leader(answers, directory, failures)
     if unasked > 0 and latest.quorum.leader_id not in {
         answer.header.responder_id for answer in answers
     }:
@@ -67,13 +73,17 @@ async def explain(
 
 
 def _no_leader(
-    answers: "Sequence[pb.MetadataServiceDescribeQuorumResponse]", directory: Path | None
+    answers: "Sequence[pb.MetadataServiceDescribeQuorumResponse]",
+    directory: Path | None,
+    failures: Sequence[str] = (),
 ) -> UnreachableError:
     latest = max(answers, key=lambda answer: answer.quorum.leader_epoch)
     voters = {voter.voter_id for voter in latest.quorum.voters}
     responding = sorted({answer.header.responder_id for answer in answers} & voters)
     answered = f"{_listed(responding, directory)} responded"
     advice = _quorum_advice(directory, has_begun=latest.quorum.leader_epoch > 0)
+    if directory is None and failures:
+        advice = f"The others: {'; '.join(failures)}. {advice}"
     is_majority = 2 * len(responding) > len(voters)
     # Outside a local cluster, the user may not have named all controllers.
     if latest.no_leader_reason and (is_majority or directory is None):
@@ -106,7 +116,10 @@ async def check_majority(
     if network.why_no_leader is None:
         return
     deadline_s = time.monotonic() + timeout_s
-    while (reason := await network.why_no_leader(addresses, ELECTION_S)) is not None:
+    wait_s = ELECTION_S
+    while (reason := await network.why_no_leader(addresses, wait_s)) is not None:
+        if directory is None and not reason:  # The link may be too slow for that time.
+            wait_s += ELECTION_S / 2
         controllers = () if directory is None else _controllers(directory)
         running = sum(controller.state == "running" for controller in controllers)
         if controllers and 2 * running <= len(controllers):
@@ -146,7 +159,7 @@ async def check_not_down(network: Network, addresses: Sequence[str], directory: 
     down = sum(controller.pid is None for controller in controllers)
     if not down or 2 * down < len(controllers):
         return
-    answers = await _ask_all(network, addresses)
+    answers, _ = await _ask_all(network, addresses)
     if not answers:
         raise UnreachableError(_advice(directory))
     if 2 * len(answers) <= len(
@@ -157,19 +170,36 @@ async def check_not_down(network: Network, addresses: Sequence[str], directory: 
 
 async def _ask_all(
     network: Network, addresses: Sequence[str]
-) -> "list[pb.MetadataServiceDescribeQuorumResponse]":
-    """The responses of all controllers that respond."""
-    looks = [_ask(network, address) for address in addresses]
-    return [response for response in await asyncio.gather(*looks) if response is not None]
+) -> "tuple[list[pb.MetadataServiceDescribeQuorumResponse], list[str]]":
+    """The responses of all controllers that respond, and what has happened at each other address.
+
+    Raises:
+        WrongClusterError: The addresses lead to different clusters.
+    """
+    outcomes = await asyncio.gather(*(_ask(network, address) for address in addresses))
+    identities = {
+        address: Identity(outcome.header.cluster_id, outcome.header.cluster_incarnation_id)
+        for address, outcome in zip(addresses, outcomes, strict=True)
+        if not isinstance(outcome, str)
+    }
+    if not all(one.matches(other) for one, other in combinations(identities.values(), 2)):
+        seen = "; ".join(f"{address}: {identity}" for address, identity in identities.items())
+        raise WrongClusterError(f"The addresses lead to different clusters: {seen}.")
+    responses = [outcome for outcome in outcomes if not isinstance(outcome, str)]
+    return responses, [outcome for outcome in outcomes if isinstance(outcome, str)]
 
 
-async def _ask(network: Network, address: str) -> "pb.MetadataServiceDescribeQuorumResponse | None":
+async def _ask(network: Network, address: str) -> "pb.MetadataServiceDescribeQuorumResponse | str":
+    """The response, or a phrase such as `localhost:9093: connection refused`."""
     controllers = network.connect((address,))
     try:
-        async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+        async with asyncio.timeout(2 * RESPONSE_TIMEOUT_S):
             return await controllers.describe_quorum(timeout_ms=round(RESPONSE_TIMEOUT_S * 1_000))
-    except (KlammError, TimeoutError):
-        return None
+    except TimeoutError:
+        return f"{address}: timed out"
+    except KlammError as error:
+        _, is_named, problem = str(error).partition(address)
+        return f"{address}{problem}" if is_named else f"{address}: {error}"
     finally:
         await controllers.close()
 
@@ -200,7 +230,7 @@ def _quorum_advice(directory: Path | None, *, has_begun: bool = True) -> str:
     if not has_begun:
         lost = "A new cluster needs all of its controllers, and their host names must resolve."
     if directory is None:
-        return f"Restart the other controllers. {lost}"
+        return f"Start the controllers that are down, or repair the way to them. {lost}"
     controllers = _controllers(directory)
     down = [controller.name for controller in controllers if controller.state == "down"]
     paused = [controller.name for controller in controllers if controller.state == "paused"]

@@ -14,21 +14,26 @@ import typer
 
 from klamm.admin_client.controllers import Controllers
 from klamm.common.errors import HandshakeError, UnreachableError
+from klamm.common.identity import Identity
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
+    from klamm.admin_client.same_cluster import Traits
     from klamm.common.config.security import LinkSecurity
     from klamm.common.controller_client.client import ControllerClient
 
 Result = TypeVar("Result")
+
+Expected = Callable[[], Identity]
+"""Returns what is known of a cluster before its controllers are asked."""
 
 
 @dataclass(frozen=True, slots=True)
 class Network:
     connect: Callable[[Sequence[str]], Controllers]
     """Creates a client of controllers from their addresses, host:port. Call it in an event loop."""
-    find_controllers: Callable[[str, float], Sequence[str]]
-    """Finds the controllers of brokers. Arguments: the brokers' addresses, and a timeout in
-    seconds."""
+    find_controllers: "Callable[[str, float], tuple[Sequence[str], Traits]]"
+    """Finds the controllers of brokers, and the traits of their cluster. Arguments: the brokers'
+    addresses, and a timeout in seconds."""
     check_listening: "Callable[[Sequence[str]], Awaitable[None]] | None" = None
     """Raises UnreachableError if nothing listens at any of the addresses."""
     check_controllers: "Callable[[Sequence[str]], Awaitable[None]] | None" = None
@@ -40,9 +45,8 @@ class Network:
     why_no_leader: "Callable[[Sequence[str], float], Awaitable[str | None]] | None" = None
     """Waits for a leader of these controllers, for a time in seconds. Returns None if there is one;
     else the controllers' reason, which is empty if they give none."""
-    secured: "Callable[[LinkSecurity], Network] | None" = None
-    """Creates the same interface with other security settings; None in tests, where they have no
-    effect."""
+    secured: "Callable[[LinkSecurity, Expected], Network] | None" = None
+    """Creates the result of `to`; None in tests, where its arguments have no effect."""
     runner: asyncio.Runner | None = None
     """The command's event loop. gRPC prints a traceback if a cancelled call completes after its
     event loop was closed, so all calls share one. `network_of` sets it."""
@@ -51,9 +55,11 @@ class Network:
         """Run a coroutine that uses gRPC, and return its result."""
         return asyncio.run(work) if self.runner is None else self.runner.run(work)
 
-    def to(self, security: "LinkSecurity") -> "Network":
-        """The same interface with other security settings."""
-        return self if self.secured is None else replace(self.secured(security), runner=self.runner)
+    def to(self, security: "LinkSecurity", expected: Expected = Identity) -> "Network":
+        """The same interface with these security settings, for only the `expected` cluster."""
+        if self.secured is None:
+            return self
+        return replace(self.secured(security, expected), runner=self.runner)
 
 
 def network_of(context: typer.Context) -> Network:
@@ -69,30 +75,32 @@ def network_of(context: typer.Context) -> Network:
     return network
 
 
-def _real(security: "LinkSecurity") -> Network:
+def _real(security: "LinkSecurity", expected: Expected = Identity) -> Network:
     return Network(
-        connect=partial(_connect, security),
+        connect=partial(_connect, security, expected),
         find_controllers=partial(_find_controllers, security),
         check_listening=_check_listening,
         check_controllers=_check_controllers if security.tls is None else None,
         check_access=partial(_check_access, security),
         check_quorum=partial(_check_quorum, security),
-        why_no_leader=partial(_why_no_leader, security),
+        why_no_leader=partial(_why_no_leader, security, expected),
         secured=_real,
     )
 
 
-def _connect(security: "LinkSecurity", addresses: Sequence[str]) -> "ControllerClient":
+def _connect(
+    security: "LinkSecurity", expected: Expected, addresses: Sequence[str]
+) -> "ControllerClient":
     from klamm.common.controller_client.client import ControllerClient
     from klamm.common.rpc.transport import Transport
 
-    return ControllerClient(addresses, transport=Transport(security.tls))
+    return ControllerClient(addresses, transport=Transport(security.tls), expected=expected)
 
 
 async def _why_no_leader(
-    security: "LinkSecurity", addresses: Sequence[str], wait_s: float
+    security: "LinkSecurity", expected: Expected, addresses: Sequence[str], wait_s: float
 ) -> str | None:
-    async with _connect(security, addresses) as client:
+    async with _connect(security, expected, addresses) as client:
         try:
             await client.controllers.find(round(wait_s * 1_000))
         except HandshakeError:
@@ -128,7 +136,7 @@ async def _check_quorum(security: "LinkSecurity", bootstrap_servers: str) -> Non
 
 def _find_controllers(
     security: "LinkSecurity", bootstrap_servers: str, timeout_s: float
-) -> Sequence[str]:
+) -> "tuple[Sequence[str], Traits]":
     from klamm.admin_client.reachable import controllers_of
 
     return controllers_of(bootstrap_servers, timeout_s, security)

@@ -50,6 +50,11 @@ def note(sentence: str) -> None:
     typer.echo(sentence, err=True)
 
 
+def count(number: int, noun: str) -> str:
+    """For example `1 topic` or `2 topics`."""
+    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
 def duration(ms: int) -> str:
     """A rough time, such as "90 s" or "3 min"."""
     if ms < 120_000:

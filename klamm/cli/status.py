@@ -181,7 +181,8 @@ def _write_summary(cluster: dict[str, Any]) -> None:
         f"{cluster['epoch']}, metadata up to offset {cluster['offset']}."
     )
     typer.echo(
-        f"{cluster['topics']} topics, {cluster['partitions']} partitions, "
+        f"{output.count(cluster['topics'], 'topic')}, "
+        f"{output.count(cluster['partitions'], 'partition')}, "
         f"{cluster['offline_partitions']} offline, "
         f"{cluster['under_replicated_partitions']} under-replicated."
     )

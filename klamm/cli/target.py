@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import typer
 
@@ -26,8 +26,19 @@ from klamm.cli import diagnosis
 from klamm.cli.network import Network
 from klamm.common.config.listeners import format_address, parse_bootstrap_servers
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.common.errors import CommandError, HandshakeError, UnreachableError
+from klamm.common.errors import (
+    ApiError,
+    CommandError,
+    HandshakeError,
+    KlammError,
+    UnreachableError,
+    WrongClusterError,
+)
+from klamm.common.identity import Identity
 from klamm.local_cluster.processes import cluster_file, credentials, state
+
+if TYPE_CHECKING:  # Kafka's messages take a moment to import.
+    from klamm.admin_client.same_cluster import Brokers, Traits
 
 Answer = TypeVar("Answer")
 
@@ -35,6 +46,9 @@ NODE_ID = re.compile(r"[0-9]{1,10}")
 
 FOREVER_S = 10.0**6
 """The timeout of commands that run until Ctrl-C."""
+
+IDENTIFY_S = 5.0
+"""How long a controller has to show to which cluster it belongs."""
 
 
 class WithoutMajority(Enum):
@@ -58,6 +72,13 @@ class Target:
     """The directory of a local cluster of `klamm up`; else None."""
     security: LinkSecurity = PLAIN_TEXT
     """How to connect."""
+
+    def identity(self) -> Identity:
+        """What the directory says now about a local cluster. While that is down, another cluster
+        may have its ports."""
+        if self.directory is None:
+            return Identity()
+        return Identity(cluster_file.read(self.directory).cluster_id)
 
     def controller_id(self, option: str, text: str) -> int:
         """The node.id of a controller, from its id, or from its name in `klamm status`: as a whole,
@@ -205,10 +226,12 @@ def ask(
     Raises:
         UnreachableError: No controller responds in time.
     """
-    network = network.to(target.security)
-    addresses = target.controllers or tuple(
-        network.find_controllers(target.bootstrap_servers, timeout_s)
-    )
+    network = network.to(target.security, target.identity)
+    addresses: Sequence[str] = target.controllers
+    if not addresses:
+        addresses, named = network.find_controllers(target.bootstrap_servers, timeout_s)
+        identity = network.run(_identify(network, addresses, named, timeout_s))
+        network = network.to(target.security, lambda: identity)
 
     async def conversation() -> Answer:
         await _check_controllers(network, target, addresses, without_majority, timeout_s)
@@ -229,6 +252,50 @@ def ask(
     return network.run(conversation())
 
 
+async def _identify(
+    network: Network, addresses: Sequence[str], named: "Traits", timeout_s: float
+) -> Identity:
+    """The identity of the `named` cluster, from the first of its controllers that responds.
+
+    Raises:
+        WrongClusterError: Only controllers of other clusters respond at these addresses.
+        UnreachableError: No controller responds.
+    """
+    from klamm.admin_client import same_cluster
+
+    async def identify(address: str) -> Identity:
+        controllers = network.connect((address,))
+        try:
+            response = await controllers.describe_quorum(timeout_ms=timeout_ms)
+        except ApiError:  # The user may not describe the quorum.
+            return Identity(named.cluster_id)
+        finally:
+            await controllers.close()
+        header = response.header
+        found = same_cluster.traits_of_controller(header.cluster_id, (), response.quorum)
+        if why := same_cluster.difference(named, found):
+            raise WrongClusterError(
+                f"The brokers name a controller at {address}, but from here that address leads to "
+                f"another cluster: {why}. Set --controller to an address that leads to theirs."
+            )
+        return Identity(header.cluster_id, header.cluster_incarnation_id)
+
+    timeout_ms = round(min(timeout_s, IDENTIFY_S) * 1_000)
+    tasks = [asyncio.create_task(identify(address)) for address in addresses]
+    errors: list[KlammError] = []
+    try:
+        for first in asyncio.as_completed(tasks):
+            try:
+                return await first
+            except (UnreachableError, WrongClusterError) as error:
+                errors.append(error)
+    finally:
+        for task in tasks:
+            task.cancel()
+    foreign = (error for error in errors if isinstance(error, WrongClusterError))
+    raise next(foreign, UnreachableError("; ".join(map(str, errors))))
+
+
 def check_majority(
     network: Network, target: Target, without_majority: WithoutMajority, timeout_s: float
 ) -> None:
@@ -238,7 +305,7 @@ def check_majority(
     Raises:
         UnreachableError: The quorum has no majority.
     """
-    network = network.to(target.security)
+    network = network.to(target.security, target.identity)
     if target.controllers:
         with suppress(HandshakeError):  # The user's settings may be valid only for brokers.
             network.run(
@@ -278,35 +345,51 @@ async def _check_brokers(network: Network, target: Target) -> None:
         await network.check_access(servers)
 
 
-def bootstrap_servers(
+def brokers(
     network: Network, target: Target, timeout_s: float, *, may_be_empty: bool = False
-) -> str:
-    """host:port,… of the cluster's brokers. If necessary, any controller is asked. With
-    `may_be_empty`, it is no error if that controller knows no brokers.
+) -> "Brokers":
+    """The cluster's brokers. If necessary, any controller is asked. With `may_be_empty`,
+    it is no error if that controller knows no brokers.
 
     Raises:
         UnreachableError: The cluster is down, or the security protocol is wrong.
         CommandError: The cluster refuses the user.
     """
+    from klamm.admin_client import same_cluster
+
     if target.bootstrap_servers:
         asyncio.run(_check_brokers(network.to(target.security), target))
-        return target.bootstrap_servers
+        named = same_cluster.Traits(target.identity().cluster_id) if target.directory else None
+        return same_cluster.Brokers(target.bootstrap_servers, target.security, named)
 
     from klamm.v1 import metadata_pb2 as pb
 
-    async def question(request: pb.ListBrokersRequest, controllers: Controllers) -> str:
-        answer = await controllers.list_brokers(request, timeout_ms=round(timeout_s * 1_000))
-        return bootstrap_servers_of(answer.brokers, target.security.protocol)
+    timeout_ms = round(timeout_s * 1_000)
 
-    local = pb.ListBrokersRequest(consistency=pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL))
-    servers = ask(network, target, partial(question, local), timeout_s)
+    async def question(consistency: pb.Consistency, controllers: Controllers) -> "Brokers":
+        listed = await controllers.list_brokers(
+            pb.ListBrokersRequest(consistency=consistency), timeout_ms=timeout_ms
+        )
+        quorum = (await controllers.describe_quorum(timeout_ms=timeout_ms)).quorum
+        request = pb.ListTopicsRequest(consistency=consistency, page_size=same_cluster.TOPICS_MAX)
+        topics: Sequence[pb.TopicListing] = ()
+        with suppress(ApiError):  # The user may not describe all topics.
+            topics = (await controllers.list_topics(request, timeout_ms=timeout_ms)).topics
+        return same_cluster.Brokers(
+            bootstrap_servers_of(listed.brokers, target.security.protocol),
+            target.security,
+            same_cluster.traits_of_controller(listed.header.cluster_id, topics, quorum),
+        )
+
+    local = pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL)
+    found = ask(network, target, partial(question, local), timeout_s)
     if may_be_empty:
-        return servers
-    if not servers:  # A controller that has just started knows no brokers until it has a leader.
-        servers = ask(network, target, partial(question, pb.ListBrokersRequest()), timeout_s)
-    if not servers:
+        return found
+    if not found.servers:  # A controller that has just started knows none until it has a leader.
+        found = ask(network, target, partial(question, pb.Consistency()), timeout_s)
+    if not found.servers:
         raise UnreachableError("The cluster has no brokers yet.")
-    return servers
+    return found
 
 
 def _addresses(option: str, text: str) -> tuple[str, ...]:

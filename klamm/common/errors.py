@@ -265,6 +265,11 @@ class HandshakeError(UnreachableError):
     retry would not help."""
 
 
+class WrongClusterError(DefiniteError):
+    """An address leads to another cluster than the one that the call is meant for; nothing was
+    changed there."""
+
+
 class CommitUnknownError(IndefiniteError):
     """A change was sent or its records were appended, and they may still be committed."""
 

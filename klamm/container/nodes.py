@@ -182,7 +182,9 @@ async def _add_users(users: Sequence[ScramUser], settings: tuple[Given, ...]) ->
 
     config = BrokerConfig.from_sources(settings)
     transport = Transport(config.controller_tls)
-    client = ControllerClient(config.controller_quorum_bootstrap_servers, transport=transport)
+    client = ControllerClient(
+        config.controller_quorum_bootstrap_servers, transport=transport, is_node=True
+    )
     timeout_ms = config.initial_broker_registration_timeout_ms
     # Every start of the container sets these passwords, so a repetition is like a restart.
     retrying = AsyncRetrying(

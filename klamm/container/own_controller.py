@@ -23,7 +23,7 @@ class OwnController:
     """All methods but `leader_if_ready` and `has_lost_leader` raise KlammError without a leader."""
 
     def __init__(self, port: int) -> None:
-        self._client = ControllerClient([f"localhost:{port}"])
+        self._client = ControllerClient([f"localhost:{port}"], is_node=True)
         self._node = self._client.controllers.any()
 
     async def close(self) -> None:

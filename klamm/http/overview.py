@@ -29,8 +29,8 @@ def problem(error: KlammError) -> str:
     if NO_MAJORITY in text:
         reason = text[text.index(NO_MAJORITY) :]
         return f"{reason[0].upper()}{reason[1:]}."
-    if text.startswith(("no controller responded", "UNAVAILABLE: failed to connect")):
-        return "No controller responds. Start or resume the controllers, or check their addresses."
+    if text.startswith("no controller answered"):
+        return f"No controller answers: {text.partition(' ms: ')[2]}."
     return text
 
 

@@ -9,6 +9,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from klamm.admin_client.same_cluster import Brokers
 from klamm.http.listening import HttpListener, listen
 from klamm.local_cluster.harness import Harness
 
@@ -57,5 +58,5 @@ async def _serve(listener: HttpListener, harness: Harness) -> None:
 
     layout = harness.local.layout
     async with harness.client() as client:
-        view = View(client, layout.bootstrap_servers, layout.directory, harness.security)
+        view = View(client, Brokers(layout.bootstrap_servers, harness.security), layout.directory)
         await serve(view, cluster_routes(harness), listener)

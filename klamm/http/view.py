@@ -4,18 +4,17 @@ import asyncio
 import time
 from collections import deque
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from klamm.admin_client import controller_states, history
 from klamm.admin_client.controllers import Controllers, bootstrap_servers_of
-from klamm.common.config.security import LinkSecurity
+from klamm.admin_client.same_cluster import Brokers, traits_of_controller
 from klamm.common.errors import ApiError, KlammError
 from klamm.common.faults.fault import OBSERVER
 from klamm.http import failovers, grid, overview
-from klamm.http.rest.cluster import Brokers
 from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
@@ -53,14 +52,13 @@ class View:
     def __init__(
         self,
         controllers: Controllers,
-        bootstrap_servers: str,
+        brokers: Brokers,
         directory: Path | None,
-        security: LinkSecurity,
     ) -> None:
         """`directory`: of a local cluster; else None."""
         self.now: Json = {"problem": "connecting to the cluster", "decisions": []}
         self.controllers = controllers
-        self.brokers = Brokers(bootstrap_servers, security)
+        self.brokers = brokers
         self.directory = directory
         self._decisions: deque[Json] = deque(maxlen=DECISIONS_MAX)
         self._marks = deque[failovers.Mark]()
@@ -108,7 +106,10 @@ class View:
         """Has its own loop, so that a paused controller does not delay the rest of the page."""
         while True:
             timeout_ms = controller_states.RESPONSE_TIMEOUT_MS
-            responses = await self.controllers.describe_controllers(timeout_ms)
+            try:
+                responses = await self.controllers.describe_controllers(timeout_ms)
+            except KlammError:  # `_update` shows the problem, if it lasts.
+                responses = {}
             expected = {} if responses else {state.id: state.address for state in self._states}
             with suppress(KlammError):  # The local cluster may have been deleted.
                 expected |= cluster_file.controller_addresses(self.directory)
@@ -146,9 +147,11 @@ class View:
             pb.DescribeTopicsRequest(page_size=TOPICS_MAX), timeout_ms=TIMEOUT_MS
         )
         if self.directory is None:  # At the start, the controllers may have known no brokers.
-            security = self.brokers.security
-            servers = bootstrap_servers_of(cluster.brokers, security.protocol)
-            self.brokers = Brokers(servers, security)
+            servers = bootstrap_servers_of(cluster.brokers, self.brokers.security.protocol)
+            self.brokers = replace(self.brokers, servers=servers)
+        if self.brokers.named is not None:
+            named = traits_of_controller(cluster.header.cluster_id, topics.topics, quorum)
+            self.brokers = replace(self.brokers, named=named)
         return overview.Report(cluster, quorum, grid.of_topics(topics.topics, cluster.brokers))
 
     def _processes_and_failovers(self) -> Json:
@@ -209,6 +212,7 @@ class View:
                     self.brokers.security,
                     _lags,
                     client_id=OBSERVER,
+                    check_broker=self.brokers.check,
                 )
                 self._are_groups_current = True
             except KlammError:

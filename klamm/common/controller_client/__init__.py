@@ -12,6 +12,9 @@ connection to the leader breaks, the client asks all controllers for a leader wi
 They delay their responses until one is elected, so that the client needs no polling and knows the
 new leader one round trip after the election.
 
+Applications and commands use `named_cluster` in place of `Controllers`. It stays with one cluster,
+and finds the leader behind a load balancer. `observations` words what was seen at each address.
+
 `paging` iterates over the pages of a list. `item_errors` raises the errors of single items.
 `kafka_quorum` converts Kafka's messages about the quorum to this client's messages, and back.
 """

@@ -9,6 +9,7 @@ search for the leader, retries, and the wait for the commit. A call that fails r
     NotControllerError          the leader was still changing at the deadline; nothing was changed
     OverloadedError             the controller was still at a limit then; nothing was changed
     HandshakeError              TLS failed; nothing was sent, and a retry would not help
+    WrongClusterError           a given address leads to a new cluster; nothing was changed there
     CommitUnknownError          an attempt may have taken effect, or may still take effect
     TypeError                   the request is not the message of this call; nothing was sent
 
@@ -28,6 +29,7 @@ from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_ran
 from klamm.common.clock import Clock, SystemClock
 from klamm.common.config.listeners import format_address
 from klamm.common.controller_client.controllers import Controllers, Leader
+from klamm.common.controller_client.named_cluster import NamedCluster
 from klamm.common.controller_client.node_channel import Node
 from klamm.common.errors import (
     NO_MAJORITY,
@@ -40,6 +42,7 @@ from klamm.common.errors import (
     OverloadedError,
     UnreachableError,
 )
+from klamm.common.identity import Identity
 from klamm.common.ids import Epoch, NodeId
 from klamm.common.rpc.status import CompactedError, ConnectionLostError, from_call
 from klamm.common.rpc.stream import MessageStream
@@ -121,14 +124,23 @@ class ControllerClient:
         addresses: Sequence[str],
         clock: Clock | None = None,
         transport: Transport | None = None,
+        *,
+        is_node: bool = False,
+        expected: Callable[[], Identity] = Identity,
     ) -> None:
         """
         Args:
             addresses: `host:port` of at least one controller.
             clock: For deadlines.
             transport: How to connect; by default in plain text.
+            is_node: The caller is a broker or a controller, which trusts advertised addresses.
+            expected: For other callers; see `NamedCluster`.
         """
-        self.controllers = Controllers(addresses, transport or Transport())
+        transport = transport or Transport()
+        if is_node:
+            self.controllers = Controllers(addresses, transport)
+        else:
+            self.controllers = NamedCluster(addresses, transport, expected)
         self._clock = clock if clock is not None else SystemClock()
 
     async def __aenter__(self) -> Self:
@@ -403,16 +415,19 @@ class ControllerClient:
                 raise UnreachableError(why)
         request = metadata.MetadataServiceDescribeQuorumRequest()
 
-        async def call(node: Node, timeout: float) -> DescribeQuorumResponse:
-            quorum = (await node.metadata.DescribeQuorum(request, timeout=timeout)).quorum
+        async def call(
+            node: Node, timeout: float
+        ) -> metadata.MetadataServiceDescribeQuorumResponse:
+            response = await node.metadata.DescribeQuorum(request, timeout=timeout)
+            quorum = response.quorum
             # A leader that is being removed is no voter any more, and resigns in a moment.
             voters = [voter.node_id for voter in quorum.current_voters]
             if quorum.responder_id == quorum.leader_id and quorum.leader_id in voters:
-                return quorum
+                return response
             self.controllers.avoid(node)
             raise UnreachableError(f"no leader described the quorum within {timeout_ms} ms")
 
-        return await self._query(call, timeout_ms)
+        return (await self._query(call, timeout_ms)).quorum
 
     async def describe_controllers(
         self, timeout_ms: int = READ_ATTEMPT_MS_MAX
@@ -421,19 +436,24 @@ class ControllerClient:
 
         The known addresses are asked first, and then the advertised addresses of the voters that
         are still missing. Each gets `timeout_ms`. A controller that fails or refuses is left out.
+
+        Raises:
+            WrongClusterError: A given address leads to another cluster.
         """
         responses: dict[str, DescribeQuorumResponse] = {}
+        generation = self.controllers.generation
 
-        async def ask(node: Node, cluster_id: str = "") -> None:
-            with suppress(grpc.aio.AioRpcError):
-                request = DescribeQuorumRequest()
-                response = await node.quorum.DescribeQuorum(request, timeout=timeout_ms / 1_000)
-                if cluster_id in ("", response.cluster_id):
-                    responses[node.address] = response
+        async def ask(node: Node) -> None:
+            if await self.controllers.identify(node, timeout_ms) is not None:
+                with suppress(grpc.aio.AioRpcError):
+                    responses[node.address] = await node.quorum.DescribeQuorum(
+                        DescribeQuorumRequest(), timeout=timeout_ms / 1_000
+                    )
 
-        async def ask_advertised(address: str, cluster_id: str) -> None:
-            async with self.controllers.transport.open_channel(address) as channel:
-                await ask(Node(address, channel), cluster_id)
+        async def ask_advertised(address: str) -> None:
+            node = self.controllers.new_node(address)
+            async with node.channel:
+                await ask(node)
             # An address that works only inside a container network would delay later queries.
             if address in responses:
                 self.controllers.add(address, NodeId(responses[address].responder_id))
@@ -442,13 +462,13 @@ class ControllerClient:
         await asyncio.gather(*(ask(self.controllers.node(address)) for address in known))
         responders = {response.responder_id for response in responses.values()}
         missing = {
-            format_address(voter.endpoint.host, voter.endpoint.port): response.cluster_id
+            format_address(voter.endpoint.host, voter.endpoint.port)
             for response in responses.values()
             for voter in response.voters
             if voter.voter_id not in responders and voter.HasField("endpoint")
         }
-        unasked = [address for address in missing if address not in known]
-        await asyncio.gather(*(ask_advertised(address, missing[address]) for address in unasked))
+        await asyncio.gather(*map(ask_advertised, sorted(missing.difference(known))))
+        self.controllers.check_generation(generation)
         return responses
 
     # Each of these returns one page; `paging.pages` iterates over all.
@@ -567,7 +587,8 @@ class ControllerClient:
         """The records of the metadata log from `from_offset` on, each once, until closed.
 
         The arguments are those of WatchRequest; the rest is as in `watch_partitions`. To resume in
-        another process, pass the last `response.header.offset`.
+        another process, pass the last `response.header.offset`, and check that the responses still
+        have the same `header.cluster_incarnation_id`.
 
         With a `from_offset` of -1, the first response comes at once and has no events. The watch
         has every change that is requested after that response.
@@ -602,12 +623,16 @@ class ControllerClient:
             UnreachableError: No controller has sent a chunk for `timeout_ms`.
         """
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
+        generation = self.controllers.generation
         while True:
-            call = self.controllers.any().metadata.Backup(metadata.BackupRequest())
+            node = self.controllers.any()
+            call = node.metadata.Backup(metadata.BackupRequest())
             try:
                 last = False
                 while not last:
-                    response = await _next(call, BACKUP_SILENCE_MS_MAX)
+                    response = await self._checked(
+                        node, generation, _next(call, BACKUP_SILENCE_MS_MAX)
+                    )
                     yield response
                     last = response.last
                     deadline_ms = self._clock.monotonic_ms() + timeout_ms
@@ -638,14 +663,14 @@ class ControllerClient:
         """
         last: Watched | None = None
         failures = 0
+        generation = self.controllers.generation
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
         while True:
             node = self.controllers.any()
             call = start(node, last)
             try:
                 while True:
-                    last = await _next_joined(call, silence_ms_max)
-                    self.controllers.mark_reachable(node.address)
+                    last = await self._checked(node, generation, _next_joined(call, silence_ms_max))
                     yield last
                     failures = 0
                     deadline_ms = self._clock.monotonic_ms() + timeout_ms
@@ -656,11 +681,8 @@ class ControllerClient:
                         raise
                 elif not _is_retriable(error):
                     raise
-                if isinstance(error, UnreachableError):
-                    self.controllers.mark_unreachable(node.address)
-                    self.controllers.check_tls_errors()
                 if self._clock.monotonic_ms() >= deadline_ms:
-                    why = await self.controllers.ask_why_no_leader() or error
+                    why = await self._explain()
                     raise UnreachableError(
                         f"no controller has sent metadata for {timeout_ms} ms: {why}"
                     ) from error
@@ -674,12 +696,13 @@ class ControllerClient:
     ) -> Response:
         """Send a change to the leader, and retry it as long as that is safe and there is time."""
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
+        generation = self.controllers.generation
         unknown: IndefiniteError | None = None  # The error of an attempt that may have had effect.
 
         async def attempt() -> Response:
             nonlocal unknown
             try:
-                return await self._ask_leader(call, deadline_ms)
+                return await self._ask_leader(call, deadline_ms, generation)
             except IndefiniteError as error:
                 unknown = error
                 raise
@@ -705,16 +728,18 @@ class ControllerClient:
             raise CommitUnknownError(why) from error
 
     async def _ask_leader(
-        self, call: Callable[[Node, float], Awaitable[Response]], deadline_ms: int
+        self, call: Callable[[Node, float], Awaitable[Response]], deadline_ms: int, generation: int
     ) -> Response:
         """Find the leader, and call it once."""
         leader = await self.controllers.find(self._left(deadline_ms))
+        self.controllers.check_generation(generation)
         node = self.controllers.node(leader.address)
         try:
             return await self._while_leading(leader, call(node, self._left(deadline_ms) / 1_000))
         except grpc.aio.AioRpcError as error:
-            failure = from_call(error)
-            self._note(leader, failure)
+            failure = self.controllers.on_failure(node, from_call(error))
+            if generation == self.controllers.generation:  # Epochs count only in their cluster.
+                self._note(leader, failure)
             raise failure from None
 
     async def _while_leading(self, leader: Leader, call: Awaitable[Response]) -> Response:
@@ -743,6 +768,7 @@ class ControllerClient:
             wait_ms: How long the request allows a controller to wait before it responds.
         """
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
+        generation = self.controllers.generation
 
         async def attempt() -> Response:
             node = self.controllers.any()
@@ -763,31 +789,52 @@ class ControllerClient:
         async def ask(node: Node) -> Response:
             timeout = min(self._left(deadline_ms), wait_ms + READ_ATTEMPT_MS_MAX) / 1_000
             try:
-                answer = await call(node, timeout)
-            except grpc.aio.AioRpcError as error:
+                return await self._checked(node, generation, call(node, timeout))
+            except KlammError:
                 self.controllers.avoid(node)
-                failure = from_call(error)
-                if isinstance(failure, UnreachableError):
-                    self.controllers.mark_unreachable(node.address)
-                    self.controllers.check_tls_errors()
-                raise failure from None
-            self.controllers.mark_reachable(node.address)
-            return answer
+                raise
 
         try:
             return await self._retrying(deadline_ms, after_unknown=True)(attempt)
         except HandshakeError:
             raise
         except (ConnectionLostError, CommitUnknownError, UnreachableError) as error:
-            if why := await self.controllers.ask_why_no_leader():
-                raise UnreachableError(
-                    f"no active controller within {timeout_ms} ms: {why}"
-                ) from error
-            if isinstance(error, UnreachableError):
-                raise
+            why = await self._explain()
             raise UnreachableError(
-                f"no controller responded within {timeout_ms} ms: {error}"
+                f"no controller answered the query within {timeout_ms} ms: {why}"
             ) from error
+
+    async def _checked(self, node: Node, generation: int, pending: Awaitable[Response]) -> Response:
+        """Await the response to a query, and check that it comes from the cluster with which the
+        call began, at `generation`.
+
+        Raises:
+            KlammError: The query has failed, or has reached another cluster.
+        """
+        was_connected = node.is_connected
+        try:
+            response = await pending
+        except (grpc.aio.AioRpcError, KlammError) as error:
+            self.controllers.check_generation(generation)
+            failure = error if isinstance(error, KlammError) else from_call(error)
+            failure = self.controllers.on_failure(node, failure)
+            if was_connected and _is_retriable(failure):
+                self.controllers.try_new_connection(node)
+            if isinstance(failure, UnreachableError):
+                self.controllers.mark_unreachable(node.address)
+                self.controllers.check_tls_errors()
+            raise failure from None
+        self.controllers.check_generation(generation)
+        self.controllers.on_response(node, getattr(response, "header", metadata.ResponseHeader()))
+        return response
+
+    async def _explain(self) -> str:
+        """Why a query has not succeeded at any controller."""
+        failures = self.controllers.describe()
+        # A query that waits for a leader only times out, so the reason takes another request.
+        if await self.controllers.ask_why_no_leader():
+            return self.controllers.describe()
+        return failures
 
     def _retrying(self, deadline_ms: int, *, after_unknown: bool) -> AsyncRetrying:
         """`after_unknown`: whether to retry also after an attempt with an unknown outcome."""

@@ -20,19 +20,30 @@ let go of it.
 import asyncio
 import random
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 import grpc.aio
 from tenacity import AsyncRetrying, retry_if_result, wait_random_exponential
 
 from klamm.common.config.listeners import parse_address
 from klamm.common.controller_client.node_channel import Node
-from klamm.common.errors import NO_MAJORITY, HandshakeError, NotControllerError, UnreachableError
+from klamm.common.controller_client.observations import Observations, common_reason
+from klamm.common.errors import (
+    ApiError,
+    HandshakeError,
+    KlammError,
+    NotControllerError,
+    UnreachableError,
+    WrongClusterError,
+)
+from klamm.common.identity import Identity
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
 from klamm.common.net import names
-from klamm.common.rpc.status import HintedNotControllerError
+from klamm.common.rpc import status
+from klamm.common.rpc.status import ConnectionLostError, HintedNotControllerError
 from klamm.common.rpc.transport import Transport
 from klamm.common.telemetry import logs
 from klamm.v1 import metadata_pb2 as pb
@@ -76,7 +87,7 @@ class Leader:
 
 class Controllers:
     """The addresses and connections of the controllers, and the current leader as far as is
-    known."""
+    known. Nodes use this class, and all others its subclass `NamedCluster`."""
 
     def __init__(self, addresses: Sequence[str], transport: Transport) -> None:
         """
@@ -87,15 +98,15 @@ class Controllers:
         self.transport = transport
         assert addresses, "a client needs the address of at least one controller"
         self._initial = frozenset(addresses[:NODES_MAX])
-        self._nodes = {address: self._new_node(address) for address in addresses[:NODES_MAX]}
+        self._nodes = {address: self.new_node(address) for address in addresses[:NODES_MAX]}
         self._responders: dict[str, NodeId] = {}
         """For each address that has responded to a search, the id of the controller there."""
         self._tls_errors: dict[str, str] = {}
         """For each address that does not respond, why TLS fails there; empty if TLS is not the
         reason."""
-        self._no_leader_reasons: dict[str, str] = {}
-        """For each address that has responded to the last search, why that controller knows no
-        leader; empty if it knows one."""
+        self._seen = Observations()
+        self.generation = 0
+        """How often the client has followed its addresses to a new cluster. A node never does."""
         self._following: dict[str, asyncio.Task[None]] = {}
         """For each address with a host name, the task that waits for a new IP address."""
         self._checks: set[asyncio.Task[None]] = set()
@@ -147,7 +158,7 @@ class Controllers:
             self._reconnect(address)
 
     def _reconnect(self, address: str) -> None:
-        self._nodes[address] = self._new_node(address)
+        self._nodes[address] = self.new_node(address)
 
     def any(self) -> Node:
         """The current controller for queries. At first a random one, so that clients are
@@ -196,10 +207,43 @@ class Controllers:
         """The controller at this address has responded."""
         self._tls_errors.pop(address, None)
 
+    def check_generation(self, generation: int) -> None:
+        """Check that the cluster is still the one with which a call began, at `generation`.
+
+        Raises:
+            WrongClusterError: It is not.
+        """
+
+    def on_response(self, node: Node, header: pb.ResponseHeader) -> None:
+        """Check a response before it is used.
+
+        Raises:
+            UnreachableError: It comes from another cluster; try the next address.
+            WrongClusterError: The same, but the call has to fail.
+        """
+        self.mark_reachable(node.address)
+        if not Identity(self.transport.cluster_id).matches(Identity(header.cluster_id)):
+            self._seen.failed(node.address, "belongs to a different cluster")
+            self.on_wrong_node(node.address)
+            raise UnreachableError(f"{node.address} belongs to a different cluster")
+
+    def on_failure(self, node: Node, error: KlammError) -> KlammError:
+        """Note that a call has failed with `error`. Returns the error for its caller."""
+        if isinstance(error, UnreachableError | ConnectionLostError):
+            self._seen.failed(node.address, status.problem(error))
+        return error
+
+    def try_new_connection(self, node: Node) -> None:
+        """The controller on this connection is of no use. Replace the connection if another one may
+        lead to another controller, which is never so for a node."""
+
+    def describe(self) -> str:
+        """What was last seen at each address, for an error message."""
+        return self._seen.describe(self._nodes)
+
     def mark_unreachable(self, address: str) -> None:
         """A call to this address has failed: find out in the background whether TLS is the
         reason."""
-        self._no_leader_reasons.pop(address, None)
         if address not in self._tls_errors:
             self._tls_errors[address] = ""
             check = asyncio.create_task(self._explain(address), name=f"TLS check of {address}")
@@ -251,6 +295,7 @@ class Controllers:
         Raises:
             UnreachableError: No controller responded, or there was no leader in time.
             HandshakeError: TLS fails with every controller.
+            WrongClusterError: As `on_response`.
         """
         if self.leader is not None:
             return self.leader
@@ -260,33 +305,48 @@ class Controllers:
             async with asyncio.timeout(timeout_ms / 1_000):
                 return await asyncio.shield(self._search)
         except TimeoutError:
-            why = next(filter(None, self._no_leader_reasons.values()), "") or (
-                f"tried {', '.join(self._nodes)}. A majority of the controllers must be running "
-                "and reachable"
-            )
+            why = self.describe()
             raise UnreachableError(f"no active controller within {timeout_ms} ms: {why}") from None
 
     async def ask_why_no_leader(self) -> str:
         """Ask all controllers why there is no leader, for at most REASON_WAIT_MS.
 
-        Returns the reason of one of them, with what to do; nothing if one of them knows a leader,
-        or none responds. It begins with NO_MAJORITY only if the reasons of all do.
+        Returns their `common_reason`; empty if one of them knows a leader, or none responds.
+
+        Raises:
+            WrongClusterError: As `on_response`.
         """
+        asked = (self.identify(self.node(address), REASON_WAIT_MS) for address in self.addresses)
+        return common_reason(filter(None, await asyncio.gather(*asked)))
 
-        async def ask(address: str) -> str | None:
-            request = pb.FindControllerRequest(after_epoch=NO_EPOCH)
-            try:
-                response = await self.node(address).metadata.FindController(
-                    request, timeout=REASON_WAIT_MS / 1_000
-                )
-            except grpc.aio.AioRpcError:
-                return None
-            return response.no_leader_reason
+    async def identify(self, node: Node, timeout_ms: int) -> pb.FindControllerResponse | None:
+        """Ask who is at an address. This needs neither a majority nor a right. Returns None if the
+        call fails, or reaches another cluster.
 
-        reasons = await asyncio.gather(*map(ask, self.addresses))
-        given = [reason for reason in reasons if reason is not None]
-        # A controller that is cut off reaches no majority, while the others may elect a leader.
-        return min(given, key=lambda why: (bool(why), why.startswith(NO_MAJORITY)), default="")
+        Raises:
+            WrongClusterError: As `on_response`.
+        """
+        return await self._find_controller(
+            node, pb.FindControllerRequest(after_epoch=NO_EPOCH), timeout_ms
+        )
+
+    async def _find_controller(
+        self, node: Node, request: pb.FindControllerRequest, timeout_ms: int
+    ) -> pb.FindControllerResponse | None:
+        try:
+            response = await node.metadata.FindController(request, timeout=timeout_ms / 1_000)
+            self.on_response(node, response.header)
+        except grpc.aio.AioRpcError as error:
+            failure = self.on_failure(node, status.from_call(error))
+            if isinstance(failure, WrongClusterError):
+                raise failure from None
+            if isinstance(failure, ApiError):
+                self._seen.failed(node.address, failure.message)
+            return None
+        except UnreachableError:
+            return None
+        self._seen.responded(node.address, response)
+        return response
 
     async def keep_refreshing(self) -> None:
         """Refresh the addresses every LEARN_INTERVAL_S and after `refresh_soon`, until
@@ -307,13 +367,8 @@ class Controllers:
         one."""
         node = self.any() if self._leader is None else self.node(self._leader.address)
         self.try_another()
-        request = pb.FindControllerRequest(after_epoch=NO_EPOCH)
-        try:
-            response = await node.metadata.FindController(request, timeout=ASK_WAIT_MS / 1_000)
-        except grpc.aio.AioRpcError:
-            return
-        is_ours = self.transport.cluster_id in ("", response.header.cluster_id)
-        for controller in response.controllers if is_ours else ():
+        response = await self.identify(node, ASK_WAIT_MS)
+        for controller in () if response is None else response.controllers:
             self.add(controller.grpc, NodeId(controller.node_id))
 
     async def close(self) -> None:
@@ -336,12 +391,7 @@ class Controllers:
         None stands for the leader that was lost last. Any other is not asked itself: it may be
         paused, and each round would wait for it.
         """
-        first_ms, max_ms = ROUND_PAUSE_MS
-        pause = wait_random_exponential(multiplier=first_ms / 1_000, max=max_ms / 1_000)
-        retrying = AsyncRetrying(wait=pause, retry=retry_if_result(lambda leader: leader is None))
-        leader: Leader | None = await retrying(self._ask_all, lost)
-        assert leader is not None, "retried until there is a leader"
-        return leader
+        return await until_found(partial(self._ask_all, lost))
 
     async def _ask_all(self, lost: Leader | None) -> Leader | None:
         """Ask all controllers once. See `_search_later_leader` for `lost`."""
@@ -385,32 +435,32 @@ class Controllers:
 
     async def _ask(self, node: Node, after: Epoch) -> Leader | None:
         """The leader that `node` knows, if its epoch is later than `after`; else None."""
-        request = pb.FindControllerRequest(after_epoch=after, max_wait_ms=ASK_WAIT_MS)
-        try:
-            response = await node.metadata.FindController(
-                request, timeout=(ASK_WAIT_MS + ASK_GRACE_MS) / 1_000
-            )
-        except grpc.aio.AioRpcError:
-            self.mark_unreachable(node.address)
+        response = await self._ask_for_leader(node, after)
+        if response is None:
             return None
         header = response.header
-        if self.transport.cluster_id not in ("", header.cluster_id):
-            self._no_leader_reasons[node.address] = f"{node.address} belongs to a different cluster"
-            self.on_wrong_node(node.address)
-            return None
-        self.mark_reachable(node.address)
-        self._responders[node.address] = NodeId(header.responder_id)
-        self._no_leader_reasons[node.address] = response.no_leader_reason
         if header.leader_id == NO_NODE or header.epoch <= after:
             return None
-        for controller in response.controllers:
-            self.add(controller.grpc, NodeId(controller.node_id))
         if header.responder_id == header.leader_id:
             return Leader(NodeId(header.leader_id), Epoch(header.epoch), node.address)
         for controller in response.controllers:
             if controller.node_id == header.leader_id:
                 return Leader(NodeId(header.leader_id), Epoch(header.epoch), controller.grpc)
         return None
+
+    async def _ask_for_leader(self, node: Node, after: Epoch) -> pb.FindControllerResponse | None:
+        """Ask for a leader of a later epoch than `after`, and learn the addresses that come with
+        one. Returns and raises as `identify`."""
+        request = pb.FindControllerRequest(after_epoch=after, max_wait_ms=ASK_WAIT_MS)
+        response = await self._find_controller(node, request, ASK_WAIT_MS + ASK_GRACE_MS)
+        if response is None:
+            self.mark_unreachable(node.address)
+            return None
+        self._responders[node.address] = NodeId(response.header.responder_id)
+        if response.header.leader_id != NO_NODE and response.header.epoch > after:
+            for controller in response.controllers:
+                self.add(controller.grpc, NodeId(controller.node_id))
+        return response
 
     def add(self, address: str, node_id: NodeId) -> None:
         """Remember the address of a controller."""
@@ -419,7 +469,7 @@ class Controllers:
             return
         if len(self._nodes) >= NODES_MAX:
             self._drop_one()
-        self._nodes[address] = self._new_node(address)
+        self._nodes[address] = self.new_node(address)
         _log.info("discovered a controller's address", node=node_id, address=address)
 
     def _drop_one(self) -> None:
@@ -432,8 +482,19 @@ class Controllers:
         self._responders.pop(node.address, None)
         if node.address in self._following:
             self._following.pop(node.address).cancel()
-        self._no_leader_reasons.pop(node.address, None)
+        self._seen.forget(node.address)
         self.mark_reachable(node.address)
 
-    def _new_node(self, address: str) -> Node:
+    def new_node(self, address: str) -> Node:
+        """A new connection to `address`."""
         return Node(address, self.transport.open_channel(address))
+
+
+async def until_found(attempt: Callable[[], Awaitable[Leader | None]]) -> Leader:
+    """Repeat `attempt` until it returns a leader, with the pauses of ROUND_PAUSE_MS."""
+    first_ms, max_ms = ROUND_PAUSE_MS
+    pause = wait_random_exponential(multiplier=first_ms / 1_000, max=max_ms / 1_000)
+    retrying = AsyncRetrying(wait=pause, retry=retry_if_result(lambda leader: leader is None))
+    leader: Leader | None = await retrying(attempt)
+    assert leader is not None, "retried until there is a leader"
+    return leader

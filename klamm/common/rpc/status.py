@@ -6,6 +6,7 @@
     BadRequestError      BAD_REQUEST          INVALID_ARGUMENT      violations in BadRequest
     OverloadedError      OVERLOADED           RESOURCE_EXHAUSTED
     CompactedError       COMPACTED            OUT_OF_RANGE          first_offset
+    IdentityMismatchError  WRONG_CLUSTER      FAILED_PRECONDITION   cluster_id, incarnation_id
     CommitUnknownError   COMMIT_UNKNOWN       DEADLINE_EXCEEDED
     (connection lost)    none                 UNAVAILABLE           definite if never connected
     (server stopped)     none                 CANCELLED             definite
@@ -13,6 +14,7 @@
 Source: https://google.aip.dev/193
 """
 
+import re
 from collections.abc import Mapping
 from typing import Any, NoReturn, TypeVar
 
@@ -31,6 +33,7 @@ from klamm.common.errors import (
     StorageError,
     UnreachableError,
 )
+from klamm.common.identity import Identity, IdentityMismatchError
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset
 from klamm.common.rpc.standard import message_class
 
@@ -67,6 +70,20 @@ REQUEST_TOO_LARGE = (
 """Messages of grpcio for RESOURCE_EXHAUSTED if the request is too large, so that no handler has
 run. For a response that is too large, CLIENT and SERVER are exchanged. Old versions such as 1.62
 name neither, so with them the error is indefinite."""
+
+_CLOSED_AT_ONCE = (
+    "the connection was closed before the handshake (the controller is at its limit of "
+    "connections, TLS settings differ, or nothing is behind a forwarded port)"
+)
+
+_PROBLEMS = (
+    ("DEADLINE_EXCEEDED", "timed out"),
+    ("UNAVAILABLE: (errors resolving|DNS resolution failed)", "the host name does not resolve"),
+    ("UNAVAILABLE: failed to connect.*Connection refused", "connection refused"),
+    ("UNAVAILABLE: failed to connect.*(Timeout|timed out)", "timed out while connecting"),
+    ("UNAVAILABLE: failed to connect.*(Socket closed|reset by peer|Broken pipe)", _CLOSED_AT_ONCE),
+)
+"""Patterns for the errors of grpcio, and the same in fewer words."""
 
 
 class BadRequestError(DefiniteError):
@@ -151,6 +168,9 @@ def to_status(error: KlammError, leader_address: str = "") -> Any:
         case CompactedError():
             first = str(error.first_offset)
             return _status(grpc.StatusCode.OUT_OF_RANGE, error, "COMPACTED", first_offset=first)
+        case IdentityMismatchError():
+            actual = error.actual._asdict()
+            return _status(grpc.StatusCode.FAILED_PRECONDITION, error, "WRONG_CLUSTER", **actual)
         case UnreachableError():
             return _status(grpc.StatusCode.UNAVAILABLE, error, "UNREACHABLE")
         case IndefiniteError() | StorageError():
@@ -191,6 +211,13 @@ def from_call(error: grpc.aio.AioRpcError) -> KlammError:
     return _of_reason(info.reason, info.metadata, status.message, violations)
 
 
+def problem(error: KlammError) -> str:
+    """An error of `from_call` as a phrase that follows an address: "connection refused"."""
+    text = str(error)
+    known = (phrase for pattern, phrase in _PROBLEMS if re.match(pattern, text))
+    return next(known, text.rpartition("last error: ")[2])
+
+
 def _of_reason(
     reason: str, metadata: Mapping[str, str], message: str, violations: Mapping[str, str]
 ) -> KlammError:
@@ -207,6 +234,9 @@ def _of_reason(
             return OverloadedError(message)
         case "COMPACTED":
             return CompactedError(Offset(_number(metadata, "first_offset", 0)))
+        case "WRONG_CLUSTER":
+            actual = Identity(metadata.get("cluster_id", ""), metadata.get("incarnation_id", ""))
+            return IdentityMismatchError(actual)
         case "UNREACHABLE":
             return UnreachableError(message)
         case "COMMIT_UNKNOWN":

@@ -37,6 +37,9 @@ _SECRET = re.compile(r"password|passwd|secret|token|jaas|credential", re.IGNOREC
 _HIDDEN = "[hidden]"
 _BARE = re.compile(r"[^\s=\"'\\]+")
 
+# Without any handler, Python prints warnings to the stderr of a program that uses `klamm.client`.
+logging.getLogger("klamm").addHandler(logging.NullHandler())
+
 
 class EventLogger:
     """Logs events with fields. If the level is disabled, a call costs only a comparison."""

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any
 from urllib.parse import quote
 
 from fastapi import APIRouter, Depends, HTTPException, Request, Response
@@ -13,8 +13,15 @@ from fastapi.routing import APIRoute
 from pydantic import BaseModel, ConfigDict
 
 from klamm.admin_client.kafka_client import KafkaClient
-from klamm.common.config.security import LinkSecurity
-from klamm.common.errors import ApiError, ErrorCode, IndefiniteError, KlammError, UnreachableError
+from klamm.admin_client.same_cluster import Brokers
+from klamm.common.errors import (
+    ApiError,
+    ErrorCode,
+    IndefiniteError,
+    KlammError,
+    UnreachableError,
+    WrongClusterError,
+)
 from klamm.common.faults.fault import OBSERVER
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.describe_cluster import (
@@ -68,7 +75,7 @@ def status_of(error: Exception) -> tuple[int, int, str]:
             return 422, 422, problems(error.errors(), begin=1)
         case TimeoutError() | IndefiniteError():
             return 504, 504, str(error) or "the request to the cluster timed out"
-        case UnreachableError():
+        case UnreachableError() | WrongClusterError():
             return 503, 503, str(error)
     return *BAD_REQUEST, str(error)
 
@@ -93,7 +100,7 @@ class RestRoute(APIRoute):
                 KlammError, TimeoutError, ValueError, HTTPException, RequestValidationError,
             ) as error:  # fmt: skip
                 client: KafkaClient | None = getattr(request.state, "client", None)
-                if client is not None and isinstance(error, UnreachableError):
+                if client is not None and isinstance(error, UnreachableError | WrongClusterError):
                     error = client.outcome(error)
                 status, code, message = status_of(error)
                 return JSONResponse({"error_code": code, "message": message}, status)
@@ -139,14 +146,6 @@ class Cluster:
         return "/".join([self.root, *(quote(str(part), safe="") for part in path)])
 
 
-class Brokers(NamedTuple):
-    """How to reach the cluster. `app.state.brokers()` returns it."""
-
-    servers: str
-    """host:port,…; empty while no broker is known."""
-    security: LinkSecurity
-
-
 def brokers_of(request: Request) -> Brokers:
     """How to reach the cluster of a request.
 
@@ -161,7 +160,9 @@ def brokers_of(request: Request) -> Brokers:
 
 async def _connect(request: Request, cluster_id: str = THIS) -> AsyncIterator[Cluster]:
     brokers = brokers_of(request)
-    client = KafkaClient(brokers.servers, TIMEOUT_S, brokers.security, client_id=OBSERVER)
+    client = KafkaClient(
+        brokers.servers, TIMEOUT_S, brokers.security, client_id=OBSERVER, check_broker=brokers.check
+    )
     try:
         answer = await client.any(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest())
         if cluster_id not in (THIS, answer.cluster_id):

@@ -7,7 +7,7 @@ import json
 import re
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from functools import cache, partial
+from functools import lru_cache, partial
 from typing import Annotated, Any, Literal
 from urllib.parse import urlencode
 
@@ -20,11 +20,12 @@ from klamm.admin_client.librdkafka import producer_settings_of
 from klamm.admin_client.offsets import Timestamp
 from klamm.admin_client.producer_consumer import POLL_S, Producer, client_config, failure
 from klamm.admin_client.records import Positions, StoredRecord
+from klamm.admin_client.same_cluster import Brokers
+from klamm.common.config.security import LinkSecurity
 from klamm.http.rest.cluster import (
     OF_CLUSTER,
     TIMEOUT_S,
     Body,
-    Brokers,
     Cluster,
     Here,
     Json,
@@ -190,12 +191,17 @@ def _objects(text: str) -> list[object]:
 
 
 def send(brokers: Brokers, topic: str, rows: Sequence[object]) -> list[Result]:
-    """Produce records, each a NewRecord or its JSON, and block until all have a result."""
-    return _Sending(_producer(brokers), topic).send(rows)
+    """Produce records, each a NewRecord or its JSON, and block until all have a result.
+
+    Raises:
+        WrongClusterError: A broker's address leads to another cluster.
+    """
+    servers = asyncio.run(brokers.for_librdkafka(topic))
+    return _Sending(_producer(servers, brokers.security), topic).send(rows)
 
 
-@cache
-def _producer(brokers: Brokers) -> Producer:
+@lru_cache(maxsize=1)
+def _producer(servers: str, security: LinkSecurity) -> Producer:
     properties = {
         "delivery.timeout.ms": str(round(TIMEOUT_S * 1_000)),
         "max.request.size": str(BODY_BYTES_MAX),
@@ -205,7 +211,7 @@ def _producer(brokers: Brokers) -> Producer:
         "max.in.flight.requests.per.connection": "1",
     }
     settings = producer_settings_of(properties)
-    return Producer(client_config(brokers.servers, brokers.security, **settings))
+    return Producer(client_config(servers, security, **settings))
 
 
 class _Sending:

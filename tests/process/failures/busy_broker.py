@@ -32,7 +32,9 @@ async def main(cluster_id: str, *controllers: str) -> None:
     times = SessionTimes(
         heartbeat_interval_ms=2_000, session_timeout_ms=9_000, registration_timeout_ms=60_000
     )
-    session = BrokerSession(ControllerClient(controllers), registration, times, SystemClock())
+    session = BrokerSession(
+        ControllerClient(controllers, is_node=True), registration, times, SystemClock()
+    )
     await session.register()
     running = asyncio.create_task(session.run())
     session.on_applied(Offset(2**60))

@@ -20,6 +20,8 @@ from confluent_kafka.admin import AdminClient
 from klamm.common.telemetry import build
 from klamm.local_cluster.processes.layout import NodeLayout
 from klamm.local_cluster.processes.node_process import python_module
+from klamm.v1.metadata_pb2 import WatchPartitionsRequest
+from klamm.v1.metadata_pb2_grpc import MetadataServiceStub
 from tests.baseline import source
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm, run_kafka_command
@@ -153,9 +155,11 @@ def test_a_rolling_upgrade_loses_nothing(tmp_path: Path, versions: Versions, fir
     ):
         traffic = Traffic(cluster, stack)
         nodes = (*cluster.controllers, *cluster.brokers)
+        token = ""
         for node in sorted(nodes, key=lambda name: not name.startswith(first)):
             versions.check(cluster)
             traffic.wait_for_progress()
+            token = resume_at_each_controller(cluster, token)
             if node.endswith("-3"):
                 cluster.kill(node)  # This version also has to read what a crash has left.
             else:
@@ -169,6 +173,17 @@ def test_a_rolling_upgrade_loses_nothing(tmp_path: Path, versions: Versions, fir
         versions.check(cluster)
         traffic.wait_for_progress()
         traffic.check()
+        until(lambda: "@" in resume_at_each_controller(cluster, token), "an incarnation id")
+
+
+def resume_at_each_controller(cluster: Running, token: str) -> str:
+    """Pass the token of a watch from one controller to the next. Returns the last token."""
+    for name in cluster.controllers:
+        with cluster.channel(name) as channel:
+            request = WatchPartitionsRequest(topics=["absent"], resume_token=token)
+            call = MetadataServiceStub(channel).WatchPartitions(request, timeout=PROCESSES_S)
+            token = next(response.resume_token for response in call if response.synced)
+    return token
 
 
 def start_and_wait(cluster: Running, node: str) -> None:

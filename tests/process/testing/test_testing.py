@@ -112,7 +112,7 @@ def test_errors_name_arguments_and_methods(kafka: Cluster) -> None:
 
 def test_the_addresses_of_the_controllers(kafka: Cluster) -> None:
     assert sorted(kafka.controller_addresses) == sorted(
-        controllers_of(kafka.bootstrap_servers, PROCESSES_S)
+        controllers_of(kafka.bootstrap_servers, PROCESSES_S)[0]
     )
     with pytest.raises(UnreachableError, match="is the address of a controller"):
         controllers_of(kafka.controller_addresses[0], 1.0)

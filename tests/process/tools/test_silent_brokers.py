@@ -9,9 +9,9 @@ import httpx
 import pytest
 from fastapi import APIRouter
 
+from klamm.admin_client.same_cluster import Brokers
 from klamm.common.config.security import PLAIN_TEXT
 from klamm.http.listening import listen
-from klamm.http.rest.cluster import Brokers
 from klamm.http.server import application
 from klamm.testing import Cluster
 from tests.process.commands import kafka_command, klamm, run_kafka_command

@@ -43,6 +43,7 @@ class FakeQuorum(Quorum):
     epoch = Epoch(0)
     high_watermark = Offset(0)
     log_start_offset = Offset(0)
+    stored_log = None
     refused_proposals = 0
     snapshots: tuple[HeldSnapshot, ...] = ()
     damaged_snapshots: frozenset[OffsetAndEpoch] = frozenset()

@@ -40,7 +40,9 @@ class RegisteredBroker:
         self.quorum = quorum
         self.controllers = controllers
         self.standings: list[bool] = []
-        self.client = ControllerClient([controller.address for controller in controllers.values()])
+        self.client = ControllerClient(
+            [controller.address for controller in controllers.values()], is_node=True
+        )
         self.session = BrokerSession(
             self.client,
             registration(),

@@ -13,6 +13,7 @@ from controller.server.partition_watch import PartitionEvents, PartitionWatches
 from controller.server.watch_position import NEW, Phase, Position, Tokens
 from klamm.common.clock import SystemClock
 from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.identity import Identity
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import NewRecord
@@ -128,7 +129,7 @@ async def test_a_watch_has_each_state_once_and_continues_after_any_response(
     assert not left
 
     monkeypatch.setattr(partition_watch, "TURN_MS", 5)
-    tokens = Tokens("abc", topics)
+    tokens = Tokens(lambda: Identity("abc", "first"), topics)
     with_events = [index for index, part in enumerate(sent) if part.events]
     for index in random.Random(seed).choices(with_events, k=5):
         for cut in (index, random.Random(index).randrange(index, len(sent))):
@@ -226,11 +227,11 @@ async def test_a_watch_is_refused(
 
 
 POSITION = Position(Offset(17), Phase.PRESENT, "a", 3)
-TOKEN = Tokens("abc", ["a", "b"]).token(POSITION)
+TOKEN = Tokens(lambda: Identity("abc", "first"), ["a", "b"]).token(POSITION)
 
 
 def test_a_token_is_valid_for_the_same_topics_in_any_order() -> None:
-    assert Tokens("abc", ["b", "a", "b"]).position(TOKEN) == POSITION
+    assert Tokens(lambda: Identity("abc", "first"), ["b", "a", "b"]).position(TOKEN) == POSITION
 
 
 @pytest.mark.parametrize(
@@ -246,11 +247,11 @@ def test_the_token_of_another_query_is_refused(
     cluster_id: str, topics: list[str], message: str
 ) -> None:
     with pytest.raises(BadRequestError, match=f"resume_token: {message}"):
-        Tokens(cluster_id, topics).position(TOKEN)
+        Tokens(lambda: Identity(cluster_id, "first"), topics).position(TOKEN)
 
 
 def test_a_token_that_is_damaged_anywhere_is_refused() -> None:
-    tokens = Tokens("abc", ["a", "b"])
+    tokens = Tokens(lambda: Identity("abc", "first"), ["a", "b"])
     for index in range(1, len(TOKEN) + 1):
         for replacement in ("", "0", "1", ":", "ä"):
             changed = TOKEN[: index - 1] + replacement + TOKEN[index:]

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from klamm.admin_client.same_cluster import Traits
 from klamm.cli.network import Network
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.ids import Offset
@@ -47,8 +48,8 @@ class FakeControllers:
             self.addresses = list(addresses)
             return self
 
-        def find(bootstrap_servers: str, timeout_s: float) -> Sequence[str]:
-            return (f"controller-of-{bootstrap_servers}",)
+        def find(bootstrap_servers: str, timeout_s: float) -> tuple[Sequence[str], Traits]:
+            return (f"controller-of-{bootstrap_servers}",), Traits("")
 
         return Network(connect=connect, find_controllers=find)
 
@@ -92,6 +93,13 @@ class FakeControllers:
             topic_count=len(self.topics),
             partition_count=6,
         )
+
+    async def list_topics(
+        self, request: metadata.ListTopicsRequest, timeout_ms: int
+    ) -> metadata.ListTopicsResponse:
+        self._hear(request)
+        rows = [metadata.TopicListing(name=row.name, topic_id=row.topic_id) for row in self.topics]
+        return metadata.ListTopicsResponse(topics=rows)
 
     async def describe_quorum(
         self, timeout_ms: int

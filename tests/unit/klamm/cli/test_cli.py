@@ -13,6 +13,7 @@ import pytest
 
 from klamm.cli import output
 from klamm.cli.app import COMMANDS, SECTIONS, run
+from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.errors import ApiError, CommitUnknownError, ErrorCode
 from klamm.common.ids import format_uuid
 from klamm.v1 import metadata_pb2 as metadata
@@ -136,7 +137,7 @@ def test_unreachable_controllers_exit_with_3(
     controllers.down = True
     assert run(["brokers", "list", *HERE, "--timeout", "0.5"], controllers.network()) == 3
     assert capsys.readouterr().err.startswith(
-        "klamm: No controller responded within 0.5 s; tried c1:9093, c2:9093. "
+        "klamm: No controller responded within 0.5 s: c1:9093: nobody led in time; c2:9093: "
     )
 
 
@@ -438,7 +439,9 @@ def test_stored_credentials_are_not_shown() -> None:
 def test_consume_ends_when_no_record_has_come_for_its_timeout(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("klamm.cli.target.bootstrap_servers", lambda *_: "localhost:9")
+    monkeypatch.setattr(
+        "klamm.cli.connection.Connection.for_librdkafka", lambda *_: ("localhost:9", PLAIN_TEXT)
+    )
     monkeypatch.setattr(
         "klamm.admin_client.producer_consumer.consume", lambda *_, **__: repeat(None)
     )

@@ -69,7 +69,7 @@ def network(*, up: int, leader: int = -1) -> Network:
             ),
         )
 
-    return Network(connect=connect, find_controllers=lambda servers, timeout_s: ())
+    return Network(connect=connect, find_controllers=FakeControllers().network().find_controllers)
 
 
 def said(capsys: pytest.CaptureFixture[str], it: Network, *words: str) -> str:
@@ -92,8 +92,7 @@ def test_missing_voters_are_counted_outside_of_local_clusters(
 ) -> None:
     told = said(capsys, network(up=1), "brokers", "list", "--controller", "a:1,b:2,c:3")
     assert (
-        "of its 3 voters, 1 (101) responded, but 2 are needed. Restart the other controllers."
-        in told
+        "of its 3 voters, 1 (101) responded, but 2 are needed. The others: b:2: nobody led" in told
     )
 
 
@@ -118,9 +117,9 @@ def test_a_leader_whose_address_is_unknown_outside_of_its_network(
 
 def test_no_controller_responds(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     told = said(capsys, network(up=0), "brokers", "list", "--controller", "a:1,b:2")
-    assert "No controller responded within 0.2 s; tried a:1, b:2. Check that these are" in told
+    assert "No controller responded within 0.2 s: a:1: nobody led in time; b:2: nobody" in told
     told = said(capsys, network(up=0), "brokers", "list", "--dir", str(directory))
-    assert "No controller responded; tried 127.0.0.1:" in told
+    assert "No controller responded: 127.0.0.1:" in told
     assert "`klamm start controller-1" in told
 
 
@@ -137,7 +136,7 @@ def test_the_command_does_not_wait_for_a_stopped_cluster(
         asked.append(addresses)
         return FakeControllers(down=True)
 
-    it = Network(connect=connect, find_controllers=lambda servers, timeout_s: ())
+    it = Network(connect=connect, find_controllers=FakeControllers().network().find_controllers)
     told = said(capsys, it, "brokers", "list", "--dir", str(directory))
     assert told == (
         f"klamm: The cluster in {directory} is down. Start it with `klamm up --dir {directory}`.\n"
@@ -159,7 +158,7 @@ def test_the_command_does_not_wait_for_a_stopped_majority(
         asked.append(addresses)
         return one_left.connect(addresses)
 
-    it = Network(connect=connect, find_controllers=lambda servers, timeout_s: ())
+    it = Network(connect=connect, find_controllers=FakeControllers().network().find_controllers)
     told = said(capsys, it, "brokers", "list", "--dir", str(directory))
     assert (
         "of its 3 voters, 1 (controller-1) responded, but 2 are needed. Down: controller-1, "

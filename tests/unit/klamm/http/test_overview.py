@@ -46,8 +46,10 @@ def test_the_leader_is_shown_only_while_it_leads(
             f"no active controller within 2000 ms: {NO_MAJORITY}: 2 of 3 voters are needed",
             "The quorum has no majority: 2 of 3 voters are needed.",
         ),
-        ("no controller responded within 2000 ms: DEADLINE_EXCEEDED", "No controller responds. "),
-        ("UNAVAILABLE: failed to connect to all addresses", "No controller responds. "),
+        (
+            "no controller answered the query within 2000 ms: c1:9093: timed out",
+            "No controller answers: c1:9093: timed out.",
+        ),
         ("the certificate has expired", "the certificate has expired"),
     ],
 )

@@ -15,6 +15,7 @@ import grpc.aio
 
 from controller.server.grpc_server import GrpcServer
 from klamm.common.errors import ApiError, ErrorCode, KlammError, NotControllerError
+from klamm.common.identity import HEADER, Identity, IdentityMismatchError
 from klamm.common.ids import NO_NODE, Epoch, NodeId
 from klamm.common.rpc import status
 from klamm.v1 import admin_pb2, controller_pb2, metadata_pb2
@@ -35,6 +36,8 @@ class Leadership:
         self.epoch = Epoch(0)
         self.controllers: dict[NodeId, FakeController] = {}
         self.broker_epochs: dict[int, int] = {}
+        self.identity = Identity()
+        """Without an incarnation id, the controllers ignore the header, as older versions do."""
         self.may_stop = False
         self._changed = asyncio.Event()
 
@@ -83,7 +86,13 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
         }
         for name, register in add.items():
             self.server.add(name, partial(register, self))
+        self.server.interceptor.check = self._check
         quorum.controllers[self.node_id] = self
+
+    async def _check(self, _method: str, context: Any, _request: Any) -> None:
+        named = Identity.from_header(dict(context.invocation_metadata()).get(HEADER, ""))
+        if self.quorum.identity.incarnation_id and not self.quorum.identity.matches(named):
+            raise IdentityMismatchError(self.quorum.identity)
 
     async def FindController(self, request: Any, context: Any) -> Any:
         self.calls.append("FindController")
@@ -177,7 +186,11 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
 
     def _header(self) -> Any:
         return metadata_pb2.ResponseHeader(
-            leader_id=self.quorum.leader, epoch=self.quorum.epoch, responder_id=self.node_id
+            leader_id=self.quorum.leader,
+            epoch=self.quorum.epoch,
+            responder_id=self.node_id,
+            cluster_id=self.quorum.identity.cluster_id,
+            cluster_incarnation_id=self.quorum.identity.incarnation_id,
         )
 
 

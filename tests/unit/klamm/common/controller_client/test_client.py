@@ -36,10 +36,15 @@ from tests.unit.klamm.common.controller_client.fakes import (
 World = tuple[Leadership, dict[int, FakeController], ControllerClient]
 
 
-@pytest.fixture
-async def world() -> AsyncIterator[World]:
+OF_NODES = pytest.mark.parametrize("world", ["node"], indirect=True)
+"""Only nodes go to a leader that another controller has named."""
+
+
+@pytest.fixture(params=["node", "application"])
+async def world(request: pytest.FixtureRequest) -> AsyncIterator[World]:
     async with three_controllers() as (quorum, controllers):
-        client = ControllerClient([controller.address for controller in controllers.values()])
+        addresses = [controller.address for controller in controllers.values()]
+        client = ControllerClient(addresses, is_node=request.param == "node")
         yield quorum, controllers, client
         await client.close()
 
@@ -99,6 +104,7 @@ async def test_the_number_of_known_addresses_is_limited(world: World) -> None:
     assert addresses[-1] == f"127.0.0.1:{3 * NODES_MAX - 1}"
 
 
+@OF_NODES
 async def test_the_leader_named_in_a_refusal_is_used(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -117,6 +123,7 @@ async def test_the_leader_named_in_a_refusal_is_used(
     )
 
 
+@OF_NODES
 async def test_a_late_refusal_does_not_lead_back_to_a_deposed_leader(world: World) -> None:
     quorum, controllers, client = world
     quorum.elect(1)
@@ -127,6 +134,7 @@ async def test_a_late_refusal_does_not_lead_back_to_a_deposed_leader(world: Worl
     assert (await client.controllers.find(DEADLINE_MS)).node_id == 3
 
 
+@OF_NODES
 async def test_a_late_result_of_a_search_does_not_replace_a_later_leader(world: World) -> None:
     quorum, _, client = world
     await learn_all(client)
@@ -165,6 +173,7 @@ async def test_no_controller_can_be_reached() -> None:
     await client.close()
 
 
+@OF_NODES
 async def test_the_client_waits_for_the_next_leader_instead_of_polling(world: World) -> None:
     quorum, controllers, client = world
     quorum.elect(1)
@@ -313,6 +322,7 @@ async def test_a_watch_joins_fragments_and_continues_at_another_controller_witho
     assert sum(bool(controller.calls) for controller in controllers.values()) > 1
 
 
+@OF_NODES
 async def test_a_refused_session_names_the_new_leader(world: World) -> None:
     quorum, _, client = world
     quorum.elect(1)
@@ -329,6 +339,7 @@ async def test_a_refused_session_names_the_new_leader(world: World) -> None:
     assert client.controllers.leader.node_id == 2
 
 
+@OF_NODES
 async def test_a_session_ends_with_its_controller(world: World) -> None:
     quorum, controllers, client = world
     quorum.elect(1)

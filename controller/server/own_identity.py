@@ -1,0 +1,102 @@
+"""The identity of this controller's cluster, and the refusal of calls that name another one.
+
+A controller that restarts without a majority does not know what is committed, so it replays
+nothing. It then takes the incarnation id from the records on its disk.
+"""
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from controller.active.decisions import DecisionLog
+from controller.quorum.quorum import Quorum
+from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.identity import HEADER, Identity, IdentityMismatchError
+from klamm.common.ids import LOG_START, Offset
+from klamm.common.log.record_batch import iter_batches, read_records
+from klamm.common.metadata import incarnation
+from klamm.common.metadata.codec import decode
+from klamm.common.rpc.status import BadRequestError
+from klamm.common.turns import Turns
+
+if TYPE_CHECKING:
+    import grpc.aio
+
+    Context = grpc.aio.ServicerContext[Any, Any]
+
+READ_BYTES = 256 * 1024
+"""How much of the log is searched before other tasks may run."""
+
+SNAPSHOT_WAIT_MS = 500
+"""How long a call waits for a snapshot that is being loaded, before it is told to try again."""
+
+
+class OwnIdentity:
+    def __init__(self, quorum: Quorum, metadata: DecisionLog) -> None:
+        self._quorum = quorum
+        self._metadata = metadata
+        self._stored_id = ""
+        """The incarnation id in the records that have not been replayed."""
+        self._searched = LOG_START
+        """The offset up to which those records have been searched."""
+        self._turns = Turns()
+
+    @property
+    def current(self) -> Identity:
+        """The identity as far as it is known now; see `load`."""
+        incarnation_id = incarnation.of_image(self._metadata.image) or self._stored_id
+        return Identity(self._quorum.cluster_id, incarnation_id)
+
+    async def load(self) -> bool:
+        """Look for the incarnation id on the disk, unless it is known.
+
+        Returns False if the disk cannot be searched now, because a snapshot is being loaded or the
+        log is being replaced or repaired.
+        """
+        while not self.current.incarnation_id:
+            log = self._quorum.stored_log
+            start = max(self._searched, self._metadata.image.provenance.offset)
+            if log is None or start < log.start_offset:
+                return False
+            if start >= log.end_offset:
+                break
+            with suppress(KlammError):  # The quorum reports a damaged log, and repairs it.
+                self._search(self._quorum.read_stored(start, READ_BYTES))
+            if self._searched <= start:
+                return False
+            await self._turns.wait()
+        return True
+
+    def _search(self, batches: bytes) -> None:
+        for header, batch in iter_batches(batches):
+            if not header.is_control and incarnation.KEY.encode() in bytes(batch):
+                for record in read_records(batch, limit=len(batch)):
+                    self._stored_id = self._stored_id or incarnation.of_record(decode(record))
+            self._searched = Offset(header.next_offset)
+
+    async def check(self, context: "Context") -> None:
+        """Check the cluster that a call names in its header. Nodes send no such header.
+
+        Raises:
+            IdentityMismatchError: The call names another cluster.
+            UnreachableError: This controller cannot tell yet.
+        """
+        header = dict(context.invocation_metadata() or ()).get(HEADER)
+        if header is None:
+            return
+        if not await self.load():
+            await self._metadata.wait_applied(self._quorum.log_start_offset, SNAPSHOT_WAIT_MS)
+            if not await self.load():
+                raise UnreachableError(f"controller {self._quorum.node_id} is loading its metadata")
+        if not self.current.matches(Identity.from_header(str(header))):
+            raise IdentityMismatchError(self.current)
+
+
+def check_issuer(field: str, issuer: Identity, own: Identity) -> None:
+    """Check that the token in a request's `field` was issued by this cluster.
+
+    Raises:
+        BadRequestError: Another cluster has issued it.
+    """
+    if not own.matches(issuer):
+        reason = f"belongs to another cluster; this is {own}. Begin again without the token"
+        raise BadRequestError({field: reason})

@@ -1,0 +1,193 @@
+"""The controllers of the cluster that a user has named, for applications and commands.
+
+Nodes reach the controllers at their advertised addresses. A user may come through a published port,
+a tunnel or a load balancer, and from there an advertised address may lead to another cluster, or
+nowhere. So this client differs from a node's in three ways:
+
+- It learns the cluster's identity at the given addresses, names it in each call, and checks it in
+  each response, because older controllers ignore it in calls.
+- It sends a change only to an address at which the leader itself has responded.
+- It reconnects to a given address that leads to a standby, or to a controller that fails.
+
+    another identity at      the call                            later calls
+    a learned address        continues at the other addresses    stay with the cluster
+    a given address          fails, as all others under way      go to the new cluster
+
+See docs/decisions/070-cluster-identity.md.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+
+from klamm.common.controller_client.controllers import Controllers, Leader, until_found
+from klamm.common.controller_client.node_channel import Headers, Node
+from klamm.common.errors import KlammError, NotControllerError, UnreachableError, WrongClusterError
+from klamm.common.identity import HEADER, Identity, IdentityMismatchError
+from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
+from klamm.common.rpc.transport import Transport
+from klamm.v1 import metadata_pb2 as pb
+
+MISROUTED_CALLS_MAX = 20
+"""After this many calls that a balancer has sent to standbys, the leader is searched again."""
+
+
+class NamedCluster(Controllers):
+    """Controllers that all belong to one cluster."""
+
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        transport: Transport,
+        expected: Callable[[], Identity] = Identity,
+    ) -> None:
+        """
+        Args:
+            addresses, transport: As for `Controllers`.
+            expected: Returns what is known of the cluster from elsewhere, such as its directory.
+                A given address that contradicts it is not followed.
+        """
+        self._expected = expected
+        self._identity = expected()
+        self._replacement = ""
+        """The message for the calls that were under way at the last change of `generation`."""
+        self._foreign: set[str] = set()
+        """The addresses that have last shown another cluster."""
+        self._discovered = asyncio.Event()
+        self._misrouted = 0
+        self._waiters = 0
+        super().__init__(addresses, transport)
+
+    # ── The identity ──────────────────────────────────────────────────────────────────────────
+
+    def check_generation(self, generation: int) -> None:
+        if generation != self.generation:
+            raise WrongClusterError(self._replacement)
+
+    def on_response(self, node: Node, header: pb.ResponseHeader) -> None:
+        self.mark_reachable(node.address)
+        shown = Identity(header.cluster_id, header.cluster_incarnation_id)
+        if not self._identity.matches(shown):
+            raise self._on_other_cluster(node.address, shown)
+        self._foreign.discard(node.address)
+        if node.address in self._initial:
+            self._identity = self._identity.completed_by(shown)
+
+    def on_failure(self, node: Node, error: KlammError) -> KlammError:
+        if not isinstance(error, IdentityMismatchError):
+            return super().on_failure(node, error)
+        if self._identity.matches(error.actual):  # Another call has followed it meanwhile.
+            return UnreachableError(str(error))
+        return self._on_other_cluster(node.address, error.actual)
+
+    def _on_other_cluster(self, address: str, shown: Identity) -> KlammError:
+        """Follow a given address, or avoid a learned one. Returns the error for the call."""
+        if address in self._initial and self._expected().matches(shown):
+            self._replacement = (
+                f"{address} belongs to {shown}, but this call began with {self._identity}: the "
+                "cluster was created anew, or the given addresses lead to different clusters"
+            )
+            self._identity = shown
+            self._foreign.clear()
+            self._lost = Leader(NO_NODE, NO_EPOCH, "")
+            self.leader = None
+            self.generation += 1
+            return WrongClusterError(self._replacement)
+        problem = f"belongs to {shown}, not to {self._identity}"
+        self._foreign.add(address)
+        self._seen.failed(address, problem)
+        if self._leader is not None and self._leader.address == address:
+            self.leader_lost(self._leader)
+        if self._foreign.issuperset(self.addresses):
+            return WrongClusterError(f"{address} {problem}")
+        return UnreachableError(f"{address} {problem}")
+
+    def new_node(self, address: str) -> Node:
+        return Node(address, self.transport.open_channel(address), self._headers)
+
+    def _headers(self) -> Headers:
+        return ((HEADER, self._identity.to_header()),)
+
+    # ── The leader ────────────────────────────────────────────────────────────────────────────
+
+    async def find(self, timeout_ms: int) -> Leader:
+        if self._leader is not None and not self.node(self._leader.address).is_connected:
+            self.leader_lost(self._leader)  # The next connection may lead elsewhere.
+        self._waiters += 1
+        try:
+            return await super().find(timeout_ms)
+        finally:
+            self._waiters -= 1
+            if not self._waiters and self._search is not None:
+                self._search.cancel()  # It would reconnect for as long as the client is open.
+                self._search = None
+
+    def on_leader_refused(self, leader: Leader, error: NotControllerError) -> None:
+        # A standby at the leader's address shows that a balancer chooses for each call. With a
+        # search between all attempts, round robin would give the leader only the searches.
+        self._misrouted += 1
+        is_misrouted = (error.leader, error.epoch) == (leader.node_id, leader.epoch)
+        if not is_misrouted or self._misrouted % MISROUTED_CALLS_MAX == 0:
+            self.leader_lost(leader)
+
+    def learn_leader(self, node_id: NodeId, epoch: Epoch) -> None:
+        if self._leader is not None and epoch > self._leader.epoch:
+            self.leader_lost(self._leader)
+
+    def add(self, address: str, node_id: NodeId) -> None:
+        if address not in self._nodes:
+            self._discovered.set()
+            self._discovered = asyncio.Event()
+        super().add(address, node_id)
+
+    def try_new_connection(self, node: Node) -> None:
+        is_current = self._nodes.get(node.address) is node
+        is_advertised = self._by_id.get(self._responders.get(node.address, NO_NODE)) == node.address
+        if is_current and node.address in self._initial and not is_advertised:
+            self._reconnect(node.address)
+
+    async def _search_later_leader(self, lost: Leader | None) -> Leader:
+        """Ask each address at its own pace, until the leader itself responds at one."""
+        asking: dict[str, asyncio.Task[Leader]] = {}
+        try:
+            while not (done := [task for task in asking.values() if task.done()]):
+                for address in self.addresses:
+                    if address not in asking and (lost is None or address != lost.address):
+                        asking[address] = asyncio.create_task(self._keep_asking(address, lost))
+                discovered = asyncio.create_task(self._discovered.wait())
+                try:
+                    await asyncio.wait(
+                        (discovered, *asking.values()), return_when=asyncio.FIRST_COMPLETED
+                    )
+                finally:
+                    discovered.cancel()
+            return done[0].result()
+        finally:
+            for task in asking.values():
+                task.cancel()
+
+    async def _keep_asking(self, address: str, lost: Leader | None) -> Leader:
+        useless: Node | None = None
+
+        async def attempt() -> Leader | None:
+            nonlocal useless
+            if useless is not None:
+                self.try_new_connection(useless)
+            if address not in self._nodes:
+                return None
+            node = self.node(address)
+            was_connected = node.is_connected
+            # The leader that was lost last may still lead, and any address may lead to it.
+            after = max(NO_EPOCH, self._lost.epoch - 1) if lost is None else lost.epoch
+            response = await self._ask_for_leader(node, Epoch(after))
+            # A connection that is still being made over a slow link keeps its chance.
+            useless = node if was_connected or response is not None else None
+            if response is None:
+                if lost is None:
+                    self.check_tls_errors()
+                return None
+            header = response.header
+            if header.responder_id != header.leader_id or header.epoch <= after:
+                return None
+            return Leader(NodeId(header.leader_id), Epoch(header.epoch), address)
+
+        return await until_found(attempt)

@@ -1,0 +1,70 @@
+"""What a client has last seen at each address, so that its errors need not guess. Pure."""
+
+from collections.abc import Iterable
+
+from klamm.common.errors import NO_MAJORITY
+from klamm.common.ids import NO_NODE
+from klamm.v1.metadata_pb2 import FindControllerResponse
+
+RESPONDERS_MAX = 9
+"""The most controllers that are remembered for one address, which may be a load balancer's."""
+
+
+class Observations:
+    def __init__(self) -> None:
+        self._responses: dict[str, dict[int, FindControllerResponse]] = {}
+        """For each address, the latest response of each controller there, since the last
+        failure."""
+        self._failures: dict[str, str] = {}
+
+    def responded(self, address: str, response: FindControllerResponse) -> None:
+        self._failures.pop(address, None)
+        responses = self._responses.setdefault(address, {})
+        if len(responses) > RESPONDERS_MAX:
+            responses.clear()
+        responses[response.header.responder_id] = response
+
+    def failed(self, address: str, problem: str) -> None:
+        """`problem` is a phrase such as "connection refused"."""
+        self._responses.pop(address, None)
+        self._failures[address] = problem
+
+    def forget(self, address: str) -> None:
+        self._responses.pop(address, None)
+        self._failures.pop(address, None)
+
+    def describe(self, addresses: Iterable[str]) -> str:
+        """What was seen at these addresses. If no controller knows a leader, their reason follows,
+        which says what to do."""
+        parts = [f"{address}: {self._at(address)}" for address in addresses]
+        responses = (response for at in self._responses.values() for response in at.values())
+        if reason := common_reason(responses):
+            parts.append(reason)
+        return "; ".join(parts)
+
+    def _at(self, address: str) -> str:
+        responses = self._responses.get(address, {})
+        described = ", ".join(_describe(responses[node_id]) for node_id in sorted(responses))
+        return described or self._failures.get(address, "no response")
+
+
+def common_reason(responses: Iterable[FindControllerResponse]) -> str:
+    """One controller's reason for knowing no leader; empty if any of them knows one.
+
+    It begins with NO_MAJORITY only if all reasons do, because a controller that is cut off reaches
+    no majority while the others may elect a leader.
+    """
+    reasons = (response.no_leader_reason for response in responses)
+    return min(reasons, key=lambda why: (bool(why), why.startswith(NO_MAJORITY)), default="")
+
+
+def _describe(response: FindControllerResponse) -> str:
+    header = response.header
+    responder = f"controller {header.responder_id}"
+    if header.leader_id == NO_NODE:
+        return f"{responder} names no leader"
+    if header.leader_id == header.responder_id:
+        return f"{responder} says that it is the leader"
+    addresses = {controller.node_id: controller.grpc for controller in response.controllers}
+    where = f" at {addresses[header.leader_id]}" if header.leader_id in addresses else ""
+    return f"{responder} names controller {header.leader_id}{where} as the leader"

@@ -1,0 +1,52 @@
+"""Tells clusters apart, also those with the same cluster id.
+
+A cluster id is configured, so all containers of one image may share it. The *incarnation id* is
+random: the first leader writes it to the metadata log. See docs/decisions/070-cluster-identity.md.
+"""
+
+from typing import NamedTuple, Self
+from urllib.parse import quote, unquote
+
+from klamm.common.errors import WrongClusterError
+
+HEADER = "klamm-cluster"
+"""The gRPC request header with which a caller names the cluster that it means."""
+
+
+class Identity(NamedTuple):
+    """The ids of a cluster. Each is empty if it is unknown."""
+
+    cluster_id: str = ""
+    incarnation_id: str = ""
+
+    def matches(self, other: "Identity") -> bool:
+        """Whether both may be the same cluster: all ids that both have are equal."""
+        pairs = zip(self, other, strict=True)
+        return all(own == theirs for own, theirs in pairs if own and theirs)
+
+    def completed_by(self, other: "Identity") -> "Identity":
+        """This identity, with the ids of `other` in place of the unknown ones."""
+        return Identity(
+            self.cluster_id or other.cluster_id, self.incarnation_id or other.incarnation_id
+        )
+
+    def to_header(self) -> str:
+        """The value of HEADER: `CLUSTER_ID/INCARNATION_ID`, percent-encoded."""
+        return "/".join(quote(part, safe="") for part in self)
+
+    @classmethod
+    def from_header(cls, value: str) -> Self:
+        cluster_id, _, incarnation_id = value.partition("/")
+        return cls(unquote(cluster_id), unquote(incarnation_id))
+
+    def __str__(self) -> str:
+        incarnation = f" (incarnation {self.incarnation_id})" if self.incarnation_id else ""
+        return f"cluster {self.cluster_id}{incarnation}"
+
+
+class IdentityMismatchError(WrongClusterError):
+    """A controller has refused a call whose HEADER names another cluster than `actual`."""
+
+    def __init__(self, actual: Identity) -> None:
+        super().__init__(f"the call is meant for another cluster; this is {actual}")
+        self.actual = actual

@@ -1,0 +1,116 @@
+"""Two clusters with one cluster id: commands, clients and tokens stay with the named one."""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from klamm.client import BadRequestError, ControllerClient, WrongClusterError, connect
+from klamm.local_cluster.processes import cluster_file
+from klamm.v1 import admin_pb2 as admin
+from klamm.v1 import metadata_pb2 as pb
+from tests.deadline import until
+from tests.process.commands import klamm
+from tests.process.launcher import CALL_MS, Nodes
+from tests.process.running import free_address, running
+
+pytestmark = pytest.mark.process
+
+Pair = tuple[Nodes, Nodes]
+
+
+@pytest.fixture
+def pair(tmp_path: Path) -> Iterator[Pair]:
+    """A remote cluster and a local one. The remote one advertises the addresses of the local one,
+    as two containers of one image do, and its real addresses stand for tunnels."""
+    with closing(Nodes(tmp_path / "remote")) as remote, closing(Nodes(tmp_path / "own")) as own:
+        for nodes in (own, remote):
+            nodes.root.mkdir()
+            nodes.addresses[1] = free_address()
+            voters = f"controller.quorum.voters=1@{own.addresses[1]}"
+            nodes.configure(1, voters, f"advertised.listeners=CONTROLLER://{own.addresses[1]}")
+            nodes.format(1)
+            nodes.configure(
+                2,
+                f"cluster.id={nodes.cluster_id}",
+                f"controller.quorum.bootstrap.servers={nodes.servers}",
+                f"advertised.listeners=PLAINTEXT://{own.bootstrap}",
+                roles="broker",
+            )
+            nodes.start(1)
+            nodes.start(2)
+        for nodes in (own, remote):
+            until(lambda: nodes.broker_states().get(2) == "active", "the broker")  # noqa: B023
+        yield remote, own
+
+
+async def create(client: ControllerClient, *names: str) -> None:
+    topics = [admin.NewTopic(name=name) for name in names]
+    await client.create_topics(admin.CreateTopicsRequest(topics=topics), CALL_MS)
+
+
+async def test_nothing_reaches_the_cluster_at_the_advertised_addresses(pair: Pair) -> None:
+    remote, own = pair
+    refusal = "leads to another cluster: it has the same cluster id"
+    by_broker = ("--bootstrap-server", remote.bootstrap)
+    assert refusal in remote.ask("topics", "create", "first", fails=True)
+    async with connect(remote.servers) as client, connect(own.servers) as own_client:
+        await create(client, "orders", "remote")
+        await create(own_client, "orders", "own")
+        assert refusal in remote.ask("topics", "delete", "orders", fails=True)
+        assert refusal in remote.klamm("produce", "orders", *by_broker, typed="a\n", fails=True)
+        assert refusal in remote.klamm("status", *by_broker, fails=True)
+
+        page = await client.list_topics(pb.ListTopicsRequest(page_size=1))
+        with pytest.raises(BadRequestError, match="page_token: belongs to another cluster"):
+            await own_client.list_topics(pb.ListTopicsRequest(page_token=page.next_page_token))
+        watch = client.watch_partitions()
+        token = (await anext(watch)).resume_token
+        with pytest.raises(BadRequestError, match="resume_token: belongs to another cluster"):
+            await anext(own_client.watch_partitions(resume_token=token))
+
+        remote.kill(2)
+        remote.kill(1)
+        remote.format(1)
+        remote.start(1)
+        with pytest.raises(WrongClusterError, match="created anew"):  # noqa: PT012 - a stream
+            async for response in watch:
+                assert "own" not in {event.topic for event in response.events}
+        assert not (await client.list_topics(pb.ListTopicsRequest())).topics
+        left = await own_client.list_topics(pb.ListTopicsRequest())
+        assert [topic.name for topic in left.topics] == ["orders", "own"]
+
+
+async def incarnation_at(address: str, *, is_current: bool) -> str:
+    async with connect(address) as client:
+        if is_current:
+            await client.list_topics(pb.ListTopicsRequest(), CALL_MS)
+        found = await client.find_controller(pb.FindControllerRequest(after_epoch=-1), CALL_MS)
+    return found.header.cluster_incarnation_id
+
+
+@pytest.mark.kills
+def test_the_identity_of_a_local_cluster(tmp_path: Path) -> None:
+    with running(tmp_path / "dir", brokers=1, secure=False) as cluster:
+        address = cluster.address("controller-1")
+        first = asyncio.run(incarnation_at(address, is_current=True))
+        assert first
+
+        # The directory of another cluster that once had the same ports.
+        former = tmp_path / "former"
+        former.mkdir()
+        text = (cluster.directory / cluster_file.NAME).read_text()
+        (former / cluster_file.NAME).write_text(text.replace(cluster.layout.cluster_id, "former"))
+        for words in (("topics", "create", "orders"), ("produce", "orders")):
+            status, _, errors = klamm(*words, "--dir", str(former))
+            assert status == 1
+            assert cluster.layout.cluster_id in errors
+
+        for name in cluster.controllers:
+            cluster.kill(name)
+        cluster.start_node("controller-1")
+        assert asyncio.run(incarnation_at(address, is_current=False)) == first
+        cluster.start_node("controller-2")
+        assert asyncio.run(incarnation_at(address, is_current=True)) == first

@@ -1,0 +1,231 @@
+"""A client stays with the cluster at the given addresses, also behind a load balancer."""
+
+import asyncio
+import itertools
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+import pytest
+
+from klamm.client import CommitUnknownError, UnreachableError, WrongClusterError, connect
+from klamm.common.config.listeners import parse_address
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.identity import Identity
+from klamm.common.ids import Epoch, NodeId
+from klamm.v1.admin_pb2 import CreateTopicsRequest
+from klamm.v1.metadata_pb2 import DescribeClusterRequest
+from tests.deadline import DEADLINE_MS, DEADLINE_S, PROCESSES_S, wait_until
+from tests.unit.klamm.common.controller_client.fakes import (
+    FakeController,
+    Leadership,
+    three_controllers,
+)
+
+World = tuple[Leadership, dict[int, FakeController]]
+
+OURS = Identity("shared", "first")
+NOWHERE = "127.0.0.1:1"
+
+OTHERS = pytest.mark.parametrize(
+    "other", [Identity("shared", "second"), Identity("other")], ids=["same id", "older version"]
+)
+
+
+@pytest.fixture
+async def ours() -> AsyncIterator[World]:
+    async with three_controllers() as (quorum, controllers):
+        quorum.identity = OURS
+        quorum.elect(3)
+        yield quorum, controllers
+
+
+theirs = ours
+
+
+def changes(controllers: dict[int, FakeController]) -> int:
+    return sum(controller.calls.count("CreateTopics") for controller in controllers.values())
+
+
+def hide(controllers: dict[int, FakeController]) -> list[str]:
+    """Let the controllers advertise an address that leads nowhere. Returns the real ones."""
+    addresses = [controller.address for controller in controllers.values()]
+    for controller in controllers.values():
+        controller.address = NOWHERE
+    return addresses
+
+
+async def error_with(client: ControllerClient, *parts: str) -> str:
+    """Repeat a change until its error has all these parts, which a slow machine sees late."""
+    message = ""
+    async with asyncio.timeout(DEADLINE_S):
+        while not all(part in message for part in parts):
+            with pytest.raises(UnreachableError) as raised:
+                await client.create_topics(CreateTopicsRequest(), 150)
+            message = str(raised.value)
+    return message
+
+
+@asynccontextmanager
+async def tcp_balancer(backends: Iterable[str]) -> AsyncIterator[str]:
+    """The address of a proxy that gives each connection to the next backend."""
+    turns = itertools.cycle(backends)
+    links: list[asyncio.Task[None]] = []
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            with suppress(OSError):
+                while data := await reader.read(65_536):
+                    writer.write(data)
+        finally:
+            writer.close()
+
+    async def link(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            inner_reader, inner_writer = await asyncio.open_connection(*parse_address(next(turns)))
+            await asyncio.gather(copy(reader, inner_writer), copy(inner_reader, writer))
+        finally:
+            writer.close()
+
+    server = await asyncio.start_server(
+        lambda *streams: links.append(asyncio.create_task(link(*streams))), "127.0.0.1", 0
+    )
+    try:
+        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    finally:
+        server.close()
+        for task in links:
+            task.cancel()
+        await asyncio.gather(*links, return_exceptions=True)
+
+
+@OTHERS
+async def test_another_cluster_at_the_advertised_addresses_is_not_used(
+    ours: World, theirs: World, other: Identity
+) -> None:
+    _, controllers = ours
+    their_quorum, strangers = theirs
+    their_quorum.identity = other
+    tunnel = controllers[1].address
+    for node, controller in controllers.items():
+        controller.address = strangers[node].address
+    async with connect(tunnel) as client:
+        await error_with(client, f"{strangers[3].address}: belongs to {other}, not to {OURS}")
+        await controllers[1].server.stop(grace_ms=0)
+        with pytest.raises(UnreachableError, match="belongs to"):
+            await client.describe_cluster(DescribeClusterRequest(), 100)
+    assert changes(strangers) == 0
+
+
+async def test_a_new_cluster_at_a_given_address_fails_the_calls_under_way_and_is_followed(
+    ours: World,
+) -> None:
+    quorum, controllers = ours
+    quorum.epoch = Epoch(50)
+    async with connect(controllers[3].address) as client:
+        await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+        watch = client.watch(0)
+        await anext(watch)
+        quorum.identity = Identity("shared", "second")
+        quorum.epoch = Epoch(1)
+        with pytest.raises(WrongClusterError, match="created anew"):
+            await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+        assert changes(controllers) == 1
+        with pytest.raises(WrongClusterError, match="created anew"):
+            await anext(watch)
+        await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+
+
+async def test_an_upgrade_is_no_new_cluster(ours: World) -> None:
+    quorum, controllers = ours
+    async with connect(controllers[1].address) as client:
+        for identity in (Identity("shared"), OURS, Identity("shared"), OURS):
+            quorum.identity = identity
+            await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
+            await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+
+
+@OTHERS
+async def test_a_cluster_that_contradicts_the_expected_one_is_never_followed(
+    ours: World, other: Identity
+) -> None:
+    quorum, controllers = ours
+    quorum.identity = other
+    async with ControllerClient([controllers[3].address], expected=lambda: OURS) as client:
+        for _ in range(2):
+            with pytest.raises(WrongClusterError, match="not to cluster shared"):
+                await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+    assert changes(controllers) == 0
+
+
+async def test_each_leader_is_found_behind_a_tcp_balancer(ours: World) -> None:
+    quorum, controllers = ours
+    async with tcp_balancer(hide(controllers)) as address, connect(address) as client:
+        for leader in (3, 2, 1):
+            quorum.elect(leader)
+            await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+
+
+async def test_the_leader_is_found_behind_a_balancer_that_chooses_for_each_call(
+    ours: World,
+) -> None:
+    _, controllers = ours
+    address = hide(controllers)[0]
+    turns = itertools.cycle((1, 2, 3))
+
+    async def choose(*_: Any) -> None:
+        controllers[1].node_id = NodeId(next(turns))
+
+    controllers[1].server.interceptor.check = choose
+    async with connect(address) as client:
+        for _ in range(3):
+            await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+
+
+@pytest.mark.slow
+async def test_a_query_leaves_a_frozen_controller_behind_a_balancer(ours: World) -> None:
+    _, controllers = ours
+    async with tcp_balancer(hide(controllers)) as address, connect(address) as client:
+        first = await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
+        controllers[first.header.responder_id].is_frozen = True
+        await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
+
+
+async def test_a_change_with_a_lost_response_is_not_repeated_behind_a_balancer(ours: World) -> None:
+    quorum, controllers = ours
+    controllers[3].hang.clear()
+    async with tcp_balancer(hide(controllers)) as address, connect(address) as client:
+        change = asyncio.create_task(client.create_topics(CreateTopicsRequest(), DEADLINE_MS))
+        await wait_until(lambda: changes(controllers))
+        quorum.elect(1)
+        await controllers[3].server.stop(grace_ms=0)
+        with pytest.raises(CommitUnknownError):
+            await change
+    assert changes(controllers) == 1
+
+
+async def test_the_error_names_whom_a_balancer_has_reached(ours: World) -> None:
+    _, controllers = ours
+    async with tcp_balancer(hide(controllers)[:2]) as address, connect(address) as client:
+        message = await error_with(
+            client,
+            f"{address}: controller 1 names controller 3 at {NOWHERE} as the leader, controller 2",
+            f"{NOWHERE}: connection refused",
+        )
+    assert "majority" not in message
+
+
+async def test_the_error_names_a_port_with_nothing_behind_it() -> None:
+    async with tcp_balancer([NOWHERE]) as address, connect(address) as client:
+        await error_with(client, f"{address}: the connection was closed before the handshake")
+
+
+@pytest.mark.slow
+def test_the_library_prints_no_warnings() -> None:
+    program = "import klamm.client, logging; logging.getLogger('klamm.common').warning('printed')"
+    done = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, timeout=PROCESSES_S, check=True
+    )
+    assert done.stderr == b""
