@@ -134,9 +134,10 @@ CONTROLLER_KEYS: KeyTable = table(
     ),
     _controller.integer(
         "leader.imbalance.per.broker.percentage",
-        10,
+        0,
         "Leadership is moved back to a broker if other brokers lead more than this percentage of "
-        "the partitions for which it is the preferred replica.",
+        "the partitions for which it is the preferred replica. With 0, all of them return, as in "
+        "KRaft.",
     ),
 )
 
